@@ -13,59 +13,57 @@ clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python tar
     java javascript protoloader examples coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
-# One profile for everything: RocksDB takes minutes to compile, once.
-cargo_flags := --release --locked
-# What the crash tests stop the process with; inert unless a test asks.
+# Cargo, with the RocksDB that `make prerequisites` has built.
+cargo := scripts/cargo.sh
+cargo_flags := --profile quick --locked
+# Lets the crash tests stop the process at named points.
 test_features := --features failpoints
-# Optimises the server with all its crates as a whole: a fifth less CPU time for a get. It
-# takes minutes for each binary, so tests do without.
-as_a_whole := -C lto=fat -C codegen-units=1
-# A copy of that, since cargo bench links the server anew as the tests have it.
-measured := $(target)/bench/stele
-load := STELE_BINARY=$${STELE_BINARY:-$(measured)} STELE_REFERENCE_ETCD=$(reference)/etcd \
-    cargo bench --locked --bench load
+server := $(target)/release/stele
+load := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd \
+    $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
 .PHONY: help
 help: ## these lines
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
 .PHONY: run
-run: server ## build, then serve on 127.0.0.1:2379 with the data in ./default.stele
-	$(target)/release/stele --data-dir ./default.stele
+run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.stele
+	$(cargo) build $(cargo_flags) --bin stele
+	$(target)/quick/stele --data-dir ./default.stele
 
 .PHONY: server
 server: prerequisites ## build the server as users get it: release/stele in the target directory
-	cargo rustc $(cargo_flags) --bin stele -- $(as_a_whole)
+	$(cargo) build --release --locked --bin stele
 
 .PHONY: prerequisites
 prerequisites: ## install what building needs and is missing
 	@scripts/install-build.sh
+	@$(cargo) --version
 
 .PHONY: test
 test: prerequisites ## every Rust test: no network, no etcd
-	STELE_ROBUSTNESS=short cargo test $(cargo_flags) $(test_features)
+	STELE_ROBUSTNESS=short $(cargo) test $(cargo_flags) $(test_features)
 
 .PHONY: reference
 reference: ## real etcd, etcdctl, etcdutl, grpcurl; needs Go, or installs it
 	@go=$$(scripts/install-compat.sh); PATH="$$go:$$PATH" scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: prerequisites reference ## the scripts against real etcd, 52,000 random requests beside it, real clients
+compat: server reference ## the scripts against real etcd, 52,000 random requests beside it, real clients
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    cargo test $(cargo_flags) $(test_features) --test it
+	    $(cargo) test $(cargo_flags) $(test_features) --test it
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    cargo test $(cargo_flags) $(test_features) --test differential -- --nocapture
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential -- --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    cargo test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    cargo test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    cargo test $(cargo_flags) $(test_features) --test snapshots -- --nocapture
+	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    cargo test $(cargo_flags) $(test_features) --test process metrics -- --nocapture
-	cargo rustc $(cargo_flags) $(test_features) --bin stele -- $(as_a_whole)
+	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --nocapture
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
@@ -76,7 +74,7 @@ compat: prerequisites reference ## the scripts against real etcd, 52,000 random 
 
 .PHONY: compat-page
 compat-page: prerequisites ## write COMPAT.md: what is the same as etcd's, what differs, what is not there yet
-	STELE_WRITE_COMPAT=1 cargo test $(cargo_flags) $(test_features) --test it the_page_on_compatibility
+	STELE_WRITE_COMPAT=1 $(cargo) test $(cargo_flags) $(test_features) --test it the_page_on_compatibility
 
 .PHONY: diff
 diff: reference ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
@@ -84,59 +82,54 @@ diff: reference ## REQ='put a 1 ; get a': etcd's and stele's answers to one requ
 
 .PHONY: etcd-tests
 etcd-tests: prerequisites reference ## etcd's own suites with stele in etcd's place, an hour and more; STELE_ETCD_TESTS='TestKV' for some
-	@[[ -n "$${STELE_BINARY:-}" ]] || cargo build $(cargo_flags) $(test_features) --bin stele
-	@go=$$(scripts/install-compat.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) scripts/etcd-tests.sh $(reference)
+	@[[ -n "$${STELE_BINARY:-}" ]] || $(cargo) build $(cargo_flags) $(test_features) --bin stele
+	@go=$$(scripts/install-compat.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
+	    STELE_BINARY=$${STELE_BINARY:-$(target)/quick/stele} scripts/etcd-tests.sh $(reference)
 
 .PHONY: robustness
 robustness: prerequisites ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	STELE_ROBUSTNESS=1 STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
-	    cargo test $(cargo_flags) $(test_features) --test robustness -- --nocapture --test-threads 1
+	    $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --nocapture --test-threads 1
 
 .PHONY: bench
-bench: measured ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes
+bench: server reference ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes
 	$(load)
 
 .PHONY: bench-quick
-bench-quick: measured ## the same with small data and short rounds: under 5 minutes
+bench-quick: server reference ## the same with small data and short rounds: under 5 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale
-bench-scale: measured ## what ten million keys do to memory, lists and restarts
+bench-scale: server reference ## what ten million keys do to memory, lists and restarts
 	$(load) -- --scale
 
 .PHONY: bench-cluster
-bench-cluster: measured ## three members of etcd and of stele: puts, gets, how soon after the leader's end
+bench-cluster: server reference ## three members of etcd and of stele: puts, gets, how soon after the leader's end
 	$(load) -- --cluster
 
 .PHONY: bench-etcd
-bench-etcd: measured ## etcd's own load generator on etcd and on stele: 15 minutes
-	scripts/etcd-benchmark.sh $(reference) $(measured)
-
-.PHONY: measured
-measured: server reference
-	install -D $(target)/release/stele $(measured)
+bench-etcd: server reference ## etcd's own load generator on etcd and on stele: 15 minutes
+	scripts/etcd-benchmark.sh $(reference) $(server)
 
 .PHONY: lint
 lint: prerequisites ## formatting, clippy and rustdoc, warnings denied
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
-	cargo clippy $(cargo_flags) $(test_features) --all-targets -- -D warnings
-	cargo clippy $(cargo_flags) -- -D warnings
+	$(cargo) clippy $(cargo_flags) $(test_features) --all-targets -- -D warnings
+	$(cargo) clippy $(cargo_flags) -- -D warnings
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" \
-	    cargo doc $(cargo_flags) $(test_features) --no-deps --document-private-items
+	    $(cargo) doc $(cargo_flags) $(test_features) --no-deps --document-private-items
 
 .PHONY: deny
 deny: ## licences, sources and duplicates of the dependencies
 	@scripts/cargo-deny.sh $(target)/tools check bans licenses sources
 
 .PHONY: docker-test
-docker-test: prerequisites ## the image and docker/single.yaml, on a base image made here
-	cargo build $(cargo_flags) --bin stele
+docker-test: server ## the image and docker/single.yaml, on a base image made here
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
 .PHONY: chart
-chart: prerequisites reference ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
-	cargo build $(cargo_flags) --bin stele
+chart: server reference ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
 	go=$$(scripts/install-compat.sh); \
 	CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" tests/clients/run.sh chart
 
