@@ -91,6 +91,21 @@ impl Table {
     /// # Errors
     /// A row that this file cannot have written is reported as corrupt.
     pub(crate) fn open(state: &impl Lookup) -> Result<Table, StorageError> {
+        let mut table = Table::open_without_keys(state)?;
+        for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
+            let (id, key) = split_row(&row, ATTACH_PREFIX)?;
+            let lease = table
+                .leases
+                .get_mut(&id)
+                .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
+            lease.keys.insert(Bytes::copy_from_slice(key));
+        }
+        Ok(table)
+    }
+
+    /// Like [`Table::open`], but does not read the attached keys. Only for listing
+    /// the [leases](Table::leases).
+    pub(crate) fn open_without_keys(state: &impl Lookup) -> Result<Table, StorageError> {
         let mut table = Table::default();
         for (row, value) in state.scan_prefix(Column::Meta, LEASE_PREFIX)? {
             let (id, rest) = split_row(&row, LEASE_PREFIX)?;
@@ -106,14 +121,6 @@ impl Table {
                 keys: BTreeSet::new(),
             };
             table.leases.insert(id, lease);
-        }
-        for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
-            let (id, key) = split_row(&row, ATTACH_PREFIX)?;
-            let lease = table
-                .leases
-                .get_mut(&id)
-                .ok_or_else(|| corrupt(&row, "the lease does not exist"))?;
-            lease.keys.insert(Bytes::copy_from_slice(key));
         }
         Ok(table)
     }
@@ -375,6 +382,9 @@ mod tests {
             remaining_seconds,
         };
         assert_eq!(leases, [time(-5, 90, 40), time(1, 60, 0)]);
+        let listed = Table::open_without_keys(&engine).unwrap();
+        assert_eq!(listed.leases().count(), 2);
+        assert_eq!(listed.keys(-5), Some(&BTreeSet::new()));
         let expected = [key("\u{0}/\u{ff}"), key("a"), key("b")];
         assert_eq!(attached_keys(&engine, -5).unwrap(), expected);
         assert_eq!(attached_keys(&engine, 1).unwrap(), Vec::<Bytes>::new());
