@@ -1,6 +1,7 @@
 //! Log lines in etcd's shape, so that whatever reads the logs of etcd reads
 //! these: one JSON object a line with `level`, `ts`, `caller` and `msg` first,
-//! or the same separated by tabs (`--log-format=console`).
+//! or the same separated by tabs (`--log-format=console`). On a terminal, errors are
+//! plain text.
 //!
 //! Logging is by `tracing` everywhere; this file decides what is let through,
 //! how it looks and where it goes. [`outbox`] sees a line out before the process can
@@ -13,7 +14,7 @@ mod rotation;
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -89,7 +90,12 @@ impl Output {
         match name {
             "stdout" => Output::Stdout,
             "default" | "stderr" | "systemd/journal" => Output::Stderr,
-            path => Output::File(path.into()),
+            name => {
+                let url = name.strip_prefix("file://");
+                let path = url.map(|rest| rest.strip_prefix("localhost").unwrap_or(rest));
+                let path = path.filter(|path| path.starts_with('/'));
+                Output::File(path.unwrap_or(name).into())
+            }
         }
     }
 }
@@ -146,8 +152,11 @@ fn open(outputs: &[Output], rotation: Option<&Rotation>) -> Result<Vec<Sink>, Op
         Output::File(path) => {
             let sink = match rotation {
                 Some(rotation) => {
-                    let file = RotatingFile::open(path, rotation.clone());
-                    file.map(|file| Sink::Rotating(Mutex::new(file)))
+                    // etcd creates the directory only for a rotated log.
+                    path.parent()
+                        .map_or(Ok(()), std::fs::create_dir_all)
+                        .and_then(|()| RotatingFile::open(path, rotation.clone()))
+                        .map(|file| Sink::Rotating(Mutex::new(file)))
                 }
                 None => {
                     let file = OpenOptions::new().create(true).append(true).open(path);
@@ -189,17 +198,28 @@ impl Sink {
 /// Makes a line of each event and sends it to all sinks. Spans are not shown.
 struct Lines {
     format: Format,
+    /// The only sink is a terminal: errors are plain text.
+    is_terminal: bool,
     outbox: Outbox,
 }
 
 impl Lines {
     fn new(format: Format, sinks: Vec<Sink>) -> io::Result<Lines> {
+        let is_terminal = match sinks.as_slice() {
+            [Sink::Stdout] => io::stdout().is_terminal(),
+            [Sink::Stderr] => io::stderr().is_terminal(),
+            _ => false,
+        };
         let outbox = Outbox::start(MAX_LINES, move |line| {
             for sink in &sinks {
                 sink.write(line.as_bytes());
             }
         })?;
-        Ok(Lines { format, outbox })
+        Ok(Lines {
+            format,
+            is_terminal,
+            outbox,
+        })
     }
 
     /// Says how many lines nobody has read.
@@ -223,7 +243,9 @@ impl Lines {
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let is_error = *event.metadata().level() == tracing::Level::ERROR;
         let mut line = match self.format {
+            _ if is_error && self.is_terminal => plain_line(event),
             Format::Json => json_line(event),
             Format::Console => console_line(event),
         };
@@ -270,6 +292,20 @@ fn console_line(event: &Event<'_>) -> String {
         line += &format!("\t{}", Value::Object(others));
     }
     line
+}
+
+/// The message, then each field on a line of its own.
+fn plain_line(event: &Event<'_>) -> String {
+    let fields = Fields::of(event);
+    let mut line = format!("stele: {}", fields.message);
+    for (name, value) in fields.others {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        line += &format!("\n  {name}: {}", text.replace('\n', "\n  "));
+    }
+    // Text from a client must not control the terminal.
+    line.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
 fn level_name(event: &Event<'_>) -> &'static str {

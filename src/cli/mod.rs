@@ -6,12 +6,15 @@
 //! these, so that scripts made for it run as they are.
 
 mod client;
+mod diagnosis;
+mod etcd_data;
 mod inspect;
 mod pages;
 mod print;
 mod progress;
 mod restore;
 mod serve;
+mod systemd;
 mod tools;
 
 use std::ffi::OsString;
@@ -20,19 +23,26 @@ use std::process::ExitCode;
 
 /// The whole process, from its arguments to its exit code.
 pub fn run() -> ExitCode {
-    let mut args: Vec<OsString> = std::env::args_os().collect();
+    let args: Vec<OsString> = std::env::args_os().collect();
     let is_etcdutl = args
         .first()
         .and_then(|program| Path::new(program).file_name())
         .is_some_and(|name| name == "etcdutl");
-    let first = args.get(1).and_then(|arg| arg.to_str());
-    if is_etcdutl || first.is_some_and(tools::has) {
+    if is_etcdutl {
         return tools::run(args);
     }
-    if first == Some("serve") {
-        args.remove(1);
+    let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());
+    match (word(1), word(2)) {
+        (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&pages::help()),
+        (Some("help"), _) => tools::run(args),
+        (Some(name), _) if tools::has(name) => tools::run(args),
+        (Some(name @ ("grpc-proxy" | "gateway")), _) => {
+            eprintln!("stele has no {name}; etcd's own `etcd {name}` works in front of stele");
+            ExitCode::FAILURE
+        }
+        (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
+        _ => serve::run(args.into_iter().skip(1)),
     }
-    serve::run(args.into_iter().skip(1))
 }
 
 /// Prints to stdout. A reader that has gone away (`stele --help | head`) is no

@@ -1,5 +1,7 @@
-//! What generators make of all commands and options: completions for shells, and
-//! the manual page.
+//! Texts that are generated from all commands and options: help, completions for
+//! shells, and manual pages.
+
+use std::path::Path;
 
 use clap::{Command, CommandFactory};
 use clap_complete::{Shell, generate};
@@ -7,6 +9,24 @@ use clap_mangen::Man;
 
 use super::tools::Tools;
 use crate::config;
+
+/// The text of `stele --help`.
+pub(super) fn help() -> String {
+    let mut text = String::from(
+        "stele: a drop-in replacement for etcd, over RocksDB.\n\n\
+         Usage:\n  \
+         stele [serve] [flags]     start a server\n  \
+         stele COMMAND ...         run a command\n  \
+         stele help [COMMAND]      print this text, or the options of a command\n  \
+         stele --version           print the version\n\n\
+         Commands:\n",
+    );
+    for tool in Tools::command().get_subcommands() {
+        let about = tool.get_about().unwrap_or_default();
+        text += &format!("  {:<26}{about}\n", tool.get_name());
+    }
+    text + "\n" + &config::help()
+}
 
 /// The script that makes `shell` complete `stele`.
 pub(super) fn completion(shell: Shell) -> String {
@@ -18,8 +38,14 @@ pub(super) fn completion(shell: Shell) -> String {
 /// The manual page, in roff.
 pub(super) fn manual() -> std::io::Result<String> {
     let mut text = Vec::new();
-    Man::new(whole()).render(&mut text)?;
+    Man::new(whole().disable_help_subcommand(true)).render(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Writes the server's manual page, and one for each command, into `dir`.
+pub(super) fn write_manuals(dir: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    clap_mangen::generate_to(whole(), dir)
 }
 
 /// The server's options with the tools beside them.

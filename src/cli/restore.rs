@@ -9,18 +9,21 @@ use clap::Args;
 use tracing::info;
 
 use super::progress::Progress;
-use super::tools::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, only_file};
+use super::tools::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, SnapshotPath};
 use crate::config::{self, Bootstrap, Config, Request, Start};
 use crate::machine::members::Identity;
 use crate::proto::etcdserverpb::Member;
 use crate::snapshot::{self, Founding, SnapshotFile};
 use crate::storage::NewDataDir;
 
+/// Leaves half of all revisions to the restored cluster.
+const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
+
 #[derive(Debug, Args)]
 pub(super) struct RestoreOptions {
-    files: Vec<PathBuf>,
-    /// Path of the data directory, which must be missing or empty [default: as of a
-    /// server with this name]
+    #[command(flatten)]
+    path: SnapshotPath,
+    /// Path of the data directory, which must be missing or empty [default: NAME.stele]
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Accepted for etcdutl's sake: the log lies in the data directory
@@ -35,18 +38,19 @@ pub(super) struct RestoreOptions {
     /// All members of the new cluster: name=url,...
     #[arg(long, default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// What the ids of cluster and members are made of, besides the URLs
+    /// Token that makes the cluster's ids unique
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// URLs by which the other members reach this one
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Take a file without a checksum: one copied from a data directory
+    /// Accept a file without a checksum, such as etcd's member/snap/db. After a crash of
+    /// etcd that file lacks the last acknowledged writes
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     skip_hash_check: bool,
-    /// By how much the revision is raised, so that clients do not see it fall
-    #[arg(long, default_value_t = 0)]
-    bump_revision: u32,
+    /// Raise the revision by this much, so that clients do not see it fall
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
+    bump_revision: i64,
     /// Give up all history, so that clients start over (with --bump-revision only)
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     mark_compacted: bool,
@@ -58,7 +62,7 @@ impl RestoreOptions {
             let text = "--mark-compacted required if --revision-bump > 0";
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
-        let path = only_file(&self.files, "snapshot restore")?;
+        let path = self.path.existing("snapshot restore")?;
         // The same options make the same member when a server is started with them.
         let mut args = vec![
             format!("--name={}", self.name),
@@ -80,8 +84,15 @@ impl RestoreOptions {
         };
         check_free(&config.data_dir)?;
         let file = SnapshotFile::open(path, !self.skip_hash_check)?;
+        if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
+            let text = format!(
+                "--bump-revision {} would raise the revision above {MAX_BUMPED_REVISION}",
+                self.bump_revision
+            );
+            return Err(Failure::new(EXIT_BAD_ARGS, text));
+        }
         let mut progress = Progress::new();
-        let founding = founding(&bootstrap, self.bump_revision.into());
+        let founding = founding(&bootstrap, self.bump_revision);
         let restored = snapshot::restore(&file, &config.data_dir, &founding, |part| {
             progress.show(part, || format!("of {} changes", file.changes()));
         })?;

@@ -12,9 +12,11 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
-use super::{print, restore};
+use super::diagnosis::diagnose;
+use super::{etcd_data, pages, print, restore, systemd};
 use crate::config::{self, Config, ConfigError, Request};
-use crate::node::{Ending, Node, SERVER_VERSION};
+use crate::node::{Ending, Node, SERVER_VERSION, StartError};
+use crate::storage::OpenError;
 use crate::{logging, metrics};
 
 /// How long the runtime waits for threads that are still busy after the node
@@ -22,7 +24,7 @@ use crate::{logging, metrics};
 const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// How long systemd waits for this member's cluster. A unit must not be taken
-/// for failed because the other members are not there yet (as etcd).
+/// for failed because the other members are not there yet. etcd waits without a limit.
 const READY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Serves with these options until it is stopped.
@@ -30,7 +32,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let request = arguments(args).and_then(|args| config::read(args, variables()));
     match request {
         Ok(Request::Serve(config)) => serve(*config),
-        Ok(Request::Help) => print(&config::help()),
+        Ok(Request::Help) => print(&pages::help()),
         Ok(Request::Version) => print(&version_text()),
         Err(error) if error.is_usage() => {
             eprintln!("{error}\n{}", config::usage());
@@ -63,7 +65,7 @@ fn variables() -> Vec<(String, String)> {
     std::env::vars_os().filter_map(text).collect()
 }
 
-/// Four lines under the names that scripts look for in etcd's.
+/// etcd's four lines, which scripts read, then stele's own version.
 fn version_text() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -73,11 +75,14 @@ fn version_text() -> String {
     format!(
         "etcd Version: {SERVER_VERSION}\n\
          Git SHA: {}\n\
-         Go Version: none (stele {}, written in Rust)\n\
-         Go OS/Arch: {}/{arch}\n",
-        option_env!("STELE_GIT_SHA").unwrap_or("unknown"),
-        env!("CARGO_PKG_VERSION"),
+         Go Version: none (stele {own}, written in Rust)\n\
+         Go OS/Arch: {}/{arch}\n\
+         stele Version: {own}\n",
+        option_env!("STELE_GIT_SHA")
+            .filter(|sha| !sha.is_empty())
+            .unwrap_or("unknown"),
         std::env::consts::OS,
+        own = env!("CARGO_PKG_VERSION"),
     )
 }
 
@@ -100,6 +105,10 @@ fn serve(config: Config) -> ExitCode {
     raise_descriptor_limit();
     measure_options(&config);
 
+    if let Err(error) = etcd_data::check(&config) {
+        error!(target: logging::FATAL, error, "cannot start");
+        return ExitCode::FAILURE;
+    }
     if let Err(failure) = restore::before_first_start(&config) {
         error!(target: logging::FATAL, error = failure.text, "cannot restore the snapshot");
         return ExitCode::FAILURE;
@@ -156,6 +165,8 @@ async fn run_node(config: Config) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let dirs = [Some(config.data_dir.clone()), config.wal_dir.clone()];
+    let find_cause = || dirs.iter().flatten().find_map(|dir| diagnose(dir));
     let opened = tokio::select! {
         opened = Node::open(config) => opened,
         signal = signals.next() => {
@@ -166,20 +177,13 @@ async fn run_node(config: Config) -> ExitCode {
     let node = match opened {
         Ok(node) => node,
         Err(error) => {
-            error!(target: logging::FATAL, %error, "cannot start");
+            let cause = is_about_files(&error).then(find_cause).flatten();
+            error!(target: logging::FATAL, cause, %error, "cannot start");
             return ExitCode::FAILURE;
         }
     };
     let serving = async {
-        match tokio::time::timeout(READY_LIMIT, node.ready()).await {
-            Ok(Ok(())) => notify_ready(),
-            // It stops, which is seen elsewhere.
-            Ok(Err(_)) => {}
-            Err(_) => {
-                warn!("clients are not served yet, since the cluster is not ready");
-                notify_ready();
-            }
-        }
+        report_readiness(&node).await;
         std::future::pending::<()>().await;
     };
     let has_failed = tokio::select! {
@@ -189,7 +193,7 @@ async fn run_node(config: Config) -> ExitCode {
         }
         ending = node.wait() => match ending {
             Ending::Failed => {
-                error!("stopping, since this member cannot go on");
+                error!(cause = find_cause(), "stopping, since this member cannot go on");
                 true
             }
             Ending::Removed => {
@@ -199,7 +203,7 @@ async fn run_node(config: Config) -> ExitCode {
         },
         () = serving => false,
     };
-    notify_stopping();
+    systemd::notify("STOPPING=1");
     let mut stopping = std::pin::pin!(node.stop());
     loop {
         tokio::select! {
@@ -213,6 +217,34 @@ async fn run_node(config: Config) -> ExitCode {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS
+    }
+}
+
+fn is_about_files(error: &StartError) -> bool {
+    matches!(
+        error,
+        StartError::Open(OpenError::Io { .. } | OpenError::Storage(_))
+            | StartError::Storage(_)
+            | StartError::Consensus(_)
+            | StartError::SelfMade(_)
+            | StartError::Transfer(_)
+    )
+}
+
+/// Tells systemd when clients are served, or after [`READY_LIMIT`] that they are not yet.
+async fn report_readiness(node: &Node) {
+    match tokio::time::timeout(READY_LIMIT, node.ready()).await {
+        Ok(Ok(())) => systemd::notify("READY=1"),
+        // The node stops, and `run_node` logs why.
+        Ok(Err(_)) => {}
+        Err(_) => {
+            warn!("clients are not served yet, since the cluster is not ready");
+            systemd::notify("READY=1");
+            systemd::notify("STATUS=waiting for a majority of the cluster");
+            if node.ready().await.is_ok() {
+                systemd::notify("STATUS=serving clients");
+            }
+        }
     }
 }
 
@@ -246,30 +278,12 @@ impl Signals {
     }
 }
 
-/// Tells systemd that clients are served, for units of `Type=notify` (LIM-12).
-/// Without systemd it does nothing.
-fn notify_ready() {
-    notify(sd_notify::NotifyState::Ready);
-}
-
-fn notify_stopping() {
-    notify(sd_notify::NotifyState::Stopping);
-}
-
-fn notify(state: sd_notify::NotifyState<'_>) {
-    // An empty variable is how some supervisors say that there is none.
-    let has_socket = std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| !path.is_empty());
-    if has_socket && let Err(error) = sd_notify::notify(&[state]) {
-        warn!(%error, "cannot reach systemd");
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_version_has_the_four_lines_of_etcd() {
+    fn the_version_begins_with_the_four_lines_of_etcd() {
         let text = version_text();
         let names: Vec<&str> = text
             .lines()
@@ -277,7 +291,13 @@ mod tests {
             .collect();
         assert_eq!(
             names,
-            ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]
+            [
+                "etcd Version",
+                "Git SHA",
+                "Go Version",
+                "Go OS/Arch",
+                "stele Version"
+            ]
         );
         assert!(text.starts_with("etcd Version: 3.7.3\n"));
     }

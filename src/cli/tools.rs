@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use super::client::{RestoreRangeOptions, SaveOptions};
 use super::inspect::{self, InspectOptions};
@@ -49,12 +49,12 @@ impl<E: std::error::Error> From<E> for Failure {
 
 /// Works on snapshots and on data directories that no server uses.
 #[derive(Debug, Parser)]
-#[command(infer_subcommands = true, disable_help_subcommand = true)]
+#[command(infer_subcommands = true)]
 pub(super) struct Tools {
-    /// The form of answers: fields, json, simple, table
+    /// Output format: fields, json, simple, table
     #[arg(short = 'w', long, global = true, default_value = "simple")]
     write_out: String,
-    /// Accepted for etcdutl's sake: a directory in use is refused at once
+    /// Ignored, for compatibility with etcdutl: a directory in use is refused at once
     #[arg(long, global = true, hide = true)]
     timeout: Option<String>,
     #[command(subcommand)]
@@ -67,36 +67,46 @@ enum Tool {
     #[command(subcommand, infer_subcommands = true)]
     Snapshot(SnapshotTool),
     /// Prints the hash of the history in a snapshot file
+    #[command(alias = "h")]
     Hashkv {
+        /// The snapshot file
         file: PathBuf,
-        /// Up to which revision; 0: all
+        /// The last revision to include; 0: all
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
     /// Shows what is in a snapshot file, or in a data directory that no server uses
     Inspect(InspectOptions),
-    /// Puts back what keys were at an earlier revision, in a running member
+    /// Resets keys on a running member to an earlier revision
     RestoreRange(RestoreRangeOptions),
-    /// Gives back the disk space of what was overwritten and deleted
+    /// Frees the disk space of overwritten and deleted keys
     Defrag {
+        /// A data directory that no server uses
         #[arg(long)]
         data_dir: PathBuf,
     },
     /// Prints the script that makes a shell complete commands and options
     Completion { shell: clap_complete::Shell },
     /// Prints the manual page
-    Man,
-    /// Prints the version
+    Man {
+        /// Write a page for each command into this directory instead
+        #[arg(long)]
+        out_dir: Option<PathBuf>,
+    },
+    /// Prints the versions of stele and of the etcd that it replaces
     Version,
 }
 
 #[derive(Debug, Subcommand)]
 enum SnapshotTool {
     /// Saves the data of a running member to a file
+    #[command(override_usage = "stele snapshot save [OPTIONS] <FILE>")]
     Save(SaveOptions),
     /// Prints what a snapshot file holds
-    Status { files: Vec<PathBuf> },
+    #[command(override_usage = "stele snapshot status [OPTIONS] <FILE>")]
+    Status(SnapshotPath),
     /// Makes the data directory of a new cluster's member from a snapshot file
+    #[command(override_usage = "stele snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreOptions),
 }
 
@@ -161,8 +171,8 @@ impl Tools {
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
         match self.tool {
             Tool::Snapshot(SnapshotTool::Save(options)) => options.run(),
-            Tool::Snapshot(SnapshotTool::Status { files }) => {
-                let path = only_file(&files, "snapshot status")?;
+            Tool::Snapshot(SnapshotTool::Status(path)) => {
+                let path = path.existing("snapshot status")?;
                 let form = form?;
                 let file = SnapshotFile::open(path, false)?;
                 Ok(form.show(&Answer::status(&file.status()?)))
@@ -178,24 +188,41 @@ impl Tools {
             Tool::RestoreRange(options) => options.run(),
             Tool::Defrag { data_dir } => defragment(&data_dir),
             Tool::Completion { shell } => Ok(pages::completion(shell)),
-            Tool::Man => Ok(pages::manual()?),
+            Tool::Man { out_dir: None } => Ok(pages::manual()?),
+            Tool::Man { out_dir: Some(dir) } => match pages::write_manuals(&dir) {
+                Ok(()) => Ok(String::new()),
+                Err(error) => Err(Failure::new(
+                    EXIT_ERROR,
+                    format!("{}: {error}", dir.display()),
+                )),
+            },
             Tool::Version => {
                 let api = SERVER_VERSION.rsplit_once('.').map_or("", |(api, _)| api);
                 Ok(format!(
-                    "etcdutl version: {SERVER_VERSION}\nAPI version: {api}\n"
+                    "etcdutl version: {SERVER_VERSION}\nAPI version: {api}\nstele version: {}\n",
+                    env!("CARGO_PKG_VERSION")
                 ))
             }
         }
     }
 }
 
-pub(super) fn only_file<'f>(files: &'f [PathBuf], tool: &str) -> Result<&'f Path, Failure> {
-    let [file] = files else {
-        let text = format!("{tool} requires exactly one argument");
-        return Err(Failure::new(EXIT_BAD_ARGS, text));
-    };
-    check_exists(file)?;
-    Ok(file)
+// One file. clap accepts any number, so that a wrong number gets etcdutl's error and exit code.
+#[derive(Debug, Args)]
+pub(super) struct SnapshotPath {
+    #[arg(hide = true, value_name = "FILE")]
+    pub(super) files: Vec<PathBuf>,
+}
+
+impl SnapshotPath {
+    pub(super) fn existing(&self, tool: &str) -> Result<&Path, Failure> {
+        let [file] = self.files.as_slice() else {
+            let text = format!("{tool} requires exactly one argument");
+            return Err(Failure::new(EXIT_BAD_ARGS, text));
+        };
+        check_exists(file)?;
+        Ok(file)
+    }
 }
 
 pub(super) fn check_exists(path: &Path) -> Result<(), Failure> {

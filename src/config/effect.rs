@@ -68,7 +68,7 @@ pub(super) fn check(values: &Values, notices: &mut Vec<String>) -> Result<(), Co
         .collect();
     let dropped = FLAGS.iter().filter(|flag| flag.fate == Fate::Dropped);
     let dropped = dropped.filter(|flag| values.is_named(flag));
-    parts.extend(dropped.map(|flag| format!("--{} (long without meaning)", flag.name)));
+    parts.extend(dropped.map(|flag| format!("--{} (obsolete in etcd, ignored)", flag.name)));
     if !parts.is_empty() {
         notices.push(format!(
             "flags accepted without effect: {}",

@@ -72,6 +72,8 @@ const GATES: &[Gate] = &[
     alpha("SetMemberLocalAddr").built(),
     beta("FastLeaseKeepAlive"),
     alpha("PriorityRequest"),
+    // From etcd 3.8. Defragmentation never blocks here.
+    alpha("NonBlockingDefrag"),
     // Only here.
     alpha("AutoPromoteLearners").built(),
 ];
@@ -191,7 +193,8 @@ mod tests {
             on("AllBeta=false, AllAlpha=0, FastLeaseKeepAlive=1").unwrap(),
             ["FastLeaseKeepAlive"]
         );
-        assert_eq!(on("AllAlpha=true,AllBeta=false").unwrap().len(), 9);
+        assert_eq!(on("AllAlpha=true,AllBeta=false").unwrap().len(), 10);
+        assert!(on("NonBlockingDefrag=true").is_ok());
         assert_eq!(
             moved(
                 &resolve(&parse("InitialCorruptCheck=true,CompactHashCheck=true").unwrap())

@@ -185,6 +185,18 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
+/// The flag that a mistyped name most likely means: at most one letter in three differs.
+pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
+    let name = name.to_lowercase();
+    FLAGS
+        .iter()
+        .filter(|flag| flag.group != Old)
+        .map(|flag| (strsim::osa_distance(&name, flag.name), flag))
+        .filter(|(edits, flag)| edits * 3 <= flag.name.len())
+        .min_by_key(|(edits, _)| *edits)
+        .map(|(_, flag)| flag)
+}
+
 /// Makes a key of each row (of `_` none, since nobody reads the value), and the
 /// list of all.
 macro_rules! flags {
@@ -214,7 +226,7 @@ flags! {
     SNAPSHOT_COUNT: u64 = flag("snapshot-count", "10000", Member, "Applied entries between two shortenings of the log.");
     HEARTBEAT_INTERVAL: u64 = flag("heartbeat-interval", "100", Member, "Time between two heartbeats of the leader, in milliseconds.");
     ELECTION_TIMEOUT: u64 = flag("election-timeout", "1000", Member, "Time without heartbeats after which a member stands for election, in milliseconds.");
-    INITIAL_ELECTION_TICK_ADVANCE: bool = flag("initial-election-tick-advance", "true", Member, "Hold the first election early.");
+    INITIAL_ELECTION_TICK_ADVANCE: bool = flag("initial-election-tick-advance", "true", Member, "Shorten the wait before the first election.");
     LISTEN_PEER_URLS: Vec<Url> = flag("listen-peer-urls", "http://localhost:2380", Member, "URLs to accept peers on.");
     LISTEN_CLIENT_URLS: Vec<Url> = flag("listen-client-urls", "http://localhost:2379", Member, "URLs to accept clients on, gRPC and HTTP alike.");
     LISTEN_CLIENT_HTTP_URLS: Vec<Url> = flag("listen-client-http-urls", "", Member, "URLs to accept HTTP clients on; then those of --listen-client-urls speak gRPC only.");
@@ -238,7 +250,7 @@ flags! {
     INITIAL_ADVERTISE_PEER_URLS: Vec<Url> = flag("initial-advertise-peer-urls", "http://localhost:2380", Clustering, "Peer URLs of this member that others are told.");
     INITIAL_CLUSTER: String = flag("initial-cluster", "", Clustering, "Members to bootstrap with, as name=url,... (default ${name}=${initial-advertise-peer-urls}).");
     INITIAL_CLUSTER_STATE: String = flag("initial-cluster-state", "new", Clustering, "Bootstrap a new cluster, or join an existing one.").one_of(&["new", "existing"]);
-    INITIAL_CLUSTER_TOKEN: String = flag("initial-cluster-token", "etcd-cluster", Clustering, "Text that makes this cluster's ids unlike another's.");
+    INITIAL_CLUSTER_TOKEN: String = flag("initial-cluster-token", "etcd-cluster", Clustering, "Token that makes the cluster's ids unique.");
     ADVERTISE_CLIENT_URLS: Vec<Url> = flag("advertise-client-urls", "http://localhost:2379", Clustering, "Client URLs of this member that clients are told.");
     DISCOVERY_SRV: String = flag("discovery-srv", "", Clustering, "DNS domain whose SRV records name the members to bootstrap with.");
     DISCOVERY_SRV_NAME: String = flag("discovery-srv-name", "", Clustering, "Suffix of the services to look up: _etcd-server-ssl-<suffix>._tcp and _etcd-server-<suffix>._tcp.");
@@ -342,10 +354,10 @@ flags! {
     // Only in stele
     STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728", Stele, "Memory for the store's blocks and write buffers, in bytes. Recent events and keys take up to 60 % of it beside; what connections need comes on top.");
     STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824", Stele, "Memory for large answers until their clients have taken them, in bytes. Reads that find no room in time are refused.");
-    STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "From this length on a value is stored once, apart from its key and history.");
+    STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");
     STELE_AUDIT_LOG_CLASSES: Vec<String> = flag("stele-audit-log-classes", "write,auth,admin", Stele, "Which calls to log there, of: read, write, auth (users, roles, logins), admin (members, maintenance).");
-    STELE_AUDIT_LOG_PREFIXES: Vec<String> = flag("stele-audit-log-prefixes", "", Stele, "Of calls about keys, log only those that touch a key which begins so.");
+    STELE_AUDIT_LOG_PREFIXES: Vec<String> = flag("stele-audit-log-prefixes", "", Stele, "Log calls on keys only if a key has one of these prefixes.");
 
     // Names that are gone from etcd 3.7, 3.6 or long before
     _: String = flag("discovery", "", Old, "").refused(DISCOVERY_GONE);

@@ -12,18 +12,13 @@ const WIDTH: usize = 110;
 
 /// What is shown after a command line that could not be read.
 pub fn usage() -> String {
-    "Usage: stele [serve] [flags]\n\nAll flags: stele --help\n".to_owned()
+    "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n".to_owned()
 }
 
 /// All flags in groups, and what they share.
 pub fn help() -> String {
     let mut text = String::from(
-        "stele: a drop-in replacement for etcd, over RocksDB.\n\n\
-         Usage:\n  \
-         stele [serve] [flags]     start a server\n  \
-         stele --version           print the version\n  \
-         stele --help              print this text\n\n\
-         A flag is written with one dash or two, its value after a blank or an equals sign\n\
+        "A server's flag is written with one dash or two, its value after a blank or an equals sign\n\
          (booleans: only after an equals sign). Each flag has an environment variable:\n\
          ETCD_ and its name in upper case, - as _. With --config-file, all options come from\n\
          that file.\n",

@@ -80,6 +80,32 @@ impl Initial {
         &self.peer_urls
     }
 
+    /// The options with which `snapshot restore` makes the member `name`, without those
+    /// that have their default.
+    pub fn restore_options(&self, name: &str) -> Vec<(&'static str, String)> {
+        let urls = texts(&self.peer_urls);
+        let given = [
+            (flags::NAME.flag, name.to_owned()),
+            (flags::INITIAL_ADVERTISE_PEER_URLS.flag, urls.join(",")),
+            (
+                flags::INITIAL_CLUSTER_TOKEN.flag,
+                self.cluster_token.clone(),
+            ),
+        ];
+        let mut options: Vec<_> = given
+            .into_iter()
+            .filter(|(flag, value)| value != flag.default)
+            .map(|(flag, value)| (flag.name, value))
+            .collect();
+        // Unlike a server, the restore does not derive the cluster from name and URLs.
+        if !options.is_empty() || self.cluster.is_some() {
+            let alone: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+            let cluster = self.cluster.clone().unwrap_or_else(|| alone.join(","));
+            options.push((flags::INITIAL_CLUSTER.flag.name, cluster));
+        }
+        options
+    }
+
     /// This member's id in a cluster with this token.
     pub fn member_id(&self, cluster_token: &str) -> u64 {
         ids::member_id(&self.peer_urls, cluster_token)

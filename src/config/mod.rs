@@ -72,6 +72,8 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
+    /// No option names the data directory, so etcd would use `<name>.etcd`.
+    pub has_default_data_dir: bool,
     /// Where the log is, if not in the data directory.
     pub wal_dir: Option<PathBuf>,
     pub initial: Initial,
@@ -151,7 +153,7 @@ pub enum Request {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConfigError {
-    #[error("unknown flag: --{0}")]
+    #[error("unknown flag: --{0}{hint}", hint = did_you_mean(.0))]
     UnknownFlag(String),
     #[error("not a flag: {0}")]
     BadSyntax(String),
@@ -196,6 +198,11 @@ impl ConfigError {
     }
 }
 
+fn did_you_mean(name: &str) -> String {
+    let hint = flags::most_similar(name).map(|flag| format!("; did you mean --{}?", flag.name));
+    hint.unwrap_or_default()
+}
+
 fn invalid<T>(text: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::Invalid(text.into()))
 }
@@ -219,15 +226,12 @@ pub fn read(
     let beyond = bitnami::translate(&mut variables, is_given, &mut notices)?;
     match config_file(&values, &variables) {
         Some(path) => {
-            let is_ignored = |(name, _): &(String, String)| {
-                name.starts_with(flags::VARIABLE_PREFIX) && name != CONFIG_FILE_VARIABLE
-            };
-            if values.len() > usize::from(values.is_given(flags::CONFIG_FILE))
-                || variables.iter().any(is_ignored)
-            {
+            let ignored = ignored_beside_file(&values, &variables);
+            if !ignored.is_empty() {
                 notices.push(format!(
-                    "options come from {} alone; other flags and environment variables are ignored",
-                    path.display()
+                    "options come from {} alone; other flags and environment variables are ignored: {}",
+                    path.display(),
+                    ignored.join(", ")
                 ));
             }
             values = Values::from_file(&path)?;
@@ -241,6 +245,19 @@ pub fn read(
 }
 
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
+
+/// The names of the flags and variables that a configuration file overrides.
+fn ignored_beside_file(values: &Values, variables: &[(String, String)]) -> Vec<String> {
+    let given = flags::FLAGS
+        .iter()
+        .filter(|flag| values.is_named(flag) && flag.name != flags::CONFIG_FILE.flag.name)
+        .map(|flag| format!("--{}", flag.name));
+    let variables = variables
+        .iter()
+        .map(|(name, _)| name.clone())
+        .filter(|name| name.starts_with(flags::VARIABLE_PREFIX) && name != CONFIG_FILE_VARIABLE);
+    given.chain(variables).collect()
+}
 
 /// The configuration file; a flag comes before the variable.
 fn config_file(values: &Values, variables: &[(String, String)]) -> Option<PathBuf> {
@@ -259,6 +276,7 @@ impl Config {
         let listen = listening::listen(values)?;
         let name = values.get(flags::NAME);
         let data_dir = path(values, flags::DATA_DIR);
+        let has_default_data_dir = data_dir.is_none();
         let data_dir = data_dir.unwrap_or_else(|| format!("{name}.stele").into());
         let self_made = tls::self_made(values, &listen, &data_dir, &mut notices)?;
         let tls = tls::settings(values, &listen, &self_made, &mut notices)?;
@@ -268,6 +286,7 @@ impl Config {
         let initial = Initial::from_values(values)?;
         Ok(Config {
             data_dir,
+            has_default_data_dir,
             wal_dir: path(values, flags::WAL_DIR),
             peer_local_address: initial::local_address(&features, &initial, &mut notices),
             initial,

@@ -165,11 +165,6 @@ impl Values {
         gates
     }
 
-    /// How many options were given.
-    pub(super) fn len(&self) -> usize {
-        self.given.len()
-    }
-
     pub(super) fn is_from_file(&self) -> bool {
         self.is_from_file
     }

@@ -198,7 +198,12 @@ fn flags_are_written_as_in_go() {
 #[test]
 fn command_lines_that_cannot_be_read_show_the_usage() {
     for (args, text) in [
-        ("--nmae a", "unknown flag: --nmae"),
+        ("--nmae a", "unknown flag: --nmae; did you mean --name?"),
+        (
+            "--DATA_DIR a",
+            "unknown flag: --DATA_DIR; did you mean --data-dir?",
+        ),
+        ("--colour a", "unknown flag: --colour"),
         ("---name a", "not a flag: ---name"),
         ("-=a", "not a flag: -=a"),
         ("--name", "flag needs a value: --name"),
@@ -456,7 +461,7 @@ fn options_without_effect_are_named_in_one_line() {
             "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
             "flags accepted without effect: --max-wals (the log is shortened as soon as its entries \
              are in the store), --downgrade-check-time (there are no downgrades yet), --snapshot \
-             (long without meaning), --proxy (long without meaning)"
+             (obsolete in etcd, ignored), --proxy (obsolete in etcd, ignored)"
         ]
     );
 }
@@ -695,11 +700,11 @@ fn with_a_file_other_options_are_ignored_but_said_to_be() {
     file.write_all(b"name: from-file").unwrap();
     let path = file.path().to_str().unwrap();
     let variables = [("ETCD_CONFIG_FILE", path), ("ETCD_NAME", "variable")];
-    let config = config_with("--name flag", &variables);
+    let config = config_with("--name flag --data-dir new", &variables);
     assert_eq!(config.name, "from-file");
     assert_eq!(config.notices.len(), 1);
     assert!(
-        config.notices[0].contains("are ignored"),
+        config.notices[0].ends_with("are ignored: --name, --data-dir, ETCD_NAME"),
         "{:?}",
         config.notices
     );

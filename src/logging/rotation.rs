@@ -87,14 +87,20 @@ impl RotatingFile {
         let (path, rotation) = (self.path.clone(), self.rotation.clone());
         let is_clearing = Arc::clone(&self.is_clearing);
         let clearing = move || {
-            // Logging what is wrong with the log would come back here.
+            // Logging what is wrong with the log would come back here. `eprintln!` would
+            // panic if stderr is closed, and `is_clearing` would stay set.
             if let Err(error) = clear(&path, &rotation) {
-                eprintln!("cannot clear old log files of {}: {error}", path.display());
+                let path = path.display();
+                let _ = writeln!(
+                    io::stderr(),
+                    "cannot clear old log files of {path}: {error}"
+                );
             }
             is_clearing.store(false, Ordering::Release);
         };
         let thread = std::thread::Builder::new().name("stele-logs".to_owned());
-        thread.spawn(clearing).map(drop)
+        let spawned = thread.spawn(clearing).map(drop);
+        spawned.inspect_err(|_| self.is_clearing.store(false, Ordering::Release))
     }
 }
 

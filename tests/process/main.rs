@@ -7,11 +7,12 @@
 //! |---|---|---|
 //! | STELE_PROCESS_STOPS | how often a member is stopped under load, each in turn | 3 |
 //! | STELE_PROCESS_SUBJECT | `etcd`: stop members of real etcd, which tests the test | `stele` |
-//! | STELE_COMPAT | compare metrics with those of real etcd (STELE_REFERENCE_ETCD) | unset: not |
 
 // `pub` marks what a file offers to the others; there is no public interface.
 #![allow(unreachable_pub)]
 
+mod command_line;
+mod first_start;
 mod metrics;
 mod start;
 mod stop;

@@ -36,15 +36,15 @@ const TXN_BYTES: usize = 500_000;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RestoreRangeOptions {
-    /// What the keys begin with; '' for all
+    /// Prefix of the keys; '' for all
     prefix: OsString,
-    /// They become what they were then
+    /// The revision to reset them to
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     revision: i64,
     /// Only say what would be done
     #[arg(long, action = ArgAction::SetTrue)]
     dry_run: bool,
-    /// Also keys that somebody changes meanwhile
+    /// Also reset keys that a client changes meanwhile
     #[arg(long, action = ArgAction::SetTrue)]
     overwrite: bool,
     #[command(flatten)]

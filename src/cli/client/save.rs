@@ -13,14 +13,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::{ClientOptions, Link, status_text};
 use crate::cli::progress::Progress;
-use crate::cli::tools::{EXIT_BAD_ARGS, Failure};
+use crate::cli::tools::{EXIT_BAD_ARGS, Failure, SnapshotPath};
 use crate::proto::client::etcdserverpb::SnapshotRequest;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::snapshot::CHECKSUM_LEN;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SaveOptions {
-    files: Vec<PathBuf>,
+    #[command(flatten)]
+    path: SnapshotPath,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -28,7 +29,7 @@ pub(in crate::cli) struct SaveOptions {
 impl SaveOptions {
     /// Returns what is to be printed.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
-        let [path] = self.files.as_slice() else {
+        let [path] = self.path.files.as_slice() else {
             let text = "snapshot save expects one argument <filename>";
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         };

@@ -38,21 +38,22 @@ pub(super) struct InspectOptions {
 enum View {
     /// Lists the keys
     List {
-        /// Only those that begin with this
+        /// Only keys with this prefix
         prefix: Option<OsString>,
-        /// As of then; 0: now
+        /// At this revision; 0: the current one
         #[arg(long, default_value_t = 0)]
         revision: i64,
     },
-    /// Shows all that is known of one key
+    /// Shows every stored version of one key
     History { key: OsString },
     /// Lists the keys that differ between two revisions
     Diff {
-        /// Only those that begin with this
+        /// Only keys with this prefix
         prefix: Option<OsString>,
+        /// The older revision
         #[arg(long)]
         from: i64,
-        /// 0: now
+        /// The newer revision; 0: the current one
         #[arg(long, default_value_t = 0)]
         to: i64,
     },

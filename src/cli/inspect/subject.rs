@@ -111,6 +111,10 @@ impl Subject {
         };
         let checked = store.check();
         let mut problems: Vec<String> = checked.problems.iter().map(ToString::to_string).collect();
+        // Finds keys that are attached to a missing lease.
+        if let Err(problem) = crate::lease::table::Table::open(&**engine) {
+            problems.push(problem.to_string());
+        }
         match Contents::read(&store.changes()?) {
             Err(problem) => problems.push(problem.to_string()),
             Ok(contents) => {

@@ -1,0 +1,96 @@
+//! The command line as a person uses it: help, versions, manual pages, errors.
+
+use std::process::Command;
+
+use crate::support::process::Program;
+
+/// The exit code, and stdout followed by stderr.
+pub fn output_of(command: &mut Command) -> (i32, String) {
+    let output = command.output().expect("the program starts");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().expect("no signal"), text)
+}
+
+fn stele(line: &str) -> (i32, String) {
+    output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
+}
+
+const COMMANDS: [&str; 11] = [
+    "snapshot",
+    "snapshot save",
+    "snapshot status",
+    "snapshot restore",
+    "hashkv",
+    "inspect",
+    "restore-range",
+    "defrag",
+    "completion",
+    "man",
+    "version",
+];
+
+#[test]
+fn every_command_has_help_and_a_manual_page() {
+    let (code, overview) = stele("--help");
+    assert_eq!(code, 0);
+    for line in ["help", "help serve", "serve -h"] {
+        assert_eq!(stele(line), (0, overview.clone()), "{line}");
+    }
+    let pages = tempfile::tempdir().unwrap();
+    let written = stele(&format!("man --out-dir {}", pages.path().display()));
+    assert_eq!(written, (0, String::new()));
+    for command in COMMANDS {
+        let first = command.split(' ').next().unwrap();
+        assert!(overview.contains(&format!("\n  {first} ")), "{command}");
+        let (code, help) = stele(&format!("help {command}"));
+        assert!(
+            code == 0 && help.contains(&format!(" {command} ")),
+            "{help}"
+        );
+        assert!(!help.contains("FILES"), "{help}");
+        let page = format!("stele-{}.1", command.replace(' ', "-"));
+        assert!(pages.path().join(&page).exists(), "{page}");
+    }
+    assert_eq!(stele("snapshot help save"), stele("help snapshot save"));
+}
+
+#[test]
+fn both_versions_are_printed() {
+    for line in ["version", "--version"] {
+        let text = stele(line).1.to_lowercase();
+        assert!(text.contains(stele::node::SERVER_VERSION), "{text}");
+        let own = format!("\nstele version: {}\n", env!("CARGO_PKG_VERSION"));
+        assert!(text.ends_with(&own), "{text}");
+    }
+}
+
+#[test]
+fn mistyped_flags_get_a_suggestion() {
+    for line in ["--data-dri x", "defrag --data-dri x"] {
+        let (code, text) = stele(line);
+        let hint = text.split("Usage").next().unwrap();
+        assert!(code != 0 && hint.contains("--data-dir"), "{text}");
+    }
+}
+
+#[test]
+fn etcds_proxies_get_a_one_line_answer() {
+    for name in ["grpc-proxy", "gateway"] {
+        let (code, text) = stele(&format!("{name} start --endpoints=a:1"));
+        assert_eq!((code, text.lines().count()), (1, 1), "{text}");
+        assert!(text.starts_with(&format!("stele has no {name}")), "{text}");
+    }
+}
+
+#[test]
+fn errors_are_plain_text_on_a_terminal_and_json_elsewhere() {
+    // script(1) runs the command on a pseudo-terminal.
+    let mut script = Command::new("script");
+    script.args(["-qec", r#""$STELE" --log-level=loud"#, "/dev/null"]);
+    let (code, text) = output_of(script.env("STELE", Program::Stele.path()));
+    assert_eq!(code, 1);
+    let plain = "stele: cannot start\r\n  error: --log-level is \"loud\"";
+    assert!(text.contains(plain), "{text}");
+    let (_, text) = stele("--log-level=loud");
+    assert!(text.starts_with(r#"{"level":"fatal""#), "{text}");
+}
