@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 
+use crate::history;
 use crate::keys::{KeySpace, random_value};
 use crate::load::{BATCH, all_of};
 use crate::measure::{Client, Sample, Timing, closed_loop, repeat};
@@ -23,6 +24,10 @@ pub enum List {
     Page,
     /// Page after page of a revision that is no longer the current one.
     PinnedPages,
+    /// Every page once, at a revision after which another key changed so many times.
+    OldPages {
+        revisions: usize,
+    },
     Count,
     /// All keys in one answer.
     Whole,
@@ -33,6 +38,10 @@ pub enum List {
 pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) -> Sample {
     let pinned = match list {
         List::PinnedPages => pin(target).await,
+        List::OldPages { revisions } => {
+            history::fill_hot_key(target, revisions).await;
+            target.loaded_revision
+        }
         _ => 0,
     };
     let space = Arc::new(target.keys.clone());
@@ -56,6 +65,13 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
             // Whole data sets take as long as they take.
             let client = clients.pop().expect("there is a client");
             repeat(client, WHOLE_COUNT, target.processes()).await
+        }
+        List::OldPages { .. } => {
+            let client = ListClient {
+                next: 0,
+                ..clients.pop().expect("there is a client")
+            };
+            repeat(client, space.len() / PAGE, target.processes()).await
         }
         List::Page | List::PinnedPages | List::Count => {
             closed_loop(clients, timing, target.processes()).await
@@ -110,7 +126,7 @@ impl Client for ListClient {
                 let first = self.random.random_range(0..self.space.len());
                 self.page(first, 0).await;
             }
-            List::PinnedPages => {
+            List::PinnedPages | List::OldPages { .. } => {
                 let first = self.next;
                 let listed = self.page(first, self.pinned).await;
                 self.next = (first + listed) % self.space.len();

@@ -26,7 +26,9 @@ mod crowd;
 mod deletion;
 mod elections;
 mod fairness;
+mod history;
 mod keys;
+mod large_calls;
 mod leases;
 mod limit;
 mod lists;
@@ -83,7 +85,7 @@ fn measure(options: &Options) -> ExitCode {
     }
     if options.targets.contains(&Kind::Etcd) && report::etcd_version().is_none() {
         eprintln!(
-            "cannot run etcd: name it in STELE_REFERENCE_ETCD (`make reference` builds it), \
+            "cannot run etcd: name it in STELE_REFERENCE_ETCD (`make etcd` builds it), \
              or leave it out with --target limit,stele"
         );
         return ExitCode::FAILURE;

@@ -11,7 +11,7 @@ use lexopt::prelude::{Long, Short, ValueExt as _};
 use crate::target::Kind;
 
 pub const USAGE: &str = "\
-usage: cargo bench --bench load -- [options]
+usage: make bench OPTIONS='...'
 
   --quick            one short round with small data sets, under 5 minutes
   --scale            only what needs 10 million keys (etcd and stele)
@@ -163,7 +163,7 @@ fn kinds(list: &str) -> Result<Vec<Kind>, String> {
     Ok(kinds)
 }
 
-/// Cargo's target folder: this binary lies in `<target>/release/deps`.
+/// Cargo's target folder: this binary is in `<target>/<profile>/deps`.
 fn target_folder() -> PathBuf {
     std::env::current_exe()
         .ok()

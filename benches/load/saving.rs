@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use crate::measure::{Running, Sample, Timing};
 use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
+use crate::wire::Wire;
 
 pub async fn run(target: &Target, writers: usize, timing: Timing) -> Sample {
     let put = Point::Put {
@@ -15,7 +16,18 @@ pub async fn run(target: &Target, writers: usize, timing: Timing) -> Sample {
     let running = Running::begin(clients(target, put, writers));
     sleep(timing.warm_up).await;
     let interval = running.measure(target.processes());
-    let mut pieces = target.wire().snapshot().await;
+    let saved_bytes = download(&mut target.wire()).await;
+    let ended = interval.end();
+    let rate = saved_bytes as f64 / 1e6 / ended.seconds();
+    ended
+        .sample(&running.finish().await)
+        .with("saved_mb", saved_bytes as f64 / 1e6)
+        .with("saved_mb_per_s", rate)
+}
+
+/// Reads a snapshot to its end and returns its size in bytes.
+pub async fn download(wire: &mut Wire) -> usize {
+    let mut pieces = wire.snapshot().await;
     let mut saved_bytes = 0;
     loop {
         match pieces.message().await {
@@ -25,10 +37,5 @@ pub async fn run(target: &Target, writers: usize, timing: Timing) -> Sample {
         }
     }
     assert!(saved_bytes > 0, "there was something to save");
-    let ended = interval.end();
-    let rate = saved_bytes as f64 / 1e6 / ended.seconds();
-    ended
-        .sample(&running.finish().await)
-        .with("saved_mb", saved_bytes as f64 / 1e6)
-        .with("saved_mb_per_s", rate)
+    saved_bytes
 }

@@ -7,6 +7,7 @@
 //! [`crate::target::connections`] says.
 
 mod cluster;
+mod costs;
 mod ranges;
 
 use serde::Serialize;
@@ -18,7 +19,9 @@ use crate::crowd;
 use crate::deletion::{self, By, Deletion};
 use crate::elections;
 use crate::fairness::{self, Neighbour};
+use crate::history::{self, Scan};
 use crate::keys::short;
+use crate::large_calls::{self, LargeCall};
 use crate::leases::{self, LeaseWork};
 use crate::lists::{self, List};
 use crate::measure::{Sample, Timing};
@@ -87,7 +90,12 @@ pub enum Work {
     },
     Deletion(Deletion),
     Lease(LeaseWork),
+    FirstVersion {
+        versions: usize,
+    },
+    Scan(Scan),
     Beside(Neighbour),
+    BesideLargeCalls(LargeCall),
     BesideCrowd {
         listing: usize,
     },
@@ -122,6 +130,10 @@ pub fn suites(options: &Options) -> Vec<Suite> {
             leases(sizes),
             accounts(sizes),
             ranges::large(sizes),
+            costs::large_calls(sizes),
+            costs::old_revisions(sizes),
+            costs::scans(sizes.large),
+            costs::scans(2 * sizes.large),
         ],
         Mode::Scale => vec![ranges::scale(sizes)],
     }
@@ -351,6 +363,9 @@ impl Scenario {
             }
             Work::Deletion(deletion) => deletion::run(target, deletion).await,
             Work::Lease(work) => leases::run(target, work, clients, timing).await,
+            Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
+            Work::Scan(scan) => history::scan_after_compaction(target, scan).await,
+            Work::BesideLargeCalls(call) => large_calls::run(target, call).await,
             Work::Beside(neighbour) => fairness::run(target, neighbour, clients, timing).await,
             Work::BesideCrowd { listing } => crowd::run(target, listing, timing).await,
             Work::Authorised(point) => accounts::run(target, point, clients, timing).await,

@@ -49,6 +49,14 @@ impl Wire {
         self
     }
 
+    /// The same connection, with compressed requests and responses.
+    #[must_use]
+    pub fn with_gzip(mut self) -> Wire {
+        let gzip = tonic::codec::CompressionEncoding::Gzip;
+        self.grpc = self.grpc.send_compressed(gzip).accept_compressed(gzip);
+        self
+    }
+
     pub async fn range(&mut self, request: RangeRequest) -> RangeResponse {
         self.unary("/etcdserverpb.KV/Range", request).await
     }

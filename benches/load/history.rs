@@ -1,0 +1,105 @@
+//! Calls whose cost must not grow with the history: a get of a key's first version, and
+//! HashKV and a snapshot after a compaction.
+
+use bytes::Bytes;
+use stele::proto::etcdserverpb::{
+    CompactionRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest,
+};
+use tokio::task::JoinSet;
+
+use crate::measure::{Client, Sample, repeat};
+use crate::saving;
+use crate::target::Target;
+use crate::wire::{Wire, decode_record, revision};
+
+/// Outside of the data set.
+const HOT_KEY: Bytes = Bytes::from_static(b"/registry/leases/hot");
+
+/// Enough clients for large group commits.
+const WRITERS: usize = 1000;
+
+/// A fixed number of gets, since a slow one takes longer than a round.
+const GETS: usize = 10;
+
+fn put_hot_key() -> PutRequest {
+    PutRequest {
+        key: HOT_KEY,
+        value: "value".into(),
+        ..PutRequest::default()
+    }
+}
+
+/// Puts one key until it has at least `versions` versions. Returns a get of the first one.
+pub async fn fill_hot_key(target: &Target, versions: usize) -> RangeRequest {
+    let mut wire = target.wire();
+    wire.put(put_hot_key()).await;
+    let get = RangeRequest {
+        key: HOT_KEY,
+        ..RangeRequest::default()
+    };
+    let record = decode_record(&wire.range(get.clone()).await.kvs[0]);
+    let missing = versions.saturating_sub(record.version as usize);
+    let mut writers = JoinSet::new();
+    for mut wire in target.wires(WRITERS) {
+        writers.spawn(async move {
+            for _ in 0..missing.div_ceil(WRITERS) {
+                wire.put(put_hot_key()).await;
+            }
+        });
+    }
+    writers.join_all().await;
+    RangeRequest {
+        revision: record.create_revision,
+        ..get
+    }
+}
+
+pub async fn get_first_version(target: &Target, versions: usize) -> Sample {
+    let get = fill_hot_key(target, versions).await;
+    repeat(FirstVersion(target.wire(), get), GETS, target.processes()).await
+}
+
+struct FirstVersion(Wire, RangeRequest);
+
+impl Client for FirstVersion {
+    async fn operation(&mut self) {
+        let response = self.0.range(self.1.clone()).await;
+        assert_eq!(decode_record(&response.kvs[0]).version, 1);
+    }
+}
+
+/// A call that reads the whole store.
+#[derive(Clone, Copy, Debug)]
+pub enum Scan {
+    HashKv,
+    Snapshot,
+}
+
+/// Compacts the whole history, then measures one scan.
+pub async fn scan_after_compaction(target: &Target, scan: Scan) -> Sample {
+    let mut wire = target.wire();
+    let revision = revision(wire.put(put_hot_key()).await.header.as_ref());
+    wire.compact(CompactionRequest {
+        revision,
+        physical: true,
+    })
+    .await;
+    // etcd remembers the hash of the compacted revision.
+    wire.put(put_hot_key()).await;
+    repeat(Scanner(wire, scan), 1, target.processes()).await
+}
+
+struct Scanner(Wire, Scan);
+
+impl Client for Scanner {
+    async fn operation(&mut self) {
+        match self.1 {
+            Scan::HashKv => {
+                let path = "/etcdserverpb.Maintenance/HashKV";
+                let hash: HashKvResponse = self.0.unary(path, HashKvRequest::default()).await;
+                assert!(hash.compact_revision > 0, "the store is compacted");
+            }
+            Scan::Snapshot => _ = saving::download(&mut self.0).await,
+        }
+    }
+}

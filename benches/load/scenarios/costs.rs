@@ -1,0 +1,75 @@
+//! Calls at a size that unit tests do not reach: long histories, scans of the whole store,
+//! and large calls beside a client that puts.
+
+use super::{Step, Suite, Work, load, scenario};
+use crate::history::Scan;
+use crate::keys::short;
+use crate::large_calls::{CALLERS, LargeCall};
+use crate::lists::List;
+use crate::sizes::Sizes;
+
+fn put_beside(name: &str, call: LargeCall) -> Step {
+    let name = format!("slowest-put-beside-{CALLERS}-{name}/1");
+    scenario(name, Work::BesideLargeCalls(call), 1)
+        .by_p99()
+        .once()
+}
+
+pub fn large_calls(sizes: Sizes) -> Suite {
+    Suite {
+        name: "large calls",
+        members: 1,
+        keys: sizes.small,
+        steps: vec![
+            put_beside("gzip-lists", LargeCall::GzipList),
+            put_beside("read-txns", LargeCall::ReadTxn),
+            put_beside("json-bodies", LargeCall::JsonBody),
+            put_beside("lease-keys", LargeCall::LeaseKeys),
+        ],
+    }
+}
+
+pub fn old_revisions(sizes: Sizes) -> Suite {
+    let versions = sizes.history;
+    let (keys, many) = (short(sizes.points), short(versions));
+    let pages = Work::List(List::OldPages {
+        revisions: versions,
+    });
+    Suite {
+        name: "old revisions",
+        members: 1,
+        keys: sizes.points,
+        steps: vec![
+            load(format!("load-before-history-{keys}"), 1),
+            scenario(
+                format!("get-first-of-{many}-versions/1"),
+                Work::FirstVersion { versions },
+                1,
+            ),
+            scenario(
+                format!("pages-of-{keys}-after-{many}-revisions/1"),
+                pages,
+                1,
+            )
+            .once(),
+            put_beside("old-revisions", LargeCall::OldRevision { versions }),
+        ],
+    }
+}
+
+pub fn scans(keys: usize) -> Suite {
+    let scan = |name: &str, scan| {
+        let name = format!("{name}-of-{}-compacted", short(keys));
+        scenario(name, Work::Scan(scan), 1)
+    };
+    Suite {
+        name: "scans of the whole store",
+        members: 1,
+        keys,
+        steps: vec![
+            load(format!("load-for-scans-{}", short(keys)), 1),
+            scan("hashkv", Scan::HashKv),
+            scan("snapshot", Scan::Snapshot),
+        ],
+    }
+}
