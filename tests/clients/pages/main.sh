@@ -62,8 +62,12 @@ run_page() {
         s/\b2379\b/$first/g; s/\b2380\b/$((first + 1))/g" "$docs/$page.md")
 }
 
+# A job of the reader: the pages must neither stop it nor wait for it.
+sleep infinity &
+other_job=$!
 for page in backup moving quorum-lost; do
     run_page "$page"
 done
+kill $other_job
 ((passed > 0))
 echo "pages: $passed steps passed"

@@ -12,6 +12,10 @@ export ETCDCTL_ENDPOINTS=$endpoint
 # The members of a tour that has failed.
 trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
 
+# A job of the reader: the tours must neither stop it nor wait for it.
+sleep infinity &
+other_job=$!
+
 kind='' block='' commands='' in_tour=false
 while IFS= read -r line; do
     case $line in
@@ -21,7 +25,7 @@ while IFS= read -r line; do
     '```')
         if $in_tour && [[ $kind == sh ]]; then
             commands=${block//localhost:2379/$endpoint}
-            commands=${commands//target\/release\/stele/$STELE_SERVER}
+            commands=${commands//stele --name/$STELE_SERVER --name}
         elif $in_tour && [[ $kind == text ]]; then
             # In this shell, not in a subshell: a later block uses the variables of an earlier one.
             output=$(mktemp)
@@ -42,5 +46,6 @@ while IFS= read -r line; do
     *) [[ -z $kind ]] || block+=$line$'\n' ;;
     esac
 done < <(cat "${pages[@]}")
+kill $other_job
 ((passed > 0))
 echo "the tours: $passed steps passed"
