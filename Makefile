@@ -9,8 +9,8 @@ endif
 target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
-clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni browser rust \
-    java javascript protoloader examples coredns \
+clients := etcdctl grpcurl tours pages cluster alerts full-disk go go35 streams python targets etcd3gw patroni \
+    browser rust java javascript protoloader examples coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
@@ -18,6 +18,8 @@ cargo := scripts/cargo.sh
 cargo_flags := --profile quick --locked
 # Lets the crash tests stop the process at named points.
 test_features := --features failpoints
+# For `stele --version`.
+git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
 load := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd \
     $(cargo) bench $(cargo_flags) $(test_features) --bench load
@@ -28,15 +30,34 @@ help: ## these lines
 
 .PHONY: run
 run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.stele
-	$(cargo) build $(cargo_flags) --bin stele
-	$(target)/quick/stele --data-dir ./default.stele
+	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
+	'$(target)/quick/stele'
 
 .PHONY: server
 server: prerequisites ## build the server as users get it: release/stele in the target directory
-	$(cargo) build --release --locked --bin stele
+	$(git_sha) $(cargo) build --release --locked --bin stele
+
+# Builds only if there is no server yet: after `make server`, `sudo make install` needs no Rust.
+.PHONY: install
+install: ## install the server below DESTDIR and PREFIX (/usr/local)
+	@[[ -x '$(server)' ]] || $(MAKE) server
+	scripts/install.sh '$(server)'
+
+.PHONY: dist
+dist: server ## a tar archive, a .deb, an SBOM and checksums, in dist/ of the target directory
+	rm -rf '$(target)/dist'
+	scripts/dist.sh '$(server)' '$(target)/dist'
+
+.PHONY: dist-test
+dist-test: dist ## check these files and `make install`
+	tests/package/files.sh '$(target)/dist'
+
+.PHONY: deb-test
+deb-test: dist ## as root: install, run and remove the .deb in a new Debian with systemd
+	tests/package/debian.sh '$(target)'/dist/*.deb
 
 .PHONY: prerequisites
-prerequisites: ## install what building needs and is missing
+prerequisites: ## install missing compilers and build RocksDB, once
 	@scripts/install-build.sh
 	@$(cargo) --version
 
@@ -45,11 +66,15 @@ test: prerequisites ## every Rust test: no network, no etcd
 	STELE_ROBUSTNESS=short $(cargo) test $(cargo_flags) $(test_features)
 
 .PHONY: reference
-reference: ## real etcd, etcdctl, etcdutl, grpcurl; needs Go, or installs it
-	@go=$$(scripts/install-compat.sh); PATH="$$go:$$PATH" scripts/build-reference.sh $(reference)
+reference: ## etcdctl and grpcurl, in reference/ of the target directory; installs Go if needed
+	@scripts/build-reference.sh $(reference) etcdctl grpcurl
+
+.PHONY: etcd
+etcd: ## the same with real etcd, etcdutl and etcd's load generator, for tests and benchmarks
+	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server reference ## the scripts against real etcd, 52,000 random requests beside it, real clients
+compat: server etcd ## the scripts against real etcd, 52,000 random requests beside it, real clients
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    $(cargo) test $(cargo_flags) $(test_features) --test it
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
@@ -61,7 +86,7 @@ compat: server reference ## the scripts against real etcd, 52,000 random request
 	    STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --nocapture
+	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --include-ignored --nocapture
 	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --nocapture
 	go=$$(scripts/install-compat.sh); \
@@ -77,13 +102,13 @@ compat-page: prerequisites ## write COMPAT.md: what is the same as etcd's, what 
 	STELE_WRITE_COMPAT=1 $(cargo) test $(cargo_flags) $(test_features) --test it the_page_on_compatibility
 
 .PHONY: diff
-diff: reference ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
+diff: etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
 	@STELE_REFERENCE=$(reference) CARGO_TARGET_DIR=$(target) scripts/diff.sh '$(REQ)'
 
 .PHONY: etcd-tests
-etcd-tests: prerequisites reference ## etcd's own suites with stele in etcd's place, an hour and more; STELE_ETCD_TESTS='TestKV' for some
+etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, an hour and more; STELE_ETCD_TESTS='TestKV' for some
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(cargo) build $(cargo_flags) $(test_features) --bin stele
-	@go=$$(scripts/install-compat.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
+	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
 	    STELE_BINARY=$${STELE_BINARY:-$(target)/quick/stele} scripts/etcd-tests.sh $(reference)
 
 .PHONY: robustness
@@ -92,27 +117,28 @@ robustness: prerequisites ## clusters of real processes under faults; STELE_ROBU
 	    $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --nocapture --test-threads 1
 
 .PHONY: bench
-bench: server reference ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes
-	$(load)
+bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes
+	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: server reference ## the same with small data and short rounds: under 5 minutes
+bench-quick: server etcd ## the same with small data and short rounds: under 5 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale
-bench-scale: server reference ## what ten million keys do to memory, lists and restarts
+bench-scale: server etcd ## what ten million keys do to memory, lists and restarts
 	$(load) -- --scale
 
 .PHONY: bench-cluster
-bench-cluster: server reference ## three members of etcd and of stele: puts, gets, how soon after the leader's end
+bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, how soon after the leader's end
 	$(load) -- --cluster
 
 .PHONY: bench-etcd
-bench-etcd: server reference ## etcd's own load generator on etcd and on stele: 15 minutes
+bench-etcd: server etcd ## etcd's own load generator on etcd and on stele: 15 minutes
 	scripts/etcd-benchmark.sh $(reference) $(server)
 
 .PHONY: lint
-lint: prerequisites ## formatting, clippy and rustdoc, warnings denied
+lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
+	scripts/lint-scripts.sh $(target)/tools
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(test_features) --all-targets -- -D warnings
@@ -129,7 +155,7 @@ docker-test: server ## the image and docker/single.yaml, on a base image made he
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
 .PHONY: chart
-chart: server reference ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
+chart: server etcd ## docker/helm/etcd, rendered by Helm and run as processes; compiles Helm
 	go=$$(scripts/install-compat.sh); \
 	CARGO_TARGET_DIR=$(target) PATH="$(reference):$$go:$$PATH" tests/clients/run.sh chart
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds real etcd, etcdctl, etcdutl, etcd's load generator and grpcurl at the versions
-# of tests/reference/go.mod into the given directory.
+# Builds tools at the versions of tests/reference/go.mod. Installs Go if it is missing.
+#
+#   scripts/build-reference.sh DIRECTORY [etcd|etcdctl|etcdutl|benchmark|grpcurl]...    default: all
 #
 # `go install package@version` refuses modules with replace directives, which
 # etcd has; a module that requires them does not see those.
@@ -9,6 +10,7 @@ repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 into=${1:?the directory to build into}
 mkdir -p "$into"
 into=$(cd "$into" && pwd)
+go=$("$repository/scripts/install-go.sh")
 cd "$repository/tests/reference"
 
 declare -A packages=(
@@ -18,8 +20,9 @@ declare -A packages=(
     [benchmark]=go.etcd.io/etcd/v3/tools/benchmark
     [grpcurl]=github.com/fullstorydev/grpcurl/cmd/grpcurl
 )
-for name in "${!packages[@]}"; do
-    CGO_ENABLED=0 go build -mod=readonly -trimpath -o "$into/$name" "${packages[$name]}"
+names=("${@:2}")
+((${#names[@]} > 0)) || names=("${!packages[@]}")
+for name in "${names[@]}"; do
+    echo "Building $into/$name"
+    CGO_ENABLED=0 "$go/go" build -mod=readonly -trimpath -o "$into/$name" "${packages[$name]}"
 done
-version=$("$into/etcd" --version)
-echo "${version%%$'\n'*}"

@@ -16,9 +16,9 @@ UNITS=8
 UNIT_MEMORY_KB=1500000
 # Optional parts that stele never calls. A call to one of them fails at link time.
 UNUSED='^(tools/|test_util/transaction|table/sst_file_dumper|db/(experimental|repair)|utilities/('
-UNUSED+='agg_merge|backup|blob_db|cache_dump|cassandra|counted_fs|debug|env_mirror|fault_injection|'
+UNUSED+='agg_merge|backup|blob_db|cache_dump|cassandra|debug|env_mirror|fault_injection|'
 UNUSED+='leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run|'
-UNUSED+='transactions/(lock|optimistic|pessimistic|transaction_|write_)|trie_index|ttl))'
+UNUSED+='transactions/(lock|optimistic|pessimistic|transaction_|write_)))'
 
 read -ra compiler <<<"${CXX:-c++}"
 machine=$("${compiler[@]}" -dumpmachine)

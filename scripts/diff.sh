@@ -8,12 +8,12 @@
 # A request is a method with its message in JSON, an HTTP method with a path (and a body), or
 # what etcdctl takes. Several stand between semicolons with a blank on each side. Both servers
 # begin empty. STELE_REFERENCE is the directory with etcd, etcdctl and grpcurl (`make
-# reference`), STELE_SERVER another build of stele than target/release/stele.
+# etcd`), STELE_SERVER another build of stele than target/quick/stele.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$repository/target}
 reference=${STELE_REFERENCE:-$target/reference}
-stele=${STELE_SERVER:-$target/release/stele}
+stele=${STELE_SERVER:-$target/quick/stele}
 requests=${1:?a request: see the head of scripts/diff.sh}
 [[ -x $stele ]] || { echo "diff.sh: there is no server at $stele (make run builds it)" >&2 && exit 1; }
 scratch=$(mktemp -d)

@@ -2,7 +2,7 @@
 # etcd's own load generator (tools/benchmark of its repository) on etcd and on stele:
 # figures that do not come from a generator of ours.
 #
-#   scripts/etcd-benchmark.sh REFERENCE STELE    the directory of `make reference`, a binary
+#   scripts/etcd-benchmark.sh REFERENCE STELE    the directory of `make etcd`, a binary
 #
 # The servers have the same flags and take turns; the table has the medians. STELE_ROUNDS
 # (default 3) is how often each scenario runs on each, STELE_ONLY an extended regular

@@ -3,7 +3,7 @@
 # go.etcd.io/etcd/tests/v3, at the version of tests/reference) with stele standing
 # where they look for etcd and for etcdutl; etcdctl is the reference's.
 #
-#   scripts/etcd-tests.sh REFERENCE    the directory of `make reference`
+#   scripts/etcd-tests.sh REFERENCE    the directory of `make etcd`
 #
 # Each test is a process of its own in a network and a process namespace of its own:
 # it reaches nothing but itself, its ports are free, and what it leaves running ends
@@ -197,7 +197,7 @@ judge() {
     printf '%s/%s: %s, %d s\n' "$package" "$test" "$said" $((SECONDS - begun))
 }
 
-[[ -x $server ]] || die "there is no server at $server (cargo build --release makes it)"
+[[ -x $server ]] || die "there is no server at $server (make server builds it)"
 missing=()
 command -v ip >/dev/null || missing+=(iproute2)
 command -v curl >/dev/null || missing+=(curl)

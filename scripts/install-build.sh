@@ -14,18 +14,33 @@ command -v make >/dev/null || packages+=(make)
 # The library is not enough: bindgen also reads the headers that come with clang.
 has_libclang() {
     [[ -n ${LIBCLANG_PATH:-} ]] && return
-    compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null &&
-        compgen -G '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' >/dev/null
+    local folder
+    for folder in /usr/lib/llvm*/lib /usr/lib/llvm/*/lib{,64} /usr/{,local/}lib{,64}; do
+        compgen -G "$folder/libclang[.-][s0-9]*" >/dev/null || continue
+        # Fedora has the library in lib64 and the headers in lib.
+        compgen -G "${folder%64}*/clang/*/include/stddef.h" >/dev/null && return
+    done
+    return 1
 }
 has_libclang || packages+=(libclang-dev)
+if ((${#packages[@]} > 0)) && ! command -v apt-get >/dev/null; then
+    cat >&2 <<END
+Missing here, by Debian's names: ${packages[*]}
+  Fedora, RHEL:  dnf install gcc-c++ make clang-devel
+  openSUSE:      zypper install gcc-c++ make clang-devel
+  Arch:          pacman -S gcc make clang
+If libclang is installed already, set LIBCLANG_PATH to the folder that contains libclang.so.
+END
+    exit 1
+fi
 install_packages "${packages[@]}"
 
 if ! command -v cargo >/dev/null; then
-    echo "There is no Rust here: install Rust $RUST_VERSION or later (rustup, or the packages cargo and rustc)." >&2
+    echo "There is no Rust here: install Rust $RUST_VERSION or later with rustup (https://rustup.rs)." >&2
     exit 1
 fi
 have=$(rustc --version | cut -d ' ' -f 2)
 if ! version_at_least "${have%%-*}" "$RUST_VERSION"; then
-    echo "rustc $have is too old: $RUST_VERSION or later is needed." >&2
+    echo "rustc $have is too old: $RUST_VERSION or later is needed. Install it with rustup (https://rustup.rs)." >&2
     exit 1
 fi

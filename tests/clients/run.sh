@@ -4,7 +4,7 @@
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
-#                        cluster|alerts|chart
+#                        cluster|alerts|full-disk|chart
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
 #
@@ -33,7 +33,7 @@ work=$target/clients
 scratch=$(mktemp -d)
 mkdir -p "$work"
 if ! command -v "$server" >/dev/null; then
-    echo "run.sh: there is no server at $server (cargo build --release makes it)" >&2
+    echo "run.sh: there is no server at $server (make server builds it)" >&2
     exit 1
 fi
 
@@ -152,9 +152,10 @@ run_client() {
     examples) run_examples ;;
     chart) run_chart ;;
     rust)
-        CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --manifest-path "$here/rust/Cargo.toml"
+        CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
+            --manifest-path "$here/rust/Cargo.toml"
         ;;
-    etcdctl | grpcurl | tours | pages | cluster | alerts)
+    etcdctl | grpcurl | tours | pages | cluster | alerts | full-disk)
         "$here/$client/main.sh"
         ;;
     *)

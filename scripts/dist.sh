@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Packs a built server for a release: a tar archive, a .deb, an SBOM and their checksums.
+#
+#   scripts/dist.sh BINARY FOLDER
+set -euo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$here/apt.sh"
+binary=$(realpath "${1:?the binary to pack}")
+out=$(realpath -m "${2:?the folder for the packages}")
+
+packages=()
+command -v python3 >/dev/null || packages+=(python3)
+command -v dpkg-shlibdeps >/dev/null || packages+=(dpkg-dev)
+install_packages "${packages[@]}"
+
+version=$("$binary" version | sed -n 's/^stele version: //p')
+architecture=$(dpkg --print-architecture)
+name=stele-$version-linux-$architecture
+deb=stele_${version}_$architecture.deb
+# Files get the time of the commit, so that the same binary gives the same packages.
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=%ct || date +%s)}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+umask 022
+
+# stage FOLDER PREFIX
+stage() {
+    DESTDIR=$1 PREFIX=$2 "$here/install.sh" "$binary"
+    cp NOTICES "$1$2/share/doc/stele"
+}
+
+make_archive() {
+    stage archive /usr/local
+    mv archive/usr/local "$name"
+    ln -s stele "$name/bin/etcd"
+    ln -s stele "$name/bin/etcdutl"
+    tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
+        gzip --no-name >"$out/$name.tar.gz"
+}
+
+make_deb() {
+    local depends
+    stage deb /usr
+    gzip --best --no-name deb/usr/share/man/man1/*
+    mv deb/usr/share/zsh/{site-functions,vendor-completions}
+    mv deb/usr/share/doc/stele/{LICENSE,copyright}
+    install -D -m 0644 "$here/deb/default" deb/etc/default/stele
+    install -D -t deb/DEBIAN "$here"/deb/{postinst,prerm,postrm}
+    echo /etc/default/stele >deb/DEBIAN/conffiles
+    # dpkg-shlibdeps only runs in a source package.
+    install -D /dev/null debian/control
+    depends=$(dpkg-shlibdeps -O deb/usr/bin/stele)
+    {
+        cat "$here/deb/control"
+        # For dpkg, 1.0.0~rc1 comes before 1.0.0.
+        echo "Version: ${version/-/\~}"
+        echo "Architecture: $architecture"
+        echo "Depends: ${depends#*=}"
+        echo "Installed-Size: $(du -sk --apparent-size deb/usr | cut -f 1)"
+    } >deb/DEBIAN/control
+    dpkg-deb --root-owner-group -Zxz --build deb "$out/$deb" >/dev/null
+}
+
+mkdir -p "$out"
+cd "$work"
+"$here/notices.py" >NOTICES
+"$here/notices.py" --sbom >"$out/$name.cdx.json"
+make_archive
+make_deb
+cd "$out"
+sha256sum "$name.tar.gz" "$deb" "$name.cdx.json" | tee SHA256SUMS

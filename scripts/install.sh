@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Installs a built server with its manual pages, completions and unit file. Needs no Rust.
+#
+#   [DESTDIR=...] [PREFIX=/usr/local] scripts/install.sh BINARY
+#
+# The binary prints its own pages. For a cross build, STELE_HOST_BINARY names one that runs here.
+set -euo pipefail
+repository=$(dirname "${BASH_SOURCE[0]}")/..
+binary=${1:?the binary to install}
+prefix=${PREFIX:-/usr/local}
+root=${DESTDIR:-}$prefix
+stele=${STELE_HOST_BINARY:-$(realpath "$binary")}
+umask 022
+
+# write PATH: from standard input.
+write() { mkdir -p "$root/${1%/*}" && cat >"$root/$1"; }
+
+install -D "$binary" "$root/bin/stele"
+# Not in bin: a real etcd must keep working until its data is moved.
+mkdir -p "$root/lib/stele/bin"
+ln -sf ../../../bin/stele "$root/lib/stele/bin/etcd"
+ln -sf ../../../bin/stele "$root/lib/stele/bin/etcdutl"
+unit=$(<"$repository/docs/stele.service")
+write lib/systemd/system/stele.service <<<"${unit//\/usr\/local/"$prefix"}"
+"$stele" man --out-dir "$root/share/man/man1"
+"$stele" completion bash | write share/bash-completion/completions/stele
+"$stele" completion zsh | write share/zsh/site-functions/_stele
+"$stele" completion fish | write share/fish/vendor_completions.d/stele.fish
+install -D -m 0644 -t "$root/share/doc/stele" "$repository"/{LICENSE,README.md,CHANGELOG.md}

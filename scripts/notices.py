@@ -1,0 +1,118 @@
+#!/usr/bin/env python3
+"""Prints the licences of all code that is linked into the server, or its SBOM (CycloneDX).
+
+Both cover the C and C++ libraries that crates bundle, which Cargo's metadata does not list.
+"""
+
+import argparse
+import json
+import re
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import quote
+
+ROOT = Path(__file__).resolve().parent.parent
+LICENCE_FILE = re.compile(r"licen[cs]e|copying|copyright|notice", re.IGNORECASE)
+
+# By crate: the bundled library, the licence that stele uses it under, and its texts.
+# aws-lc-sys needs no row: its own licence file covers AWS-LC.
+BUNDLED = {
+    "librocksdb-sys": ("rocksdb", "Apache-2.0 AND BSD-3-Clause", "rocksdb/LICENSE.*"),
+    "lz4-sys": ("lz4", "BSD-2-Clause", "liblz4/lib/LICENSE"),
+    "tikv-jemalloc-sys": ("jemalloc", "BSD-2-Clause", "jemalloc/COPYING"),
+    "zstd-sys": ("zstd", "BSD-3-Clause", "zstd/LICENSE"),
+}
+
+
+@dataclass
+class Component:
+    ecosystem: str
+    name: str
+    version: str
+    licence: str
+    authors: list[str]
+    licence_files: list[Path]
+
+
+def run(command: str) -> str:
+    return subprocess.check_output(command.split(), cwd=ROOT, encoding="utf-8")
+
+
+def bundled_library(crate: Component, folder: Path) -> Component:
+    name, licence, pattern = BUNDLED[crate.name]
+    # The crate's version ends with the library's: 2.1.2+zstd.1.5.7.
+    version = re.search(r"\+.*?(\d+\.\d+\.\d+)", crate.version)
+    files = sorted(folder.glob(pattern))
+    if not version or not files:
+        raise SystemExit(f"{folder}: no version of {name}, or no {pattern}; update BUNDLED")
+    return Component("generic", name, version[1], licence, [], files)
+
+
+def linked_components() -> list[Component]:
+    """stele first, then its dependencies without those that only run at build time."""
+    tree = run("cargo tree --locked --edges normal,no-proc-macro --prefix none")
+    linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
+    host = run("rustc --print host-tuple")
+    metadata = run(f"cargo metadata --locked --format-version 1 --filter-platform {host}")
+    components = []
+    for package in json.loads(metadata)["packages"]:
+        name, version = package["name"], package["version"]
+        if (name, f"v{version}") not in linked:
+            continue
+        folder = Path(package["manifest_path"]).parent
+        files = [f for f in sorted(folder.iterdir()) if f.is_file() and LICENCE_FILE.match(f.name)]
+        # Older crates write MIT/Apache-2.0.
+        licence = re.sub(r"\s*/\s*", " OR ", package["license"])
+        crate = Component("cargo", name, version, licence, package["authors"], files)
+        components.append(crate)
+        if name in BUNDLED:
+            components.append(bundled_library(crate, folder))
+    return sorted(components, key=lambda each: (each.name != "stele", each.name))
+
+
+def notices(libraries: list[Component]) -> str:
+    lines = ["stele contains these libraries. Their licence texts follow the list.", ""]
+    users_by_text: dict[str, list[str]] = {}
+    for each in libraries:
+        authors = f" ({', '.join(each.authors)})" if each.authors else ""
+        lines.append(f"{each.name} {each.version}: {each.licence}{authors}")
+        for file in each.licence_files:
+            text = file.read_text(encoding="utf-8", errors="replace").strip()
+            users_by_text.setdefault(text, []).append(f"{each.name} {each.version}")
+    for text, users in users_by_text.items():
+        lines += ["", "=" * 80, *users, "=" * 80, "", text]
+    return "\n".join(lines)
+
+
+def sbom(stele: Component, libraries: list[Component]) -> str:
+    def describe(each: Component, kind: str, ecosystem: str) -> dict[str, object]:
+        return {
+            "type": kind,
+            "name": each.name,
+            "version": each.version,
+            "purl": f"pkg:{ecosystem}/{each.name}@{quote(each.version)}",
+            "licenses": [{"expression": each.licence}],
+        }
+
+    document = {
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        "version": 1,
+        # In Cargo's registry the name stele belongs to another project.
+        "metadata": {"component": describe(stele, "application", "generic")},
+        "components": [describe(each, "library", each.ecosystem) for each in libraries],
+    }
+    return json.dumps(document, indent=2)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--sbom", action="store_true", help="print the SBOM, not the licences")
+    wants_sbom = parser.parse_args().sbom
+    stele, *libraries = linked_components()
+    print(sbom(stele, libraries) if wants_sbom else notices(libraries))
+
+
+if __name__ == "__main__":
+    main()

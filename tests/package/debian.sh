@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Boots a Debian made with debootstrap, without a network, and takes the given .deb through
+# its life there (service.sh). Needs root.
+set -euo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$here/../../scripts/apt.sh"
+deb=${1:?the .deb to test}
+packages=()
+command -v debootstrap >/dev/null || packages+=(debootstrap)
+command -v systemd-nspawn >/dev/null || packages+=(systemd-container)
+install_packages "${packages[@]}"
+
+scratch=$(mktemp -d)
+trap 'rm -rf --one-file-system "$scratch"' EXIT
+root=$scratch/debian
+debootstrap --variant=minbase --include=systemd,curl "${STELE_DEBIAN:-bookworm}" "$root" >"$scratch/log" ||
+    { tail -n 30 "$scratch/log" >&2 && exit 1; }
+cp "$deb" "$root/root/stele.deb"
+cp "$here/service.sh" "$root/root"
+cat >"$root/etc/systemd/system/package-test.service" <<END
+[Unit]
+SuccessAction=poweroff
+FailureAction=poweroff
+
+[Service]
+Type=oneshot
+WorkingDirectory=/root
+ExecStart=/root/service.sh
+StandardOutput=file:/root/log
+END
+timeout 600 systemd-nspawn --directory "$root" --private-network --register=no --keep-unit \
+    --console=passive --boot systemd.unit=package-test.service
+cat "$root/root/log"
+grep -qx 'the package passed' "$root/root/log"

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Checks the files of `make dist` in the given folder, `make install`, and that
+# `cargo install --git` finds exactly one package with a binary.
+set -euo pipefail
+repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+source "$repository/tests/clients/check.sh"
+cd "${1:?the folder of make dist}"
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
+
+equals "files with a checksum" 3 "$(sha256sum --check SHA256SUMS | grep -c OK)"
+pass "checksums"
+
+tar -xf ./*.tar.gz -C "$scratch" --strip-components 1
+[[ $("$scratch/bin/etcd" --version) == "etcd Version: 3.7."* ]]
+[[ $("$scratch/bin/etcdutl" version) == "etcdutl version: 3.7."* ]]
+for file in lib/systemd/system/stele.service share/{doc/stele/LICENSE,zsh/site-functions/_stele} \
+    share/bash-completion/completions/stele share/man/man1/stele{,-snapshot-restore}.1; do
+    [[ -s $scratch/$file ]]
+done
+pass "the archive"
+
+for library in rocksdb jemalloc lz4 zstd aws-lc-sys tokio; do
+    # The heading of a licence text.
+    grep -qE "^$library [0-9.]+\$" "$scratch/share/doc/stele/NOTICES"
+    grep -q "\"pkg:[a-z]*/$library@" ./*.cdx.json
+done
+equals "build and test tools in the SBOM" "" "$(sed -En '/"(bindgen|proptest)"/p' ./*.cdx.json)"
+pass "notices and SBOM"
+
+[[ $(dpkg-deb --field ./*.deb Depends) == *libstdc++6* ]]
+dpkg-deb --extract ./*.deb "$scratch/deb"
+grep -qx ExecStart=/usr/bin/stele "$scratch/deb/usr/lib/systemd/system/stele.service"
+pass "the .deb"
+
+make -s -C "$repository" install server="$scratch/bin/stele" DESTDIR="$scratch/a b" PREFIX=/opt/s
+equals "installed programs" stele "$(ls "$scratch/a b/opt/s/bin")"
+[[ -x "$scratch/a b/opt/s/lib/stele/bin/etcd" ]]
+grep -qx ExecStart=/opt/s/bin/stele "$scratch/a b/opt/s/lib/systemd/system/stele.service"
+pass "make install"
+
+cd "$repository"
+for manifest in $(git ls-files '*/Cargo.toml'); do
+    metadata=$(cargo metadata --no-deps --format-version 1 --manifest-path "$manifest")
+    [[ $metadata != *'"kind":["bin"]'* ]]
+done
+pass "only the server's package has a binary"
+echo "packages: $passed passed, 0 failed"
