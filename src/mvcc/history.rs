@@ -4,6 +4,7 @@
 //! (`Current`) and those deleted since (`Deleted`). Both are read in key order;
 //! a key whose last change is after R is followed back through the log, from
 //! change to predecessor, until a change at or before R says what it was then.
+//! [`Shortcuts`] keep that walk short for keys with many versions.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
@@ -13,6 +14,7 @@ use super::range::KeyRange;
 use super::record::{self, current_row};
 use super::revision::Revision;
 use super::shared::Shared;
+use super::shortcuts::Shortcuts;
 use super::source::{Row, Source};
 use super::values::Values;
 use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
@@ -28,6 +30,7 @@ pub(super) struct HistorySource<'a> {
     /// Where to stop short of the end of the iterators.
     end: Option<Vec<u8>>,
     counts: &'a Counts,
+    shortcuts: Shortcuts<'a>,
     /// The row last returned.
     key: Vec<u8>,
     stored: Vec<u8>,
@@ -44,7 +47,7 @@ impl<'a> HistorySource<'a> {
         snapshot: &'a Snapshot,
         shared: &'a Shared,
         revision: i64,
-        range: &KeyRange<'_>,
+        range: &KeyRange<'a>,
         counts: &'a Counts,
     ) -> HistorySource<'a> {
         let end = range.upper_bound();
@@ -64,6 +67,7 @@ impl<'a> HistorySource<'a> {
             deleted: snapshot.rows(Column::Deleted, Bounds::until(deleted_end)),
             end: None,
             counts,
+            shortcuts: Shortcuts::new(snapshot, revision, *range),
             key: Vec::new(),
             stored: Vec::new(),
         }
@@ -80,10 +84,11 @@ impl<'a> HistorySource<'a> {
             }
             None => None,
         };
-        let walk = Walk {
+        let mut walk = Walk {
             snapshot: self.snapshot,
             shared: self.shared,
             target: self.revision,
+            shortcuts: &mut self.shortcuts,
         };
         let sub = match (live, deleted) {
             (None, None) => return Ok(None),
@@ -98,6 +103,7 @@ impl<'a> HistorySource<'a> {
                 let (sub, stored) = current_row::parse(key, value)?;
                 let main = record::parse_in(Column::Current, key, stored)?.mod_revision;
                 let sub = walk.back(
+                    key,
                     Revision::new(main, sub),
                     Version::Put { sub, stored },
                     &mut self.stored,
@@ -111,7 +117,7 @@ impl<'a> HistorySource<'a> {
                 let at = Revision::from_bytes(at).ok_or_else(|| {
                     StorageError::corrupt(Column::Deleted, key, "the value is not a revision")
                 })?;
-                let sub = walk.back(at, Version::Tombstone, &mut self.stored)?;
+                let sub = walk.back(key, at, Version::Tombstone, &mut self.stored)?;
                 self.deleted.step();
                 sub
             }
@@ -176,18 +182,20 @@ impl Source for HistorySource<'_> {
 }
 
 /// The way back from a key's last change to what it was at `target`.
-struct Walk<'a> {
+struct Walk<'a, 's> {
     snapshot: &'a Snapshot,
     shared: &'a Shared,
     target: i64,
+    shortcuts: &'s mut Shortcuts<'a>,
 }
 
-impl Walk<'_> {
+impl Walk<'_, '_> {
     /// Follows predecessors from `version`, made by the change `at`. When the
     /// key was live at the target, copies what is stored of it to `out` and returns its
     /// sub-revision.
     fn back(
-        &self,
+        &mut self,
+        key: &[u8],
         at: Revision,
         version: Version<'_>,
         out: &mut Vec<u8>,
@@ -196,7 +204,10 @@ impl Walk<'_> {
             return Ok(settle(version, out));
         }
         let mut at = at;
+        let mut steps = 0;
         loop {
+            at = self.shortcuts.skip(key, at, steps)?;
+            steps += 1;
             let value = self
                 .snapshot
                 .get(Column::Log, &at.to_bytes())?

@@ -72,6 +72,7 @@ mod record;
 mod revision;
 mod select;
 mod shared;
+mod shortcuts;
 mod single;
 mod source;
 mod staged;

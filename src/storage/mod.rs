@@ -28,6 +28,8 @@ mod sizes;
 mod state_dirs;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod work;
 mod write_behind;
 
 #[cfg(test)]
@@ -42,4 +44,6 @@ pub(crate) use generation::Generation;
 pub use options::Settings;
 pub(crate) use read::{Bounds, Lookup, Rows, Snapshot, Value};
 pub use sizes::Figures;
+#[cfg(test)]
+pub(crate) use work::rows_touched;
 pub(crate) use write_behind::WriteBehind;

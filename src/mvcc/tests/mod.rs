@@ -3,10 +3,11 @@
 //! [`random`] runs random histories against [`model`], a plain map of
 //! histories; [`vectors`] holds fixed cases, most of them observed on etcd;
 //! [`recorded`] replays what etcd hashed; [`concurrent`] reads while a writer
-//! writes; [`corrupt`] breaks rows.
+//! writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
 
 mod concurrent;
 mod corrupt;
+mod costs;
 mod model;
 mod random;
 mod recorded;
@@ -45,7 +46,12 @@ impl Fixture {
             large_value_bytes,
             is_stepped: false,
         };
-        let engine = Arc::new(Engine::open(dir.path(), &settings).unwrap());
+        Fixture::open_with(dir, &settings)
+    }
+
+    fn open_with(dir: TempDir, settings: &Settings) -> Fixture {
+        let large_value_bytes = settings.large_value_bytes;
+        let engine = Arc::new(Engine::open(dir.path(), settings).unwrap());
         let (store, writer) = Store::open(Arc::clone(&engine)).unwrap();
         Fixture {
             engine,

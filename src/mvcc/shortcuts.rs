@@ -1,0 +1,139 @@
+//! Shortcuts for the walk from a key's last change back to an old revision.
+//!
+//! The walk takes one look-up for each change of the key, but it may start at any
+//! change after the target revision. Two searches in the log find an earlier start:
+//!
+//! ```text
+//!  target                                              last change
+//!    |--> scan              ?   ?  probes       ?         walk <--|
+//! ```
+//!
+//! - The *scan* reads on from the target. It soon finds a key that was changed often
+//!   at that time. All keys of one read share it.
+//! - The *probes* bisect the log. They find a key that was idle at the target and
+//!   changed often later.
+//!
+//! Both get a budget that grows with the steps of the walk, so a read that they cannot
+//! help is slower by a small factor at most. A search that misses a change costs time
+//! and never changes the result.
+
+use super::log_row::LogRow;
+use super::range::KeyRange;
+use super::revision::Revision;
+use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
+use std::collections::HashMap;
+
+/// Shorter walks do not scan: most keys have few versions.
+const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };
+
+/// Scanning this many rows is cheaper than one look-up.
+const SCAN_ROWS_PER_STEP: usize = 4;
+
+/// Shorter walks do not probe: a bisection takes some 20 seeks. It is repeated with
+/// longer probes whenever the number of steps has doubled.
+const PROBE_FROM_STEP: usize = if cfg!(test) { 2 } else { 32 };
+
+/// A probe reads one row for this many steps, which makes a bisection about as
+/// expensive as the walk before it.
+const STEPS_PER_PROBE_ROW: usize = 2;
+
+/// Memory for the keys that the scan has passed: some 30,000.
+const MAX_SCANNED_BYTES: usize = if cfg!(test) { 8 << 10 } else { 4 << 20 };
+
+/// The searches of one read.
+pub(super) struct Shortcuts<'a> {
+    snapshot: &'a Snapshot,
+    target: i64,
+    range: KeyRange<'a>,
+    /// Opened by the first long walk.
+    scan: Option<Rows<'a>>,
+    /// The first change of each key of the range that the scan has passed.
+    scanned: HashMap<Vec<u8>, Revision>,
+    scanned_bytes: usize,
+}
+
+impl<'a> Shortcuts<'a> {
+    pub(super) fn new(snapshot: &'a Snapshot, target: i64, range: KeyRange<'a>) -> Self {
+        Shortcuts {
+            snapshot,
+            target,
+            range,
+            scan: None,
+            scanned: HashMap::new(),
+            scanned_bytes: 0,
+        }
+    }
+
+    /// Where a walk continues that has reached the change `at` of `key` in `steps`
+    /// steps: at this change, or at an earlier one that is still after the target.
+    pub(super) fn skip(
+        &mut self,
+        key: &[u8],
+        mut at: Revision,
+        steps: usize,
+    ) -> Result<Revision, StorageError> {
+        if let Some(&first) = self.scanned.get(key) {
+            return Ok(at.min(first));
+        }
+        if steps >= SCAN_FROM_STEP
+            && let Some(found) = self.scan(key)?
+        {
+            return Ok(at.min(found));
+        }
+        if steps >= PROBE_FROM_STEP && steps.is_power_of_two() {
+            let mut rows = self.snapshot.rows(Column::Log, Bounds::default());
+            let mut low = self.target;
+            while at.main - low > 1 {
+                let middle = low.midpoint(at.main);
+                rows.seek(&keys::log(middle, 0));
+                match find(&mut rows, key, steps / STEPS_PER_PROBE_ROW, |_, _| ())? {
+                    Some(found) if found < at => at = found,
+                    _ => low = middle,
+                }
+            }
+        }
+        Ok(at)
+    }
+
+    /// Scans a few more rows for a change of `key`.
+    fn scan(&mut self, key: &[u8]) -> Result<Option<Revision>, StorageError> {
+        let rows = self.scan.get_or_insert_with(|| {
+            let mut rows = self.snapshot.rows(Column::Log, Bounds::default());
+            rows.seek(&keys::log(self.target + 1, 0));
+            rows
+        });
+        find(rows, key, SCAN_ROWS_PER_STEP, |other, at| {
+            // Keys are read in ascending order.
+            let is_needed = other > key && self.range.contains(other);
+            let has_room = self.scanned_bytes < MAX_SCANNED_BYTES;
+            if is_needed && has_room && !self.scanned.contains_key(other) {
+                self.scanned_bytes += other.len() + size_of::<(Vec<u8>, Revision)>();
+                self.scanned.insert(other.to_vec(), at);
+            }
+        })
+    }
+}
+
+/// The first change of `key` in the next `max_rows` rows of the log. Changes of other
+/// keys are passed to `on_other`.
+fn find(
+    rows: &mut Rows<'_>,
+    key: &[u8],
+    max_rows: usize,
+    mut on_other: impl FnMut(&[u8], Revision),
+) -> Result<Option<Revision>, StorageError> {
+    for _ in 0..max_rows {
+        let Some((row_key, row)) = rows.row()? else {
+            break;
+        };
+        let at = Revision::from_log_key(row_key)?;
+        let changed = LogRow::parse(at, row)?.fields.key;
+        if changed == key {
+            rows.step();
+            return Ok(Some(at));
+        }
+        on_other(changed, at);
+        rows.step();
+    }
+    Ok(None)
+}

@@ -1,0 +1,74 @@
+//! An operation costs in proportion to its result, however long the history is.
+
+use super::{Fixture, bytes, temp_dir};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::mvccpb::KeyValue;
+use crate::storage::{Settings, rows_touched};
+use prost::Message as _;
+
+/// A store that never flushes, so that the counts are the same in every run.
+fn fixture() -> Fixture {
+    let settings = Settings {
+        is_stepped: true,
+        ..Settings::default()
+    };
+    Fixture::open_with(temp_dir(), &settings)
+}
+
+/// Puts `keys` keys in turn, `rounds` times, each put in a revision of its own.
+fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
+    for put in 0..keys * rounds {
+        let key = format!("{prefix}/{:04}", put % keys);
+        let mut staged = fixture.writer.begin();
+        staged.put(key.into(), bytes("value"), 0).unwrap();
+        staged.finish();
+    }
+    fixture.commit();
+}
+
+/// All keys below `a/`.
+fn list_at(revision: i64) -> RangeRequest {
+    RangeRequest {
+        key: bytes("a/"),
+        range_end: bytes("a0"),
+        revision,
+        ..RangeRequest::default()
+    }
+}
+
+fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
+    let kvs = fixture.store.range(&list_at(revision)).unwrap().kvs;
+    let version = |record| KeyValue::decode(record).unwrap().version;
+    kvs.into_iter().map(version).collect()
+}
+
+#[track_caller]
+fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
+    let rows = rows_touched(work);
+    assert!((1..=max_rows).contains(&rows), "{rows} rows were touched");
+}
+
+#[test]
+fn an_old_revision_of_a_hot_key() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 2000);
+    for (revision, versions) in [(1, &[][..]), (2, &[1]), (1000, &[999])] {
+        assert_touches_at_most(30, || assert_eq!(versions_at(&fixture, revision), versions));
+    }
+}
+
+#[test]
+fn an_old_revision_of_a_key_that_became_hot_much_later() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1, 1);
+    fill(&mut fixture, "b", 1, 3000);
+    fill(&mut fixture, "a", 1, 3000);
+    assert_touches_at_most(300, || assert_eq!(versions_at(&fixture, 2), [1]));
+}
+
+#[test]
+fn an_old_revision_of_many_hot_keys() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 100, 50);
+    assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+}
