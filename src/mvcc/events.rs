@@ -6,6 +6,7 @@ use super::log_row::{LogRow, WholeEvent};
 use super::record;
 use super::revision::{FIRST_MAIN, Revision};
 use super::shared::{Published, Shared};
+use super::sweep::ChangedKeys;
 use super::values::{Values, Whole};
 use crate::storage::{Bounds, Column, StorageError, keys};
 use bytes::Bytes;
@@ -85,9 +86,9 @@ impl Event {
 pub struct RevisionEvents {
     pub revision: i64,
     pub events: Vec<Event>,
-    /// There are too many to be kept, and `events` is empty: they are to be read
-    /// with [`Store::events`](super::Store::events).
-    pub is_in_log: bool,
+    /// Set if there are too many events to keep. Then `events` is empty, and watchers of
+    /// these keys read them with [`Store::events`](super::Store::events).
+    pub in_log: Option<ChangedKeys>,
 }
 
 impl RevisionEvents {
@@ -256,7 +257,7 @@ impl<'a> Page<'a> {
             self.revisions.push(RevisionEvents {
                 revision,
                 events: Vec::new(),
-                is_in_log: false,
+                in_log: None,
             });
         }
     }
@@ -276,7 +277,7 @@ impl<'a> Page<'a> {
             self.revisions.push(RevisionEvents {
                 revision: at.main,
                 events: Vec::new(),
-                is_in_log: false,
+                in_log: None,
             });
             self.rows = 0;
         }

@@ -98,6 +98,7 @@ pub use select::{Progress, RangeResult};
 pub use staged::{Previous, Staged};
 pub use store::Store;
 pub(crate) use store::applied_in;
+pub use sweep::ChangedKeys;
 pub use unread::Unread;
 pub use view::{Reads, View};
 pub use writer::Writer;

@@ -9,7 +9,7 @@ use super::record::{self, Fields};
 use super::revision::Revision;
 use super::select;
 use super::staged_source::StagedSource;
-use super::sweep::{self, SWEEP_AFTER, Sweeping, Swept};
+use super::sweep::{self, ChangedKeys, SWEEP_AFTER, Sweeping, Swept};
 use super::unread::Unread;
 use super::view::{self, Reads};
 use super::writer::{Lengths, Writer};
@@ -327,6 +327,10 @@ impl<'a> Staged<'a> {
     /// Keeps the command's changes for the next commit.
     pub fn finish(mut self) {
         self.is_finished = true;
+        let in_log = self.has_swept.then(|| {
+            let others = self.writer.undo.drain(..).map(|(key, _)| key);
+            ChangedKeys::new(&self.writer.sweeps[self.before.sweeps..], others.collect())
+        });
         self.writer.undo.clear();
         if self.has_changed() {
             let revision = self.base_revision + 1;
@@ -335,7 +339,7 @@ impl<'a> Staged<'a> {
             self.writer.events.push(RevisionEvents {
                 revision,
                 events,
-                is_in_log: self.has_swept,
+                in_log,
             });
         }
     }

@@ -4,7 +4,7 @@
 //! a command has deleted [`SWEEP_AFTER`] keys, what it deletes further is *swept*:
 //! the rows of `Log` and `Deleted` are written at once, in slices, ahead of the
 //! commit; the rows of `Current` go in the commit's own batch, a whole stretch by
-//! one deletion; and watchers read the revision from the log.
+//! one deletion; and the watchers of these keys read the revision from the log.
 //!
 //! Rows above the store's revision are nobody's: every reader stops there, and
 //! takes a key that is live and marked as deleted for live. If the command is
@@ -16,6 +16,7 @@
 use super::counts::{BlockGrowth, Counts};
 use super::log_row::{self, Kind};
 use super::overlay::KeyState;
+use super::range::KeyRange;
 use super::revision::Revision;
 use super::store::stored_revision;
 use super::writer::Writer;
@@ -24,6 +25,7 @@ use crate::storage::{Batch, Bounds, Column, Engine, StorageError, WriteBehind, k
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// Keys that a command deletes in memory: some 10 MB.
@@ -34,12 +36,13 @@ const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 
 /// Rows of `Current` that go with the next commit.
 pub(super) struct Sweep {
-    swept: Swept,
+    swept: Arc<Swept>,
     growth: BlockGrowth,
     log_bytes: usize,
 }
 
 /// Which keys.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Swept {
     /// All that are stored from the first to the last.
     Stretch { first: Bytes, last: Bytes },
@@ -47,9 +50,40 @@ pub(super) enum Swept {
     Keys(BTreeSet<Bytes>),
 }
 
+/// The keys that a revision with sweeps has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangedKeys {
+    parts: Vec<Arc<Swept>>,
+}
+
+impl ChangedKeys {
+    /// `others` are the keys that the command changed outside its sweeps.
+    pub(super) fn new(sweeps: &[Sweep], others: BTreeSet<Bytes>) -> ChangedKeys {
+        let swept = sweeps.iter().map(|sweep| Arc::clone(&sweep.swept));
+        ChangedKeys {
+            parts: swept.chain([Arc::new(Swept::Keys(others))]).collect(),
+        }
+    }
+
+    /// True if a key of `range` was changed. Also true for a range without keys inside
+    /// a stretch that was deleted as a whole.
+    pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
+        self.parts.iter().any(|part| match &**part {
+            Swept::Stretch { first, last } => {
+                range.start <= &last[..] && range.contains(range.start.max(&first[..]))
+            }
+            Swept::Keys(keys) => {
+                let from_start = (Bound::Included(range.start), Bound::Unbounded);
+                let next = keys.range::<[u8], _>(from_start).next();
+                next.is_some_and(|key| range.contains(key))
+            }
+        })
+    }
+}
+
 impl Sweep {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        match &self.swept {
+        match &*self.swept {
             Swept::Stretch { first, last } => first <= key && key <= &last[..],
             Swept::Keys(keys) => keys.contains(key),
         }
@@ -57,7 +91,7 @@ impl Sweep {
 
     /// Where a search that has met `key` goes on: what lies between is swept.
     pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
-        match &self.swept {
+        match &*self.swept {
             Swept::Stretch { last, .. } => keys::successor(last),
             Swept::Keys(_) => keys::successor(key),
         }
@@ -65,7 +99,7 @@ impl Sweep {
 
     /// Before the rows of the overlay, some of which may put keys back.
     pub(super) fn write(&self, batch: &mut Batch) {
-        match &self.swept {
+        match &*self.swept {
             Swept::Stretch { first, last } => {
                 batch.delete_range(Column::Current, first, &keys::successor(last));
             }
@@ -164,7 +198,7 @@ impl Sweeping {
         self.write()?;
         self.written.finish()?;
         Ok((self.log_bytes > 0).then_some(Sweep {
-            swept,
+            swept: Arc::new(swept),
             growth: self.growth,
             log_bytes: self.log_bytes,
         }))

@@ -67,7 +67,7 @@ pub(super) struct Lengths {
     log: usize,
     values: usize,
     superseded: usize,
-    sweeps: usize,
+    pub(super) sweeps: usize,
     staged_bytes: usize,
 }
 

@@ -92,7 +92,7 @@ mod tests {
         RevisionEvents {
             revision,
             events: Vec::new(),
-            is_in_log: false,
+            in_log: None,
         }
     }
 

@@ -44,7 +44,7 @@ use super::watcher::{
     Body, Claim, CreateError, CreateRequest, NO_WATCHER, Phase, Response, Watcher,
 };
 use crate::metrics;
-use crate::mvcc::RevisionEvents;
+use crate::mvcc::{KeyRange, RevisionEvents};
 
 pub(super) struct State {
     /// The last revision that was handed to the synced watchers.
@@ -348,11 +348,11 @@ impl State {
     /// for the others.
     pub(super) fn publish(&mut self, revision: &RevisionEvents) {
         if revision.revision > self.published + 1 {
-            self.skip_to(revision.revision);
+            self.skip_to(revision.revision, |_| true);
         }
         debug_assert_eq!(revision.revision, self.published + 1, "published twice");
-        if revision.is_in_log {
-            self.skip_to(revision.revision + 1);
+        if let Some(changed) = &revision.in_log {
+            self.skip_to(revision.revision + 1, |range| changed.overlaps(range));
             return;
         }
         self.published = revision.revision;
@@ -431,20 +431,22 @@ impl State {
     /// The store was replaced by one that ends at `revision`.
     pub(super) fn replaced(&mut self, revision: i64) {
         if revision > self.published {
-            self.skip_to(revision + 1);
+            self.skip_to(revision + 1, |_| true);
         }
     }
 
     /// Revisions before `revision` were not handed over one by one (the store
-    /// was replaced by a snapshot, or one is too large): whoever is owed one of
-    /// them is now behind.
-    fn skip_to(&mut self, revision: i64) {
+    /// was replaced by a snapshot, or one is too large). Watchers whose range
+    /// `is_affected` fall behind. The others stay synced, so no compaction cancels them.
+    fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
         for slot in 0..self.watchers.len() {
             let Some(watcher) = &self.watchers[slot] else {
                 continue;
             };
             let next = watcher.next.max(self.published + 1);
-            if watcher.phase == Phase::Synced && next < revision {
+            let (key, range_end) = watcher.range.request();
+            let range = KeyRange::new(key, range_end);
+            if watcher.phase == Phase::Synced && next < revision && is_affected(&range) {
                 self.fall_behind(slot as u32, next);
             }
         }

@@ -5,7 +5,7 @@ use super::model::Model;
 use crate::mvcc::hash::hash_kv_within;
 use crate::mvcc::sweep::SWEEP_AFTER;
 use crate::mvcc::{
-    CompactError, EventKind, EventsRequest, HashKv, ReadError, Reads, RevisionEvents, View,
+    CompactError, EventKind, EventsRequest, HashKv, KeyRange, ReadError, Reads, RevisionEvents, View,
 };
 use crate::proto::client::mvccpb::Event;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -493,8 +493,11 @@ fn check_events(
             .eq(expected.keys().copied())
     );
     for (got, expected) in revisions.iter().zip(expected.values()) {
-        if got.is_in_log {
+        if let Some(changed) = &got.in_log {
             assert!(may_be_in_log && got.events.is_empty() && expected.len() > SWEEP_AFTER);
+            for kv in expected.iter().flat_map(|(_, event)| &event.kv) {
+                assert!(changed.overlaps(&KeyRange::new(&kv.key, b"")));
+            }
             continue;
         }
         assert_eq!(got.events.len(), expected.len());

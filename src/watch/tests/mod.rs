@@ -63,7 +63,7 @@ impl Scripted {
         script.log.push(RevisionEvents {
             revision,
             events,
-            is_in_log: false,
+            in_log: None,
         });
         revision
     }

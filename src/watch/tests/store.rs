@@ -270,3 +270,60 @@ fn check_any_start(large_value_bytes: usize) {
         }
     }
 }
+
+#[test]
+fn a_large_deletion_and_a_compaction_leave_watches_of_other_keys_alone() {
+    let doomed = ["b1", "b2", "b3", "b4", "b5", "d1", "d2"];
+    // The keys of a lease may have other keys between them.
+    for (is_lease, other) in [(false, "a"), (false, "e"), (true, "c")] {
+        let mut written = Written::new(Settings::default());
+        written.change(&[], &doomed);
+        written.change(&[], &[other]);
+        written.commit();
+        let (handle, mut responses) = written.hub.open_stream();
+        handle.create(watch(other, 0));
+        let mut staged = written.writer.begin();
+        if is_lease {
+            staged.delete_keys(doomed.map(Bytes::from).into()).unwrap();
+        } else {
+            staged.delete_range(b"b", b"e", |_| ()).unwrap();
+        }
+        staged.finish();
+        written.change(&[], &[other]);
+        written.change(&[], &[other]);
+        written.compact(6);
+        catch_up(&written.hub);
+        assert_eq!(decoded(&all(&mut responses)).len(), 2, "{other}");
+    }
+}
+
+#[test]
+fn a_large_deletion_reaches_every_watch_of_its_keys() {
+    let mut written = Written::new(Settings::default());
+    written.change(&[], &["b1", "b2", "b3", "c1", "c2", "c3"]);
+    written.commit();
+    let watches = [
+        ("b1", "", 1),
+        ("c3", "", 1),
+        ("c", "c3", 2),
+        ("c2", "\0", 3),
+        ("y", "zz", 1),
+    ];
+    let streams = watches.map(|(key, range_end, events)| {
+        let (handle, responses) = written.hub.open_stream();
+        handle.create(CreateRequest {
+            range_end: range_end.into(),
+            ..watch(key, 0)
+        });
+        (handle, responses, events)
+    });
+    let mut staged = written.writer.begin();
+    staged.delete_range(b"b", b"d", |_| ()).unwrap();
+    staged.put("z".into(), Bytes::new(), 0).unwrap();
+    staged.finish();
+    written.commit();
+    catch_up(&written.hub);
+    for (_handle, mut responses, events) in streams {
+        assert_eq!(decoded(&all(&mut responses)).len(), events);
+    }
+}
