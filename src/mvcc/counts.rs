@@ -102,6 +102,7 @@ impl Group {
 
 impl Counts {
     /// Of a store without keys.
+    #[cfg(test)]
     pub(super) fn empty(revision: i64) -> Counts {
         Counts::from_blocks(revision, &[Bytes::new()], &[0])
     }

@@ -4,14 +4,19 @@
 //! hold, in revision order (MNT-20, MNT-21), but for those that etcd leaves out:
 //! what was put up to the compacted revision and replaced since, and deletions at
 //! the compacted revision itself.
+//!
+//! Puts up to the compacted revision have to be sorted first. CRCs can be concatenated,
+//! so only the CRC and the length of each are sorted, not its record.
 
 use super::ReadError;
-use super::changes::{Change, Changes, Live, PASS_BYTES};
-use super::record::current_row;
+use super::change::Change;
+use super::changes::Changes;
+use super::record::{self, current_row};
+use super::revision::Revision;
 use super::shared::Shared;
 use super::values::Values;
-use crate::storage::{Bounds, Column, keys};
-use std::sync::Arc;
+use crate::storage::{Bounds, Column, Sorter, keys};
+use bytes::Buf as _;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -27,16 +32,11 @@ pub struct HashKv {
 /// What the checksum begins with: the name of etcd's bucket.
 const SEED: &[u8] = b"key";
 
-pub(super) fn hash_kv(shared: &Arc<Shared>, revision: i64) -> Result<HashKv, ReadError> {
-    hash_kv_within(shared, revision, PASS_BYTES)
-}
+/// Starts a sorted row that holds a CRC and a length (u32 each) instead of a stub.
+const CRC_MARK: &[u8] = &[1];
 
-pub(super) fn hash_kv_within(
-    shared: &Arc<Shared>,
-    revision: i64,
-    pass_bytes: usize,
-) -> Result<HashKv, ReadError> {
-    let changes = Changes::new(shared, pass_bytes)?;
+pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
+    let changes = Changes::new(shared)?;
     let compacted_revision = changes.compacted_revision();
     if revision > 0 && revision < compacted_revision {
         return Err(ReadError::Compacted);
@@ -51,20 +51,15 @@ pub(super) fn hash_kv_within(
     let mut hash = crc32c::crc32c(SEED);
     // A negative revision comes before every change, as in etcd.
     if hash_revision > 0 {
-        let mut append = |change: Change<'_>| {
-            append_change(&mut hash, change);
-            Ok::<(), ReadError>(())
-        };
-        let live_at = |revision| Live {
-            revision,
-            has_tombstones: false,
-        };
         // MNT-21: with no key live, the exclusion of what later changes
         // replaced is skipped, and the keys live at the compaction count.
-        if compacted_revision > 0 && !changes.visit_live(live_at(hash_revision), &mut append)? {
-            changes.visit_live(live_at(compacted_revision), &mut append)?;
+        if compacted_revision > 0 && !append_survivors(&mut hash, &changes, hash_revision)? {
+            append_survivors(&mut hash, &changes, compacted_revision)?;
         }
-        changes.visit_log(hash_revision, &mut append)?;
+        changes.visit_log(hash_revision, &mut |change| {
+            hash = append_change(hash, change);
+            Ok::<(), ReadError>(())
+        })?;
     }
     Ok(HashKv {
         hash,
@@ -74,9 +69,62 @@ pub(super) fn hash_kv_within(
     })
 }
 
-fn append_change(hash: &mut u32, change: Change<'_>) {
-    *hash = crc32c::crc32c_append(*hash, change.key().as_ref());
-    *hash = crc32c::crc32c_append(*hash, change.record);
+/// Appends the puts of [`Changes::read_survivors`]. Returns whether any key is live at
+/// `revision`.
+fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<bool, ReadError> {
+    let fill = |sorter: &mut Sorter| -> Result<bool, ReadError> {
+        changes.read_survivors(revision, &|| Ok(()), |at, stored| push(sorter, at, stored))
+    };
+    let mut sorter = changes.snapshot().sorter();
+    let is_any_live = fill(&mut sorter)?;
+    let append = |key: &[u8], row: &[u8]| {
+        if let Some(mut row) = row.strip_prefix(CRC_MARK) {
+            *hash = append_crc(*hash, row.get_u32(), row.get_u32() as usize);
+            return Ok(());
+        }
+        changes.visit_stored(Revision::from_log_key(key)?, false, row, &mut |change| {
+            *hash = append_change(*hash, change);
+            Ok(())
+        })
+    };
+    let sorted = sorter.finish();
+    sorted.visit(|sorter| fill(sorter).map(drop), append)?;
+    Ok(is_any_live)
+}
+
+fn push(sorter: &mut Sorter, at: Revision, stored: &[u8]) {
+    // Large values are stored in revision order, so they are best read after the sort.
+    if record::is_stub(stored) {
+        return sorter.push(at.to_bytes(), &[stored]);
+    }
+    let change = Change {
+        main: at.main,
+        sub: at.sub,
+        is_tombstone: false,
+        record: stored,
+    };
+    let len = change.key().as_ref().len() + stored.len();
+    let len = u32::try_from(len).expect("a command is smaller than 4 GiB");
+    let [crc, len] = [append_change(0, change), len].map(u32::to_be_bytes);
+    sorter.push(at.to_bytes(), &[CRC_MARK, &crc, &len]);
+}
+
+fn append_change(hash: u32, change: Change<'_>) -> u32 {
+    let hash = crc32c::crc32c_append(hash, change.key().as_ref());
+    crc32c::crc32c_append(hash, change.record)
+}
+
+/// Appends `len` bytes of which only the CRC is known. A CRC is linear: shift the first
+/// one through `len` zeros and add the second. `crc32c::crc32c_combine` gives the same
+/// result, but builds matrices in every call, which is far slower for short records.
+fn append_crc(hash: u32, crc: u32, len: usize) -> u32 {
+    static ZEROS: [u8; 2048] = [0; 2048];
+    // The crate inverts its input and its output.
+    let mut shifted = !hash;
+    for done in (0..len).step_by(ZEROS.len()) {
+        shifted = crc32c::crc32c_append(shifted, &ZEROS[..ZEROS.len().min(len - done)]);
+    }
+    !shifted ^ crc
 }
 
 /// A hash over the keys and records of the present, with its revision.
@@ -98,4 +146,18 @@ pub(super) fn hash(shared: &Shared) -> Result<u32, ReadError> {
         rows.step();
     }
     Ok(hash)
+}
+
+#[cfg(test)]
+mod tests {
+    use crc32c::{crc32c, crc32c_append};
+
+    #[test]
+    fn appending_a_crc_equals_appending_its_bytes() {
+        for len in [0, 1, 2048, 2049, 5000] {
+            let (hash, bytes) = (crc32c(b"before"), vec![7; len]);
+            let appended = super::append_crc(hash, crc32c(&bytes), len);
+            assert_eq!(appended, crc32c_append(hash, &bytes));
+        }
+    }
 }

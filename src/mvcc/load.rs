@@ -5,7 +5,7 @@
 //! memtables. Who calls finds out what each key was before; that takes an index
 //! over all keys, which a store has no use for.
 
-use super::changes::{Change, FoundChange};
+use super::change::{Change, FoundChange};
 use super::log_row::{self, Kind, Predecessor};
 use super::meta;
 use super::record;

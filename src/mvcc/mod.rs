@@ -52,6 +52,7 @@
 //! to be read at once, `sweep` about deletions that are too many to be kept.
 
 mod buffer;
+mod change;
 mod changes;
 mod check;
 mod compaction;
@@ -86,7 +87,8 @@ mod values;
 mod view;
 mod writer;
 
-pub use changes::{Change, ChangeKey, Changes, FoundChange};
+pub use change::{Change, ChangeKey, FoundChange};
+pub use changes::Changes;
 pub use check::Checked;
 pub use error::{CompactError, ReadError};
 pub use events::{Event, EventKind, EventsPage, EventsRequest, RevisionEvents};

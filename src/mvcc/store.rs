@@ -1,6 +1,6 @@
 //! The key space for readers.
 
-use super::changes::{Changes, PASS_BYTES};
+use super::changes::Changes;
 use super::compaction::Compaction;
 use super::counts::CountIndex;
 use super::current::CurrentSource;
@@ -221,7 +221,7 @@ impl Store {
 
     /// All that etcd's database would hold as of now, pinned until it is dropped.
     pub fn changes(&self) -> Result<Changes, StorageError> {
-        Changes::new(&self.shared, PASS_BYTES)
+        Changes::new(&self.shared)
     }
 
     /// The hash etcd would give for the same history (MNT-19 to MNT-21); 0 is

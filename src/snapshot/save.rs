@@ -9,6 +9,7 @@ use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::storage::StorageError;
 use prost::Message as _;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, Seek, Write};
 use thiserror::Error;
@@ -31,9 +32,9 @@ impl From<StorageError> for SaveError {
     }
 }
 
-/// How many changes are written between two questions whether to go on: some
+/// How many rows are handled between two questions whether to go on: some
 /// hundred microseconds of work.
-const CHANGES_PER_STEP: u32 = 64;
+const ROWS_PER_STEP: u64 = 64;
 
 /// Writes a store as etcd's database to `file`, which should be buffered, and
 /// gives it back at its end. Reads each change once and keeps a bounded part of
@@ -47,20 +48,21 @@ const CHANGES_PER_STEP: u32 = 64;
 pub fn save<F: Write + Seek>(
     changes: &Changes,
     file: F,
-    mut go_on: impl FnMut() -> bool,
+    go_on: impl FnMut() -> bool,
 ) -> Result<F, SaveError> {
     let contents = Contents::read(changes)?;
     let mut writer = Writer::new(file)?;
     writer.bucket(schema::KEY)?;
-    let mut until_question = 0;
-    changes.visit(|change: Change<'_>| {
-        if until_question == 0 {
-            if !go_on() {
-                return Err(SaveError::GivenUp);
-            }
-            until_question = CHANGES_PER_STEP;
+    let (rows, go_on) = (Cell::new(0_u64), RefCell::new(go_on));
+    let pace = || {
+        let is_due = rows.replace(rows.get() + 1).is_multiple_of(ROWS_PER_STEP);
+        if is_due && !go_on.borrow_mut()() {
+            return Err(SaveError::GivenUp);
         }
-        until_question -= 1;
+        Ok(())
+    };
+    changes.visit_paced(pace, |change| {
+        pace()?;
         Ok(writer.put(change.key().as_ref(), change.record)?)
     })?;
     for (name, pairs) in small_buckets(changes, &contents) {

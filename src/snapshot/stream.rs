@@ -2,8 +2,8 @@
 //!
 //! The first pages of the file say where its root is, which is known when all is
 //! written. So the file is made twice from the same [`Changes`]: once to learn its
-//! size and its first pages, and then to be sent. That costs reading the store
-//! twice, but neither disk space nor writes that the raft log would wait for.
+//! size and its first pages, and then to be sent. The log is read each time; the
+//! keys from before the last compaction are read and sorted only once.
 
 use super::save::{SaveError, save};
 use crate::mvcc::Changes;
@@ -137,6 +137,7 @@ impl<S: FnMut(Piece) -> bool> Write for Stream<S> {
             self.rewriting_at = Some(at + bytes.len());
             return Ok(bytes.len());
         }
+        self.buffer.reserve(PIECE_BYTES - self.buffer.len());
         let position = self.sent_bytes as usize + self.buffer.len();
         let len = bytes.len().min(PIECE_BYTES - self.buffer.len());
         let len = match HEAD_BYTES.checked_sub(position) {

@@ -12,6 +12,7 @@ use super::runs::{self, RunReader};
 use super::{Column, Engine, StorageError, options};
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 use std::collections::VecDeque;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
@@ -68,7 +69,7 @@ enum Built {
 
 /// Rows in memory, in the order in which they came or sorted.
 #[derive(Default)]
-pub(super) struct RowBuffer {
+struct RowBuffer {
     bytes: Vec<u8>,
     rows: Vec<RowPlace>,
 }
@@ -105,7 +106,7 @@ impl RowBuffer {
     }
 
     /// Keys and values.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.rows.iter().map(|row| {
             let row_bytes = &self.bytes[row.start..][..(row.key_len + row.value_len) as usize];
             row_bytes.split_at(row.key_len as usize)
@@ -226,7 +227,8 @@ impl<'e> Bulk<'e> {
         let path = self.path(column, "run");
         self.build(move |_turn| {
             rows.sort();
-            runs::write(&path, &rows).map_err(|error| StorageError::files(&path, &error))?;
+            let written = File::create(&path).and_then(|file| runs::write(file, rows.iter()));
+            written.map_err(|error| StorageError::files(&path, &error))?;
             Ok(Built::Run(column, path))
         })
     }

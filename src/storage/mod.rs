@@ -25,6 +25,7 @@ mod options;
 mod read;
 mod runs;
 mod sizes;
+mod sorter;
 mod state_dirs;
 #[cfg(test)]
 mod tests;
@@ -44,6 +45,7 @@ pub(crate) use generation::Generation;
 pub use options::Settings;
 pub(crate) use read::{Bounds, Lookup, Rows, Snapshot, Value};
 pub use sizes::Figures;
+pub(crate) use sorter::{Sorted, Sorter};
 #[cfg(test)]
 pub(crate) use work::rows_touched;
 pub(crate) use write_behind::WriteBehind;

@@ -2,7 +2,7 @@
 
 use super::engine::{Engine, KeyAndValue};
 use super::generation::{Generation, LogPin};
-use super::{Column, StorageError, keys};
+use super::{Column, Sorter, StorageError, keys};
 use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -131,6 +131,11 @@ impl Snapshot {
         key: &[u8],
     ) -> Result<Option<Value<'_>>, StorageError> {
         self.generation.get_with(column, key, &self.options)
+    }
+
+    /// A sorter whose temporary file is on the same volume as the state.
+    pub(crate) fn sorter(&self) -> Sorter {
+        Sorter::new(self.generation.db.path())
     }
 
     /// As [`Generation::get_many`].

@@ -3,7 +3,6 @@
 //! A row is the length of its key and that of its value (4 bytes each), and both.
 //! Nothing is synced: the files do not outlive the work.
 
-use super::bulk::RowBuffer;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -14,9 +13,12 @@ use std::path::Path;
 /// What is read of a run at a time. A hundred runs, of 2 GB, take 6 MB.
 const BUFFER_BYTES: usize = 64 << 10;
 
-pub(super) fn write(path: &Path, rows: &RowBuffer) -> io::Result<()> {
-    let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
-    for (key, value) in rows.iter() {
+pub(super) fn write<'r>(
+    file: impl Write,
+    rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
+) -> io::Result<()> {
+    let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
+    for (key, value) in rows {
         file.write_all(&(key.len() as u32).to_le_bytes())?;
         file.write_all(&(value.len() as u32).to_le_bytes())?;
         file.write_all(key)?;
@@ -26,19 +28,24 @@ pub(super) fn write(path: &Path, rows: &RowBuffer) -> io::Result<()> {
 }
 
 /// A run at one of its rows.
-pub(super) struct RunReader {
-    file: BufReader<File>,
+pub(super) struct RunReader<'a> {
+    file: BufReader<Box<dyn Read + 'a>>,
     row: Vec<u8>,
     key_len: usize,
 }
 
-impl RunReader {
-    /// At the first row: no run is empty. The file has no name from now on.
-    pub(super) fn open(path: &Path) -> io::Result<RunReader> {
+impl<'a> RunReader<'a> {
+    /// Opens a run and unlinks its file.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         fs::remove_file(path)?;
+        RunReader::new(file)
+    }
+
+    /// Starts at the first row. The run must not be empty.
+    pub(super) fn new(run: impl Read + 'a) -> io::Result<Self> {
         let mut reader = RunReader {
-            file: BufReader::with_capacity(BUFFER_BYTES, file),
+            file: BufReader::with_capacity(BUFFER_BYTES, Box::new(run)),
             row: Vec::new(),
             key_len: 0,
         };
@@ -72,40 +79,40 @@ impl RunReader {
 
 /// All rows of several runs in the order of their keys.
 #[derive(Default)]
-pub(super) struct Merge {
-    runs: BinaryHeap<ByKey>,
+pub(super) struct Merge<'a> {
+    runs: BinaryHeap<ByKey<'a>>,
 }
 
 /// Compares the other way round: the heap's greatest is the smallest key.
-struct ByKey(RunReader);
+struct ByKey<'a>(RunReader<'a>);
 
-impl Ord for ByKey {
-    fn cmp(&self, other: &ByKey) -> Ordering {
+impl Ord for ByKey<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
         other.0.key().cmp(self.0.key())
     }
 }
 
-impl PartialOrd for ByKey {
-    fn partial_cmp(&self, other: &ByKey) -> Option<Ordering> {
+impl PartialOrd for ByKey<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for ByKey {
-    fn eq(&self, other: &ByKey) -> bool {
+impl PartialEq for ByKey<'_> {
+    fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for ByKey {}
+impl Eq for ByKey<'_> {}
 
-impl Merge {
-    pub(super) fn add(&mut self, run: RunReader) {
+impl<'a> Merge<'a> {
+    pub(super) fn add(&mut self, run: RunReader<'a>) {
         self.runs.push(ByKey(run));
     }
 
     /// The run that is at the smallest key.
-    pub(super) fn first(&self) -> Option<&RunReader> {
+    pub(super) fn first(&self) -> Option<&RunReader<'a>> {
         self.runs.peek().map(|run| &run.0)
     }
 

@@ -1,6 +1,7 @@
 //! An operation costs in proportion to its result, however long the history is.
 
 use super::{Fixture, bytes, temp_dir};
+use crate::mvcc::ReadError;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Settings, rows_touched};
@@ -71,4 +72,36 @@ fn an_old_revision_of_many_hot_keys() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 100, 50);
     assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
+}
+
+/// Visits all changes twice, as a snapshot does, and expects these revisions.
+fn visit_twice(fixture: &Fixture, expected: impl Iterator<Item = i64> + Clone) {
+    let changes = fixture.store.changes().unwrap();
+    for mut expected in [expected.clone(), expected] {
+        let visited = changes.visit(|change| {
+            assert_eq!(Some(change.main), expected.next());
+            Ok::<(), ReadError>(())
+        });
+        assert_eq!((visited, expected.next()), (Ok(()), None));
+    }
+}
+
+#[test]
+fn a_hash_and_a_snapshot_read_each_compacted_key_once() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "b", 250, 1);
+    fill(&mut fixture, "a", 250, 1);
+    let hash = fixture.store.hash_kv(0).unwrap().hash;
+    fixture.compact(501);
+    let store = &fixture.store;
+    assert_touches_at_most(520, || assert_eq!(store.hash_kv(0).unwrap().hash, hash));
+    assert_touches_at_most(520, || visit_twice(&fixture, 2..=501));
+}
+
+#[test]
+fn a_snapshot_finds_replaced_puts_in_one_pass_over_the_log() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 10, 101);
+    fixture.compact(11);
+    assert_touches_at_most(3050, || visit_twice(&fixture, 2..=1011));
 }

@@ -2,10 +2,10 @@
 
 use super::Fixture;
 use super::model::Model;
-use crate::mvcc::hash::hash_kv_within;
 use crate::mvcc::sweep::SWEEP_AFTER;
 use crate::mvcc::{
-    CompactError, EventKind, EventsRequest, HashKv, KeyRange, ReadError, Reads, RevisionEvents, View,
+    CompactError, EventKind, EventsRequest, HashKv, KeyRange, ReadError, Reads, RevisionEvents,
+    View,
 };
 use crate::proto::client::mvccpb::Event;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -402,7 +402,7 @@ impl Pair {
     }
 
     fn check_hash(&mut self, model: &Model) {
-        let shared = self.fixture().store.shared();
+        let store = &self.fixture().store;
         for revision in 1..=model.revision + 1 {
             let expected = if revision > model.revision {
                 Err(ReadError::FutureRevision)
@@ -416,9 +416,7 @@ impl Pair {
                     revision: model.revision,
                 })
             };
-            for pass_bytes in [60, usize::MAX] {
-                assert_eq!(hash_kv_within(shared, revision, pass_bytes), expected);
-            }
+            assert_eq!(store.hash_kv(revision), expected);
         }
     }
 
