@@ -15,9 +15,13 @@ use super::record::{self, current_row};
 use super::revision::Revision;
 use super::shared::Shared;
 use super::shortcuts::Shortcuts;
-use super::source::{Row, Source};
+use super::source::{self, Row, Source};
 use super::values::Values;
 use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
+
+/// A count that read more keys than this is kept for the next page. With the count
+/// index it reads two blocks, which have fewer.
+const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
 /// A snapshot as of an older revision. The revision must not be compacted in
 /// the snapshot.
@@ -31,6 +35,8 @@ pub(super) struct HistorySource<'a> {
     end: Option<Vec<u8>>,
     counts: &'a Counts,
     shortcuts: Shortcuts<'a>,
+    /// Keys looked at so far, live or not.
+    keys_read: usize,
     /// The row last returned.
     key: Vec<u8>,
     stored: Vec<u8>,
@@ -68,6 +74,7 @@ impl<'a> HistorySource<'a> {
             end: None,
             counts,
             shortcuts: Shortcuts::new(snapshot, revision, *range),
+            keys_read: 0,
             key: Vec::new(),
             stored: Vec::new(),
         }
@@ -137,6 +144,7 @@ impl Source for HistorySource<'_> {
 
     fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
         while let Some(found) = self.advance()? {
+            self.keys_read += 1;
             if let Some(sub) = found {
                 return Ok(Some(Row {
                     key: &self.key,
@@ -151,6 +159,22 @@ impl Source for HistorySource<'_> {
 
     fn values(&self) -> Values<'_> {
         Values::Snapshot(self.snapshot)
+    }
+
+    fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+        let counted = &self.shared.counted_ranges;
+        let larger = counted.containing(self.revision, range);
+        let read_before = self.keys_read;
+        let keys = match &larger {
+            Some(larger) => {
+                larger.keys - source::count_rows(self, &larger.start, Some(range.start))?
+            }
+            None => source::count(self, range)?,
+        };
+        if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
+            counted.keep(self.revision, range, keys);
+        }
+        Ok(keys)
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {

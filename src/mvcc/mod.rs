@@ -56,6 +56,7 @@ mod change;
 mod changes;
 mod check;
 mod compaction;
+mod counted_ranges;
 mod counts;
 mod current;
 mod error;

@@ -9,7 +9,7 @@ use super::ReadError;
 use super::buffer::Buffer;
 use super::range::KeyRange;
 use super::record::{self, Fields};
-use super::source::{self, Row, Source};
+use super::source::{Row, Source};
 use super::values::Values;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -77,7 +77,7 @@ pub(super) fn select_stored(
         return Ok(result);
     }
     if request.count_only {
-        result.count = source::count(source, &range)?;
+        result.count = source.count(&range)?;
         return Ok(result);
     }
     let plan = Plan::new(request);
@@ -88,13 +88,10 @@ pub(super) fn select_stored(
     }
     result.count = selection.seen;
     if let Some(unseen) = &selection.stopped_at {
-        result.count += source::count(
-            source,
-            &KeyRange {
-                start: unseen,
-                ..range
-            },
-        )?;
+        result.count += source.count(&KeyRange {
+            start: unseen,
+            ..range
+        })?;
     }
     result.more = plan.limit.is_some_and(|limit| selection.kvs.len() > limit);
     result.kvs = plan.finish(selection.kvs, source.values())?;

@@ -1,5 +1,6 @@
 //! What the apply thread tells readers.
 
+use super::counted_ranges::CountedRanges;
 use super::counts::Counts;
 use super::past_counts::PastCounts;
 use super::revision::NEVER_COMPACTED;
@@ -17,6 +18,7 @@ pub(super) struct Shared {
     pub(super) engine: Arc<Engine>,
     published: ArcSwap<Published>,
     pub(super) past_counts: PastCounts,
+    pub(super) counted_ranges: CountedRanges,
     finished_revision: AtomicI64,
     /// Watchers that want previous values. While there are none, large ones are
     /// not read for the events of their successors.
@@ -40,6 +42,7 @@ impl Shared {
             engine,
             published: ArcSwap::from_pointee(published),
             past_counts: PastCounts::default(),
+            counted_ranges: CountedRanges::default(),
             finished_revision: AtomicI64::new(NEVER_COMPACTED),
             previous_wanted: Arc::default(),
         }

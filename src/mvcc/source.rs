@@ -26,7 +26,7 @@ impl<'a> Row<'a> {
     }
 }
 
-pub(super) trait Source {
+pub(super) trait Source: Sized {
     /// Starts over, with the keys from `start` on: below `end`, or to the end of
     /// the range the source was made for.
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError>;
@@ -40,6 +40,11 @@ pub(super) trait Source {
     /// The number of keys in the largest part of the range that can be told
     /// without reading it; `None` when reading is the cheaper or the only way.
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError>;
+
+    /// Like [`count`]; a source may know a cheaper way.
+    fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+        count(self, range)
+    }
 }
 
 /// Counts the keys from the start of `range`, which has the same end as the
@@ -58,7 +63,7 @@ pub(super) fn count(source: &mut impl Source, range: &KeyRange<'_>) -> Result<i6
     }
 }
 
-fn count_rows(
+pub(super) fn count_rows(
     source: &mut impl Source,
     start: &[u8],
     end: Option<&[u8]>,

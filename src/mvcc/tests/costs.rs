@@ -105,3 +105,26 @@ fn a_snapshot_finds_replaced_puts_in_one_pass_over_the_log() {
     fixture.compact(11);
     assert_touches_at_most(3050, || visit_twice(&fixture, 2..=1011));
 }
+
+#[test]
+fn pages_at_an_old_revision_count_the_range_once() {
+    for is_deleted in [false, true] {
+        let mut fixture = fixture();
+        fill(&mut fixture, "a", 500, 1);
+        if is_deleted {
+            fixture.delete("a/", "a0");
+        } else {
+            fill(&mut fixture, "b", 1, 600);
+        }
+        assert_touches_at_most(5000, || {
+            for first in (0..500).step_by(10) {
+                let page = RangeRequest {
+                    key: format!("a/{first:04}").into(),
+                    limit: 10,
+                    ..list_at(501)
+                };
+                assert_eq!(fixture.store.range(&page).unwrap().count, 500 - first);
+            }
+        });
+    }
+}

@@ -1,0 +1,60 @@
+//! Ranges at old revisions that had to be counted key by key.
+//!
+//! Every page of a list reports how many keys are left. The count index cannot tell if
+//! the revision is long past or most keys were deleted since. Then the first page reads
+//! them all, and each later page subtracts its own keys from the count kept here.
+
+use super::range::KeyRange;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+
+/// About how many lists can be paged at a time without counting again.
+const MAX_KEPT: usize = 128;
+
+/// Ranges with longer bounds are not kept, which limits the memory to 1 MB.
+const MAX_BOUNDS_BYTES: usize = 8 << 10;
+
+/// Shared by all readers. A count at a past revision never changes.
+#[derive(Default)]
+pub(super) struct CountedRanges {
+    /// Oldest first.
+    kept: Mutex<VecDeque<CountedRange>>,
+}
+
+#[derive(Clone)]
+pub(super) struct CountedRange {
+    revision: i64,
+    pub(super) start: Vec<u8>,
+    end: Option<Vec<u8>>,
+    pub(super) keys: i64,
+}
+
+impl CountedRanges {
+    /// The smallest counted range that contains `range` and has the same end.
+    pub(super) fn containing(&self, revision: i64, range: &KeyRange<'_>) -> Option<CountedRange> {
+        let end = range.upper_bound();
+        let kept = self.kept.lock();
+        kept.iter()
+            .filter(|kept| kept.revision == revision && kept.end.as_deref() == end.as_deref())
+            .filter(|kept| kept.start.as_slice() <= range.start)
+            .max_by_key(|kept| &kept.start)
+            .cloned()
+    }
+
+    pub(super) fn keep(&self, revision: i64, range: &KeyRange<'_>, keys: i64) {
+        let end = range.upper_bound();
+        if range.start.len() + end.as_deref().map_or(0, <[u8]>::len) > MAX_BOUNDS_BYTES {
+            return;
+        }
+        let mut kept = self.kept.lock();
+        if kept.len() == MAX_KEPT {
+            kept.pop_front();
+        }
+        kept.push_back(CountedRange {
+            revision,
+            start: range.start.to_vec(),
+            end: end.map(Into::into),
+            keys,
+        });
+    }
+}
