@@ -35,7 +35,7 @@ pub struct Event {
     pub kind: EventKind,
     pub encoded: Bytes,
     pub without_prev_len: usize,
-    /// There is a `prev_kv` that was not read: its value is large, and nobody
+    /// There is a `prev_kv` that was left out because no watcher
     /// wanted it. [`Store::events`](super::Store::events) has it.
     pub lacks_prev: bool,
 }
@@ -106,7 +106,7 @@ pub struct EventsRequest<'a> {
     /// are not wanted count too.
     pub max_revisions: usize,
     pub max_bytes: usize,
-    /// Whether large previous values are read.
+    /// Whether the events include previous values.
     pub with_prev: bool,
     /// Whether the events of a key are wanted; others are left out.
     pub wants: &'a dyn Fn(&[u8]) -> bool,
@@ -293,7 +293,7 @@ impl<'a> Page<'a> {
         let row = LogRow::parse(at, value)?;
         if (self.request.wants)(row.fields.key) {
             let event = self.event(at, &row)?;
-            self.byte_len += event.encoded.len();
+            self.byte_len += event.encoded.len().max(value.len());
             if let Some(revision) = self.revisions.last_mut() {
                 revision.events.push(event);
             }
@@ -310,13 +310,18 @@ impl<'a> Page<'a> {
             event.slice(end - row.fields.key.len()..end)
         };
         if row.is_whole() {
-            let encoded = self.buffer.copy(row.event);
+            let lacks_prev = row.prev.is_some() && !self.request.with_prev;
+            let encoded = if lacks_prev {
+                self.buffer.copy(&row.event[..row.without_prev_len])
+            } else {
+                self.buffer.copy(row.event)
+            };
             return Ok(Event {
                 key: key_of(&encoded, row.without_prev_len - row.stored.len()),
                 kind: EventKind::of(row.is_tombstone),
                 encoded,
                 without_prev_len: row.without_prev_len,
-                lacks_prev: false,
+                lacks_prev,
             });
         }
         let values = Values::Now(&self.published.generation);
@@ -324,9 +329,7 @@ impl<'a> Page<'a> {
             .whole(row.stored)
             .map_err(|error| self.unless_compacted(at, error))?;
         let prev = match row.prev {
-            Some(prev) if self.request.with_prev || !record::is_stub(prev) => {
-                self.previous(at, values, prev)?
-            }
+            Some(prev) if self.request.with_prev => self.previous(at, values, prev)?,
             _ => None,
         };
         let buffer = &mut self.buffer;

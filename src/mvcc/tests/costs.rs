@@ -1,7 +1,7 @@
 //! An operation costs in proportion to its result, however long the history is.
 
 use super::{Fixture, bytes, temp_dir};
-use crate::mvcc::ReadError;
+use crate::mvcc::{EventsRequest, ReadError};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Settings, rows_touched};
@@ -127,4 +127,19 @@ fn pages_at_an_old_revision_count_the_range_once() {
             }
         });
     }
+}
+
+#[test]
+fn events_hold_no_previous_value_unless_it_is_wanted() {
+    let mut fixture = fixture();
+    fixture.put("a", &"x".repeat(900));
+    fixture.delete("a", "");
+    let request = EventsRequest {
+        with_prev: false,
+        ..EventsRequest::all(3, 1, 1000)
+    };
+    let page = fixture.store.events(&request).unwrap();
+    let event = &page.revisions[0].events[0];
+    assert_eq!(event.encoded, event.without_prev());
+    assert!(event.lacks_prev);
 }
