@@ -155,7 +155,13 @@ impl Check {
             return Ok(());
         }
         if key.starts_with(keys::DELETED_BY_REVISION) {
-            return keys::parse_deleted_by_revision(key).map(drop);
+            let (main, sub) = keys::parse_deleted_by_revision(key)?;
+            let by_key = keys::deleted_by_key(value);
+            let last = self.generation.get(Column::Deleted, &by_key)?;
+            if is_read(main) && last.is_none_or(|last| last != keys::log(main, sub)) {
+                return Err(corrupt("this is not the key's last deletion"));
+            }
+            return Ok(());
         }
         let user_key = keys::parse_deleted_by_key(key)?;
         let at = Revision::from_bytes(value).ok_or_else(|| corrupt("not a revision"))?;

@@ -32,10 +32,13 @@ use std::sync::Arc;
 pub(super) struct Compaction {
     scheduled_revision: i64,
     finished_revision: i64,
-    /// The rows of deletions before this one are done.
+    /// The rows of deletions before this one are done. It never moves back: RocksDB
+    /// would have to step over everything that was removed.
     next_deletion: Vec<u8>,
     /// The same of superseded values.
     next_value: Vec<u8>,
+    /// The first row before `next_value` that has to wait for the next compaction.
+    first_kept_value: Option<Vec<u8>>,
 }
 
 impl Writer {
@@ -67,8 +70,10 @@ impl Compaction {
         Ok(Compaction {
             scheduled_revision,
             finished_revision,
-            next_deletion: keys::DELETED_BY_REVISION.to_vec(),
+            next_deletion: keys::deleted_by_revision(finished_revision.max(0), 0).to_vec(),
+            // A restored store has such rows below its compacted revision.
             next_value: keys::SUPERSEDED_VALUES.to_vec(),
+            first_kept_value: None,
         })
     }
 
@@ -110,8 +115,9 @@ impl Compaction {
         let revisions = u64::try_from(target - before).unwrap_or_default();
         metrics::DEBUGGING_MVCC_DB_COMPACTION_KEYS_TOTAL.inc_by(revisions);
         self.finished_revision = target;
-        self.next_deletion = keys::DELETED_BY_REVISION.to_vec();
-        self.next_value = keys::SUPERSEDED_VALUES.to_vec();
+        if let Some(kept) = self.first_kept_value.take() {
+            self.next_value = kept;
+        }
         shared.set_finished_revision(target);
         Ok(false)
     }
@@ -128,21 +134,12 @@ impl Compaction {
         rows.seek(&self.next_deletion);
         for _ in 0..max_rows.max(1) {
             let Some((row_key, user_key)) = rows.row()? else {
+                self.next_deletion = end.to_vec();
                 return Ok(false);
             };
-            let (main, sub) = keys::parse_deleted_by_revision(row_key)?;
-            let at = Revision::new(main, sub);
-            let by_key = keys::deleted_by_key(user_key);
-            // The two rows of a deletion come and go together.
-            match generation.get_pinned(Column::Deleted, &by_key)? {
-                Some(value) if Revision::from_bytes(&value) == Some(at) => {}
-                _ => {
-                    let problem = format!("the key was not last deleted at {at}");
-                    return Err(StorageError::corrupt(Column::Deleted, &by_key, problem));
-                }
-            }
+            // The two rows of a deletion are always written and removed together.
             batch.delete(Column::Deleted, row_key);
-            batch.delete(Column::Deleted, &by_key);
+            batch.delete(Column::Deleted, &keys::deleted_by_key(user_key));
             self.next_deletion = keys::successor(row_key);
             rows.step();
         }
@@ -173,6 +170,8 @@ impl Compaction {
             if put_at.main < target {
                 batch.delete(Column::Values, &put_at.to_bytes());
                 batch.delete(Column::Deleted, row_key);
+            } else if self.first_kept_value.is_none() {
+                self.first_kept_value = Some(row_key.to_vec());
             }
             self.next_value = keys::successor(row_key);
             rows.step();

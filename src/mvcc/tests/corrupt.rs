@@ -110,6 +110,7 @@ fn a_check_misses_what_is_gone() {
         (Column::Values, keys::log(2, 0).to_vec()),
         (Column::Values, keys::log(3, 0).to_vec()),
         (Column::Deleted, keys::deleted_by_revision(5, 0).to_vec()),
+        (Column::Deleted, keys::deleted_by_key(b"b")),
     ];
     for (column, key) in rows {
         let row = fixture.engine.get(column, &key).unwrap();

@@ -4,7 +4,7 @@ use super::{Fixture, bytes, temp_dir};
 use crate::mvcc::{EventsRequest, ReadError};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Settings, rows_touched};
+use crate::storage::{Column, Lookup as _, Settings, rows_touched};
 use prost::Message as _;
 
 /// A store that never flushes, so that the counts are the same in every run.
@@ -142,4 +142,25 @@ fn events_hold_no_previous_value_unless_it_is_wanted() {
     let event = &page.revisions[0].events[0];
     assert_eq!(event.encoded, event.without_prev());
     assert!(event.lacks_prev);
+}
+
+#[test]
+fn a_compaction_starts_where_the_last_one_ended() {
+    let mut fixture = fixture();
+    for key in 0..100 {
+        fixture.put(&format!("a/{key}"), &"large".repeat(500));
+    }
+    fixture.delete("a/", "a0");
+    // A value that is put and deleted in the compacted revision stays for watchers.
+    let mut staged = fixture.writer.begin();
+    staged.put(bytes("b"), vec![0; 2000].into(), 0).unwrap();
+    staged.delete_range(b"b", b"", |_| ()).unwrap();
+    staged.finish();
+    fixture.put("c", "");
+    let engine = fixture.engine.clone();
+    let values = || engine.scan_prefix(Column::Values, b"").unwrap().len();
+    fixture.compact(103);
+    assert_eq!(values(), 1);
+    assert_touches_at_most(10, || fixture.compact(104));
+    assert_eq!(values(), 0);
 }
