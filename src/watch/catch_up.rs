@@ -79,6 +79,9 @@ pub struct Sweep {
     turns: u64,
     /// Where the sweep from the oldest upwards goes on.
     position: i64,
+    /// Where it starts over. Fixed for each round: slow readers that follow the writer
+    /// would otherwise keep it from ever returning to the oldest watcher.
+    end: i64,
 }
 
 impl Sweep {
@@ -91,19 +94,26 @@ impl Sweep {
         true
     }
 
+    /// Moves the sweep past the next queued watcher and returns that one's revision.
+    fn advance(&mut self, state: &State) -> Option<i64> {
+        let mut from = state.queued_from(self.position)?;
+        if !(self.position..self.end).contains(&from) {
+            from = state.queued_from(0)?;
+            self.end = state.published - TURN_REVISIONS;
+        }
+        self.position = from + 1;
+        Some(from)
+    }
+
     fn claim(&mut self, shared: &Shared) -> Option<Group> {
         self.turns += 1;
         let is_for_the_nearest = self.turns.is_multiple_of(2);
         let mut state = shared.state.lock();
-        let wanted = if is_for_the_nearest {
-            state.published - TURN_REVISIONS
+        let from = if is_for_the_nearest {
+            state.queued_from(state.published - TURN_REVISIONS)?
         } else {
-            self.position
+            self.advance(&state)?
         };
-        let from = state.queued_from(wanted)?;
-        if !is_for_the_nearest {
-            self.position = from + 1;
-        }
         let to = from.saturating_add(TURN_REVISIONS - 1);
         let mut group = Group::new(from);
         loop {

@@ -738,3 +738,27 @@ fn watchers_end_when_their_owners_may_no_longer_watch() {
         ],
     );
 }
+
+#[test]
+fn an_old_watch_is_served_while_recent_ones_keep_falling_behind() {
+    let script = Scripted::new();
+    let hub = hub(&script, Settings::default());
+    let first = script.put(&hub, "old");
+    // More revisions than one turn reads.
+    for _ in 0..17_000 {
+        script.commit(&[]);
+    }
+    let (recent, _responses) = hub.open_stream();
+    let mut sweep = Sweep::default();
+    let mut busy_turn = || {
+        recent.create(watch("recent", script.put(&hub, "other")));
+        sweep.turn(hub.shared());
+    };
+    busy_turn();
+    let (old, mut responses) = hub.open_stream();
+    old.create(watch("old", first));
+    busy_turn();
+    busy_turn();
+    let events: usize = all(&mut responses).iter().map(Response::event_count).sum();
+    assert_eq!(events, 1);
+}
