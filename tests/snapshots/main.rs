@@ -252,7 +252,8 @@ async fn a_new_cluster_begins_with_a_snapshot() {
     drop(server);
 
     let settings = Settings::new(Program::Stele)
-        .variable("ALLOW_NONE_AUTHENTICATION", "yes")
+        .variable("STELE_BITNAMI_VARIABLES", "yes")
+.variable("ALLOW_NONE_AUTHENTICATION", "yes")
         .variable("ETCD_START_FROM_SNAPSHOT", "yes")
         .variable("ETCD_INIT_SNAPSHOTS_DIR", &dir.path().to_string_lossy())
         .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");
