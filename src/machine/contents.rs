@@ -30,7 +30,7 @@ impl Contents {
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();
         let members = Members::open(state)?;
-        let mut leases: Vec<LeaseTime> = LeaseTable::open(state)?.leases().collect();
+        let mut leases: Vec<LeaseTime> = LeaseTable::open_without_keys(state)?.leases().collect();
         leases.sort_unstable();
         Ok(Contents {
             applied: applied_in(state)?,
@@ -41,5 +41,29 @@ impl Contents {
             leases,
             accounts: AuthTable::open(state)?.accounts(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Store;
+    use crate::storage::{Engine, Settings, rows_touched};
+    use std::sync::Arc;
+
+    #[test]
+    fn leases_are_listed_without_reading_their_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
+        let (store, mut writer) = Store::open(Arc::new(engine)).unwrap();
+        let mut leases = LeaseTable::default();
+        leases.grant(&mut writer, 7, 60).unwrap();
+        for key in 0..200 {
+            leases.attach(&mut writer, key.to_string().into(), 7, 0);
+        }
+        writer.commit(1, 1).unwrap();
+        let changes = store.changes().unwrap();
+        let rows = rows_touched(|| assert_eq!(Contents::read(&changes).unwrap().leases.len(), 1));
+        assert!(rows < 50, "{rows} rows were touched");
     }
 }
