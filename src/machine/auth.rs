@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::command::{AuthChange, AuthChangeKind, Login};
 use super::{ApplyError, CommandError, Machine};
 use crate::auth::{AuthError, TokenChange, table};
-use crate::storage::StorageError;
 
 impl Machine {
     pub(super) fn change_auth(&mut self, request: &AuthChange) -> Result<(), ApplyError> {
@@ -87,13 +86,12 @@ impl Machine {
         }
     }
 
-    /// Reads users and roles again from the engine, whose state has been replaced
+    /// Takes the users and roles of a state that has replaced the former one
     /// (etcd issue 14571 is what happens otherwise). Which tokens the commands
     /// in between have issued or ended is not known, so none is good any more.
-    pub(super) fn reload_auth(&mut self) -> Result<(), StorageError> {
-        self.auth = table::Table::open(&*self.engine)?;
+    pub(super) fn replace_auth(&mut self, auth: table::Table) {
+        self.auth = auth;
         self.effects.tokens.push(TokenChange::AllLost);
         self.publish_permissions();
-        Ok(())
     }
 }

@@ -3,14 +3,15 @@
 //! A member that is too far behind the log, or has just joined, receives a copy
 //! of the whole state. All of it is replicated and therefore the same on every
 //! member, except for one row with this member's identity, which is kept.
-//! Afterwards everything the machine holds in memory is read again.
+//! Everything that a start would read is read from the copy before the switch, so a
+//! copy that cannot be opened never replaces a state that can.
 
 use std::path::Path;
 
 use super::alarms::Alarms;
 use super::members::{Conf, Identity, Members};
 use super::version::Versions;
-use super::{LeaseTable, Machine, Reloaded};
+use super::{AuthTable, LeaseTable, Machine, Reloaded};
 use crate::mvcc;
 use crate::storage::{Batch, Column, Engine, StorageError};
 
@@ -38,14 +39,15 @@ impl Machine {
     /// say that the state was replaced.
     ///
     /// # Errors
-    /// If the copy does not match its description, or is not ahead of the state,
-    /// nothing changes. After any other failure the machine must not be used
+    /// If the copy cannot be read, does not match its description, or is not ahead of
+    /// the state, nothing changes. After any other failure the machine must not be used
     /// again; a restart finds either the old state or the new one.
     pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
         assert!(self.effects.events.is_empty(), "a commit comes before");
         let engine = self.engine.clone();
         let next = engine.open_next(dir)?;
-        let found = mvcc::applied_in(next.generation())?;
+        let state = next.generation().as_ref();
+        let found = mvcc::applied_in(state)?;
         if found != applied || found.0 <= self.applied.0 {
             let problem = format!(
                 "the last entry of the received state is {found:?}: {applied:?} was announced, \
@@ -54,25 +56,23 @@ impl Machine {
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
         }
-        // Of a cluster that this release has no part in: better now than after.
-        Versions::open(next.generation())?;
+        // First, because an unsupported cluster version explains any other failure.
+        let versions = Versions::open(state)?;
+        let leases = LeaseTable::open(state)?;
+        let auth = AuthTable::open(state)?;
+        let alarms = Alarms::open(state)?;
+        let members = Members::open(state)?;
         let mut own = Batch::new();
         if let Some(identity) = Identity::load(&engine)? {
             identity.put(&mut own);
         }
         engine.write_next(&next, own)?;
-        engine.switch(next)?;
-        self.reload()
-    }
+        self.writer.switch(next)?;
 
-    /// Reads everything again from the engine, whose state has been replaced.
-    pub fn reload(&mut self) -> Result<(), StorageError> {
-        self.writer.reload()?;
-        self.leases = LeaseTable::open(&*self.engine)?;
-        self.reload_auth()?;
-        self.alarms = Alarms::open(&*self.engine)?;
-        self.members = Members::open(&*self.engine)?;
-        let versions = Versions::open(&*self.engine)?;
+        self.leases = leases;
+        self.replace_auth(auth);
+        self.alarms = alarms;
+        self.members = members;
         let before = std::mem::replace(&mut self.versions, versions);
         self.versions.show(before.cluster());
         self.published.set_alarms(self.alarms.list());
@@ -84,5 +84,49 @@ impl Machine {
             leases: self.leases.leases().collect(),
         });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Settings;
+    use std::sync::Arc;
+
+    fn open(dir: &Path) -> Machine {
+        let engine = Engine::open(dir, &Settings::default()).unwrap();
+        Machine::open(Arc::new(engine)).unwrap().0
+    }
+
+    fn open_at(dir: &Path, index: u64) -> Machine {
+        let mut machine = open(dir);
+        machine.skip(index, 1);
+        machine.commit().unwrap();
+        machine
+    }
+
+    #[test]
+    fn a_state_that_cannot_be_read_replaces_nothing() {
+        for row in [
+            "compact/scheduled",
+            "lease/",
+            "auth/state",
+            "alarm/",
+            "member/",
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let [theirs, copy, ours] = ["theirs", "copy", "ours"].map(|dir| root.path().join(dir));
+            let sender = open_at(&theirs, 9);
+            let mut damage = Batch::new();
+            damage.put(Column::Meta, row.as_bytes(), b"\xff");
+            sender.engine.write(damage).unwrap();
+            sender.engine.checkpoint(&copy).unwrap();
+
+            let mut receiver = open_at(&ours, 3);
+            let error = receiver.install(&copy, (9, 1)).unwrap_err();
+            assert!(error.to_string().contains(row), "{error}");
+            drop(receiver);
+            assert_eq!(open(&ours).applied(), (3, 1));
+        }
     }
 }

@@ -488,7 +488,8 @@ impl Drop for Staged<'_> {
         writer.cut(&self.before);
         if self.has_swept {
             // A failure closes the engine for writing: the next commit reports it.
-            let _ = sweep::erase_after(writer.engine(), self.base_revision);
+            let write = |batch| writer.engine().write(batch);
+            let _ = sweep::erase_after(writer.generation(), self.base_revision, write);
         }
     }
 }

@@ -35,8 +35,9 @@ impl Store {
     /// revision 1 (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
-        sweep::erase_unfinished(&engine)?;
         let loaded = Loaded::load(engine.generation())?;
+        let write = |batch| engine.write(batch);
+        sweep::erase_after(&loaded.generation, loaded.revision, write)?;
         let shared = Arc::new(Shared::new(engine, loaded.published()));
         shared.set_finished_revision(loaded.compaction.finished_revision());
         let store = Store::new(Arc::clone(&shared));
@@ -279,7 +280,7 @@ impl Loaded {
     }
 }
 
-pub(super) fn stored_revision(generation: &Generation) -> Result<Option<i64>, StorageError> {
+fn stored_revision(generation: &Generation) -> Result<Option<i64>, StorageError> {
     generation
         .get_pinned(Column::Current, keys::REVISION)?
         .map(|value| current_row::parse_revision(&value))

@@ -18,10 +18,9 @@ use super::log_row::{self, Kind};
 use super::overlay::KeyState;
 use super::range::KeyRange;
 use super::revision::Revision;
-use super::store::stored_revision;
 use super::writer::Writer;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Batch, Bounds, Column, Engine, StorageError, WriteBehind, keys};
+use crate::storage::{Batch, Bounds, Column, Engine, Generation, StorageError, WriteBehind, keys};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -212,18 +211,13 @@ impl Writer {
     }
 }
 
-/// At a start: removes what the end of the process has left of a sweep.
-pub(super) fn erase_unfinished(engine: &Engine) -> Result<(), StorageError> {
-    match stored_revision(&engine.generation())? {
-        Some(revision) => erase_after(engine, revision),
-        None => Ok(()),
-    }
-}
-
-/// Removes the rows above `revision`: of a sweep whose command was given up or
-/// ended with the process.
-pub(super) fn erase_after(engine: &Engine, revision: i64) -> Result<(), StorageError> {
-    let generation = engine.generation();
+/// Removes the rows above `revision`: of a sweep whose command was given up, or which a
+/// crash or a copy of the state interrupted. `write` applies a batch to `generation`.
+pub(super) fn erase_after(
+    generation: &Generation,
+    revision: i64,
+    write: impl Fn(Batch) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
     let mut rows = generation.rows(Column::Log, Bounds::default());
     rows.seek(&keys::log(revision + 1, 0));
     if rows.row()?.is_none() {
@@ -246,7 +240,7 @@ pub(super) fn erase_after(engine: &Engine, revision: i64) -> Result<(), StorageE
             batch.delete(Column::Deleted, &by_key);
         }
         if batch.byte_size() >= SLICE_BYTES {
-            engine.write(std::mem::take(&mut batch))?;
+            write(std::mem::take(&mut batch))?;
         }
         rows.step();
     }
@@ -259,5 +253,5 @@ pub(super) fn erase_after(engine: &Engine, revision: i64) -> Result<(), StorageE
     );
     batch.delete_range(Column::Deleted, &first_value, &last_value);
     batch.delete_range(Column::Log, &keys::log(revision + 1, 0), &end);
-    engine.write(batch)
+    write(batch)
 }

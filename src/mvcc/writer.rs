@@ -14,7 +14,7 @@ use super::store::{Loaded, Store};
 use super::sweep::{self, Sweep};
 use super::values::WriterValues;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Batch, Column, Engine, Generation, MetaRows, StorageError, keys};
+use crate::storage::{Batch, Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -117,18 +117,17 @@ impl Writer {
         }
     }
 
-    /// Starts over from the engine's present state, after another one was put in
-    /// its place, and shows that one to readers. The writer must be clean.
+    /// Loads the key space of `next` and, only if that succeeds, switches the engine and
+    /// the readers to it. The writer must be clean.
     ///
     /// Readers that began before see the old state to their end. The two agree
     /// on every revision that both of them have.
-    pub fn reload(&mut self) -> Result<(), StorageError> {
-        assert!(self.is_clean(), "a commit comes before a reload");
-        sweep::erase_unfinished(&self.shared.engine)?;
-        let loaded = Loaded::load(self.shared.engine.generation())?;
+    pub(crate) fn switch(&mut self, next: NextState) -> Result<(), StorageError> {
+        assert!(self.is_clean(), "a commit comes before a switch");
+        let loaded = Loaded::load(Arc::clone(next.generation()))?;
         if loaded.revision < self.committed_revision || loaded.applied < self.applied {
             let problem = format!(
-                "the state that was installed ends at {} and entry {:?}, the one before it at {} and {:?}",
+                "the received state ends at {} and entry {:?}, the present one at {} and {:?}",
                 loaded.revision, loaded.applied, self.committed_revision, self.applied
             );
             return Err(StorageError::corrupt(
@@ -137,6 +136,9 @@ impl Writer {
                 problem,
             ));
         }
+        let write = |batch| self.engine().write_next(&next, batch);
+        sweep::erase_after(&loaded.generation, loaded.revision, write)?;
+        self.engine().switch(next)?;
         self.shared.publish(loaded.published());
         self.shared
             .set_finished_revision(loaded.compaction.finished_revision());

@@ -240,7 +240,7 @@ impl Engine {
 
 impl NextState {
     /// For looking at what is about to be installed.
-    pub(crate) fn generation(&self) -> &Generation {
+    pub(crate) fn generation(&self) -> &Arc<Generation> {
         &self.generation
     }
 }

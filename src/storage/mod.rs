@@ -40,6 +40,7 @@ pub(crate) use bulk::Bulk;
 pub use columns::Column;
 pub use data_dir::{DataDir, NewDataDir, look_into, open_data_dir};
 pub use engine::Engine;
+pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
 pub(crate) use generation::Generation;
 pub use options::Settings;

@@ -217,8 +217,8 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
             }
             let incoming = target.dir.path().join("incoming");
             source.engine.checkpoint(&incoming).unwrap();
-            target.engine.install(&incoming).unwrap();
-            target.writer.reload().unwrap();
+            let next = target.engine.open_next(&incoming).unwrap();
+            target.writer.switch(next).unwrap();
             assert_eq!(target.writer.applied(), source.writer.applied());
             for _ in 0..5 {
                 revision += 1;
