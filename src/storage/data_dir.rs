@@ -49,8 +49,9 @@ const LOST_AND_FOUND: &str = "lost+found";
 const DATA: &[(&str, &str)] = &[
     (
         "member",
-        "this is the data directory of an etcd member; stele needs one of its own (--data-dir), \
-         which `stele snapshot restore --skip-hash-check` makes of the file member/snap/db",
+        "this is the data directory of an etcd member; stele needs one of its own (--data-dir). \
+         Move the data with `etcdctl snapshot save` and `stele snapshot restore`: member/snap/db \
+         alone lacks the last acknowledged writes if etcd crashed or was killed",
     ),
     (
         UNFINISHED,
@@ -440,6 +441,7 @@ mod tests {
         let etcd = tempfile::tempdir().unwrap();
         fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
         assert!(problem(etcd.path()).contains("data directory of an etcd member"));
+        assert!(problem(etcd.path()).contains("`etcdctl snapshot save`"));
         assert!(!etcd.path().join(LOCK).exists());
 
         let other = tempfile::tempdir().unwrap();
