@@ -12,7 +12,7 @@ use super::runs::{self, RunReader};
 use super::{Column, Engine, StorageError, options};
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 use std::collections::VecDeque;
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
@@ -183,8 +183,10 @@ impl<'e> Bulk<'e> {
         }
         self.wait_for_builders(0)?;
         let mut moving = IngestExternalFileOptions::default();
-        moving.set_move_files(true);
         let generation = self.engine.generation();
+        // RocksDB moves a file by linking it.
+        let can_move = generation.has_hard_links();
+        moving.set_move_files(can_move);
         for column in Column::ALL {
             let tables = self.tables.iter().filter(|(of, _)| *of == column);
             let paths: Vec<&Path> = tables.map(|(_, path)| path.as_path()).collect();
@@ -193,6 +195,11 @@ impl<'e> Bulk<'e> {
                 generation
                     .db
                     .ingest_external_file_cf_opts(handle, &moving, paths)?;
+            }
+        }
+        if !can_move {
+            for (_, path) in &self.tables {
+                fs::remove_file(path).map_err(|error| StorageError::files(path, &error))?;
             }
         }
         Ok(())

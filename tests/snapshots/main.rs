@@ -8,6 +8,7 @@
 
 mod inspect;
 mod kills;
+mod no_hard_links;
 mod restore_range;
 #[path = "../support/mod.rs"]
 mod support;
@@ -253,7 +254,7 @@ async fn a_new_cluster_begins_with_a_snapshot() {
 
     let settings = Settings::new(Program::Stele)
         .variable("STELE_BITNAMI_VARIABLES", "yes")
-.variable("ALLOW_NONE_AUTHENTICATION", "yes")
+        .variable("ALLOW_NONE_AUTHENTICATION", "yes")
         .variable("ETCD_START_FROM_SNAPSHOT", "yes")
         .variable("ETCD_INIT_SNAPSHOTS_DIR", &dir.path().to_string_lossy())
         .variable("ETCD_INIT_SNAPSHOT_FILENAME", "db");

@@ -1,0 +1,13 @@
+/* Preloaded into a process, makes every volume behave like one without hard links. */
+
+#include <errno.h>
+
+int link(const char *from, const char *to) {
+    errno = EPERM;
+    return -1;
+}
+
+int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
+    errno = EPERM;
+    return -1;
+}
