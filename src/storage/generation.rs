@@ -65,7 +65,7 @@ impl Generation {
     pub(super) fn open_read_only(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let mut database = Options::default();
         // An open file each time one is looked at: there is little to look at.
-        database.set_max_open_files(16);
+        options::limit_open_files(&mut database, 20);
         Generation::open_with(memory, |columns| {
             DB::open_cf_descriptors_read_only(&database, dir, columns, false)
         })

@@ -5,6 +5,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options,
     WriteBufferManager,
 };
+use rustix::process::{Resource, getrlimit};
 use std::thread;
 
 /// The part of the blob files, oldest first, that compactions empty.
@@ -65,6 +66,9 @@ impl Settings {
 /// for a while take no more than one, and the settings they were made from.
 pub(super) struct Memory {
     pub(super) settings: Settings,
+    /// File descriptors for the store: a quarter of the process's limit. The listeners
+    /// leave that many free.
+    pub(super) descriptors: u64,
     cache: Cache,
     write_buffers: WriteBufferManager,
 }
@@ -80,6 +84,7 @@ impl Memory {
         );
         Memory {
             settings: settings.clone(),
+            descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4,
             cache,
             write_buffers,
         }
@@ -105,7 +110,8 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     // Files are written out as they grow instead of all at once at the end,
     // which would make the raft log's syncs wait.
     options.set_bytes_per_sync(1 << 20);
-    options.set_max_open_files(-1);
+    // Two generations are open during an install.
+    limit_open_files(&mut options, memory.descriptors / 2);
     options.set_skip_stats_update_on_db_open(true);
     // RocksDB's own text log: warnings only, at most three files of 4 MB.
     options.set_log_level(LogLevel::Warn);
@@ -114,6 +120,15 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     Ok(options)
+}
+
+/// Has RocksDB close the least recently used table and blob files beyond `files`. It
+/// raises a limit below 20 to that.
+pub(super) fn limit_open_files(options: &mut Options, files: u64) {
+    options.set_max_open_files(i32::try_from(files).unwrap_or(i32::MAX));
+    // Each shard of the file cache rounds its share up, so the default of 64 shards
+    // would exceed a small limit several times.
+    options.set_table_cache_num_shard_bits(if files < 512 { 0 } else { 3 });
 }
 
 /// Options of one column.

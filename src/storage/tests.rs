@@ -1,6 +1,7 @@
 //! Tests of the engine against a real RocksDB.
 
-use super::{Batch, Bounds, Column, Engine, Lookup as _, Settings, StorageError, keys};
+use super::options::Memory;
+use super::{Batch, Bounds, Column, Engine, Generation, Lookup as _, Settings, StorageError, keys};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use std::path::Path;
 use tempfile::TempDir;
@@ -420,4 +421,28 @@ fn a_look_for_a_key_reads_little_of_a_file_of_very_many() {
         read_bytes < 100 * (64 << 10),
         "{read_bytes} bytes for 100 keys"
     );
+}
+
+#[test]
+fn table_and_blob_files_stay_within_the_share_of_descriptors() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut memory = Memory::new(&Settings {
+        is_stepped: true,
+        ..Settings::default()
+    });
+    memory.descriptors = 40;
+    let generation = Generation::open(dir.path(), &memory).unwrap();
+    let values = generation.handle(Column::Values);
+    for key in 0..25 {
+        generation.db.put_cf(values, [key], [key]).unwrap();
+        generation.flush().unwrap();
+    }
+    for key in 0..25 {
+        assert_eq!(generation.get(Column::Values, &[key]), Ok(Some(vec![key])));
+    }
+    let path = dir.path().canonicalize().unwrap();
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let files = descriptors.flat_map(|entry| entry.path().read_link());
+    let open: Vec<_> = files.filter(|file| file.starts_with(&path)).collect();
+    assert!((1..=20).contains(&open.len()), "{open:?}");
 }
