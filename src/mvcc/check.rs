@@ -39,7 +39,9 @@ impl Store {
         check.column(Column::Current, Check::current);
         check.column(Column::Log, Check::log);
         check.column(Column::Deleted, Check::deleted);
-        check.column(Column::Values, Check::value);
+        if check.generation.has_column(Column::Values) {
+            check.column(Column::Values, Check::value);
+        }
         check.column(Column::Meta, |_, _, _| Ok(()));
         let counted = published.counts.total();
         if counted != check.live_keys {

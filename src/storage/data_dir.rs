@@ -28,7 +28,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The format this program writes, and the only one it reads so far.
+/// The format this program writes. It also reads every earlier one.
+///
+/// Format 1 has no column `values`, which opening adds, and another layout of the saved
+/// counts, which are then made again. Its other rows and its raft log are valid as they
+/// are, so an upgrade has no step that a crash could leave half done.
 pub const FORMAT_VERSION: u32 = 2;
 
 const FORMAT: &str = "FORMAT";
@@ -120,7 +124,16 @@ pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
         check_no_foreign_data(path)?;
         write_format(path).map_err(io_error)?;
     }
-    check_format(path)?;
+    let format = check_format(path)?;
+    if format < FORMAT_VERSION {
+        // Before the state changes, so that the earlier release refuses the directory.
+        write_format(path).map_err(io_error)?;
+        tracing::info!(
+            from = format,
+            to = FORMAT_VERSION,
+            "upgraded the data directory's format"
+        );
+    }
     let dir = DataDir {
         path: path.to_path_buf(),
         _lock: lock,
@@ -277,13 +290,14 @@ fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
 
 fn check_no_foreign_data(path: &Path) -> Result<(), OpenError> {
     if path.join(FORMAT).exists() {
-        return check_format(path);
+        return check_format(path).map(drop);
     }
     let found = DATA.iter().find(|(name, _)| path.join(name).exists());
     found.map_or(Ok(()), |(_, problem)| Err(refused(path, *problem)))
 }
 
-fn check_format(path: &Path) -> Result<(), OpenError> {
+/// The format of the directory, if this program reads it.
+fn check_format(path: &Path) -> Result<u32, OpenError> {
     let text = fs::read_to_string(path.join(FORMAT)).map_err(|source| OpenError::Io {
         path: path.join(FORMAT),
         source,
@@ -293,11 +307,12 @@ fn check_format(path: &Path) -> Result<(), OpenError> {
         .strip_prefix(FORMAT_PREFIX)
         .and_then(|version| version.parse::<u32>().ok());
     match version {
-        Some(FORMAT_VERSION) => Ok(()),
+        Some(version @ 1..=FORMAT_VERSION) => Ok(version),
         Some(version) => Err(refused(
             path,
             format!(
-                "written in format {version}, this version of stele reads format {FORMAT_VERSION}"
+                "written in format {version}, this version of stele reads formats 1 to \
+                 {FORMAT_VERSION}; use the release that wrote it, or a later one"
             ),
         )),
         None => Err(refused(

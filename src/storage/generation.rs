@@ -66,7 +66,12 @@ impl Generation {
         let mut database = Options::default();
         // An open file each time one is looked at: there is little to look at.
         options::limit_open_files(&mut database, 20);
-        Generation::open_with(memory, |columns| {
+        let names = DB::list_cf(&database, dir)?;
+        let values = Column::Values.name();
+        Generation::open_with(memory, |mut columns| {
+            if !names.iter().any(|name| name == values) {
+                columns.retain(|column| column.name() != values);
+            }
             DB::open_cf_descriptors_read_only(&database, dir, columns, false)
         })
     }
@@ -88,6 +93,12 @@ impl Generation {
             droppable: Mutex::default(),
             dropped: Mutex::default(),
         })
+    }
+
+    /// False only for `Values` in a read-only state of format 1, which has no stubs that
+    /// would refer to it.
+    pub(crate) fn has_column(&self, column: Column) -> bool {
+        self.db.cf_handle(column.name()).is_some()
     }
 
     /// RocksDB finds handles by name, in a map of five short names: cheap, and

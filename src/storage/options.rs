@@ -187,6 +187,12 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         }
         Column::Meta => table.set_block_size(4 << 10),
     }
+    if column == Column::Current {
+        // Format 1 kept large values in blob files of this column. Compactions move the
+        // live ones back into the tables, so that those files can be deleted.
+        options.set_enable_blob_gc(true);
+        options.set_blob_gc_age_cutoff(1.0);
+    }
     options.set_block_based_table_factory(&table);
     Ok(options)
 }

@@ -114,6 +114,7 @@ impl Generation {
     /// A property summed over the columns.
     fn sum(&self, property: &CStr) -> u64 {
         let columns = Column::ALL.into_iter();
+        let columns = columns.filter(|&column| self.has_column(column));
         columns.map(|column| self.property(column, property)).sum()
     }
 

@@ -2,6 +2,9 @@
 //!
 //! There is a row for each group. A checkpoint writes those that have changed
 //! since the last one, which costs what changed and not what there is.
+//!
+//! The rows are only a cache. If they cannot be decoded, as in format 1, the keys are
+//! counted again and the next checkpoint replaces them.
 
 use super::{Counts, Group};
 use crate::storage::{Batch, Column, Generation, Lookup as _, StorageError};
@@ -22,40 +25,41 @@ pub(super) struct Checkpoint {
     revision: i64,
     /// To hold them makes every change of a group a new group.
     groups: Vec<Arc<Group>>,
+    /// Keys of rows that could not be used; the next checkpoint deletes them.
+    unusable_rows: Vec<Vec<u8>>,
 }
 
 impl Checkpoint {
-    /// The last one; without groups if there is none.
+    /// The last one; without groups if there is no usable one.
     pub(super) fn load(generation: &Generation) -> Result<Checkpoint, StorageError> {
-        let Some(head) = generation.get(Column::Meta, HEAD_ROW)? else {
-            return Ok(Checkpoint {
-                revision: NEVER_SAVED,
-                groups: Vec::new(),
-            });
-        };
-        let corrupt = |problem: &str| StorageError::corrupt(Column::Meta, HEAD_ROW, problem);
-        let mut head = head.as_slice();
-        if head.len() != 12 {
-            return Err(corrupt("the row is malformed"));
-        }
-        let (revision, saved_groups) = (head.get_i64(), head.get_u32());
+        let head = generation.get(Column::Meta, HEAD_ROW)?;
         let rows = generation.scan_prefix(Column::Meta, GROUP_ROW_PREFIX)?;
-        if rows.len() != saved_groups as usize {
-            return Err(corrupt("a group's row is missing"));
+        let (row_keys, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
+        let decoded = head.and_then(|head| Checkpoint::decode(&head, &row_keys, rows));
+        Ok(decoded.unwrap_or(Checkpoint {
+            revision: NEVER_SAVED,
+            groups: Vec::new(),
+            unusable_rows: row_keys,
+        }))
+    }
+
+    fn decode(mut head: &[u8], row_keys: &[Vec<u8>], rows: Vec<Vec<u8>>) -> Option<Checkpoint> {
+        let (revision, saved_groups) = (head.try_get_i64().ok()?, head.try_get_u32().ok()?);
+        if head.has_remaining() || rows.len() != saved_groups as usize {
+            return None;
         }
-        let mut groups: Vec<Arc<Group>> = Vec::with_capacity(rows.len());
-        for (row_key, row) in rows {
-            let group = Group::decode(row)
-                .filter(|group| group.row_key() == row_key)
-                .ok_or_else(|| corrupt("a group's row is malformed"))?;
+        let mut groups = Vec::with_capacity(rows.len());
+        for (row_key, row) in row_keys.iter().zip(rows) {
+            let group = Group::decode(row).filter(|group| group.row_key() == *row_key)?;
             groups.push(Arc::new(group));
         }
         let fences = groups.iter().flat_map(|group| group.fences.iter());
-        let is_first_empty = fences.clone().next().is_some_and(Bytes::is_empty);
-        if !is_first_empty || !fences.is_sorted_by(|a, b| a < b) {
-            return Err(corrupt("the fences are out of order"));
-        }
-        Ok(Checkpoint { revision, groups })
+        let is_sound = fences.clone().next()?.is_empty() && fences.is_sorted_by(|a, b| a < b);
+        is_sound.then_some(Checkpoint {
+            revision,
+            groups,
+            unusable_rows: Vec::new(),
+        })
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -79,6 +83,9 @@ impl Checkpoint {
 
     /// Makes the rows those of `counts`.
     pub(super) fn replace(&mut self, counts: &Counts, batch: &mut Batch) {
+        for row_key in self.unusable_rows.drain(..) {
+            batch.delete(Column::Meta, &row_key);
+        }
         let groups = u32::try_from(counts.groups.len()).expect("fewer than 2^32 groups");
         batch.put_parts(
             Column::Meta,

@@ -124,3 +124,15 @@ fn a_check_misses_what_is_gone() {
     }
     assert!(fixture.store.check().problems.is_empty());
 }
+
+#[test]
+fn saved_counts_that_cannot_be_decoded_are_replaced() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    let row_key = b"counts/\0\0\0\0";
+    overwrite(&fixture, Column::Meta, row_key, b"another layout");
+    let mut fixture = fixture.reopen();
+    fixture.put("b", "2");
+    assert_eq!(fixture.store.keys_total(), 2);
+    assert_eq!(fixture.engine.get(Column::Meta, row_key), Ok(None));
+}
