@@ -1,7 +1,7 @@
 //! Data that move between real etcd and stele, in both directions and round and
 //! round: after each move the same history, to the byte, and the same leases.
 //!
-//! `STELE_COMPAT=1` runs this; `STELE_REFERENCE_ETCD` names etcd, beside which its
+//! `make compat` runs this; `STELE_REFERENCE_ETCD` names etcd, beside which its
 //! tools lie. Nothing here depends on time: what is compared stands still.
 
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
@@ -195,10 +195,8 @@ async fn go_round(seed: u64) {
 }
 
 #[test]
+#[ignore = "needs real etcd and its tools: make compat"]
 fn data_move_between_etcd_and_stele() {
-    if std::env::var_os("STELE_COMPAT").is_none_or(|value| value != "1") {
-        return;
-    }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let seeds: u64 = setting("STELE_SNAPSHOT_SEEDS", 2);
     let first: u64 = setting("STELE_SNAPSHOT_SEED", 1);
