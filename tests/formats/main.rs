@@ -1,0 +1,206 @@
+//! Data directories of every format open completely and in place.
+//!
+//! Each archive holds a directory written by a real release, and that release's answers
+//! about it. `make.sh` makes them; a new format needs a new one.
+
+#![allow(unreachable_pub, reason = "other test binaries share the files")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::fs;
+use std::process::Command;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::Value;
+use stele::proto::client::etcdserverpb::auth_client::AuthClient;
+use stele::proto::client::etcdserverpb::{
+    AuthDisableRequest, AuthenticateRequest, HashKvRequest, LeaseLeasesRequest,
+    LeaseTimeToLiveRequest, RangeRequest,
+};
+use stele::proto::client::mvccpb::KeyValue;
+use stele::storage::data_dir::FORMAT_VERSION;
+use support::process::{Program, Server, Settings};
+use support::requests::put_request;
+use tonic::{Code, Request};
+
+#[tokio::test]
+async fn a_server_has_everything_and_can_write() {
+    for format in 1..=FORMAT_VERSION {
+        let mut server = unpack(format);
+        server.restart().await;
+        if format > 1 {
+            check_users_and_disable_auth(&server).await;
+        }
+        check_contents(&server).await;
+        let marker = fs::read_to_string(server.data_dir().join("FORMAT")).unwrap();
+        assert!(marker.ends_with(&format!("format {FORMAT_VERSION}\n")));
+
+        let value = "new".repeat(1000).into();
+        let put = put_request(&"overwritten".into(), &value, 0);
+        server.clients().kv.put(put).await.unwrap();
+        // Before anything was flushed in the new format.
+        server.kill();
+        server.restart().await;
+        check_contents(&server).await;
+
+        server.terminate().await;
+        tool(&server, &["defrag", "--data-dir"], &[]);
+        assert!(tool(&server, &["inspect"], &["check"]).ends_with("rows are sound\n"));
+        server.restart().await;
+        check_contents(&server).await;
+        let found = server.clients().kv.range(get("overwritten")).await.unwrap();
+        assert_eq!(found.into_inner().kvs[0].value, value);
+    }
+}
+
+#[tokio::test]
+async fn an_upgrade_that_ended_after_its_first_step_is_finished() {
+    let mut server = unpack(1);
+    drop(stele::storage::open_data_dir(&server.data_dir()).unwrap());
+    tool(&server, &["inspect"], &["check"]);
+    server.restart().await;
+    check_contents(&server).await;
+}
+
+#[test]
+fn defragmenting_frees_the_blob_files_of_format_1() {
+    let server = unpack(1);
+    assert!(checksums(&server).contains(".blob"));
+    tool(&server, &["defrag", "--data-dir"], &[]);
+    assert!(!checksums(&server).contains(".blob"));
+}
+
+#[test]
+fn inspect_reads_the_flushed_state_and_changes_nothing() {
+    for format in 1..=FORMAT_VERSION {
+        let server = unpack(format);
+        let before = checksums(&server);
+        let inspect = |arguments| tool(&server, &["inspect"], arguments);
+        assert!(inspect(&["check"]).ends_with("rows are sound\n"));
+        assert!(inspect(&[]).starts_with("revision 20, 188 keys\n"));
+        assert!(inspect(&["list"]).contains("7000  flushed/large\n"));
+        assert_eq!(checksums(&server), before);
+    }
+}
+
+/// A stopped server whose directory is the one from the archive.
+fn unpack(format: u32) -> Server {
+    let server = Server::create(Settings::new(Program::Stele));
+    let archive = format!("tests/formats/format-{format}.tar.gz");
+    let data_dir = server.data_dir();
+    let parent = data_dir.parent().unwrap();
+    run(Command::new("tar")
+        .args(["-xzf", &archive, "-C"])
+        .arg(parent));
+    server
+}
+
+fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs stele with the data directory between the arguments.
+fn tool(server: &Server, before: &[&str], after: &[&str]) -> String {
+    let mut command = Command::new(Program::Stele.path());
+    run(command.args(before).arg(server.data_dir()).args(after))
+}
+
+/// The checksum and name of every file in the data directory.
+fn checksums(server: &Server) -> String {
+    let arguments = ["-type", "f", "-exec", "cksum", "{}", "+"];
+    run(Command::new("find").arg(server.data_dir()).args(arguments))
+}
+
+fn recorded(server: &Server, name: &str) -> Value {
+    serde_json::from_slice(&fs::read(server.data_dir().with_file_name(name)).unwrap()).unwrap()
+}
+
+fn recorded_pairs(server: &Server, name: &str) -> Vec<KeyValue> {
+    let number = |field: &Value| field.as_i64().unwrap_or(0);
+    let bytes = |field: &Value| BASE64_STANDARD.decode(field.as_str().unwrap()).unwrap();
+    let pair = |kv: &Value| KeyValue {
+        key: bytes(&kv["key"]).into(),
+        create_revision: number(&kv["create_revision"]),
+        mod_revision: number(&kv["mod_revision"]),
+        version: number(&kv["version"]),
+        value: bytes(&kv["value"]).into(),
+        lease: number(&kv["lease"]),
+    };
+    let list = recorded(server, name);
+    list["kvs"].as_array().unwrap().iter().map(pair).collect()
+}
+
+fn get(key: &'static str) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// Compares history, keys, counts and leases with the recorded answers.
+async fn check_contents(server: &Server) {
+    let mut clients = server.clients();
+    let expected = &recorded(server, "hash.json")[0]["HashKV"];
+    let revision = expected["header"]["revision"].as_i64().unwrap();
+    let hash = clients.maintenance.hash_kv(HashKvRequest { revision });
+    let hash = hash.await.unwrap().into_inner();
+    assert_eq!(hash.hash, expected["hash"]);
+    assert_eq!(hash.compact_revision, expected["compact_revision"]);
+
+    for (name, revision) in [
+        ("present.json", revision),
+        ("past.json", hash.compact_revision),
+    ] {
+        let pairs = recorded_pairs(server, name);
+        // A short page takes its count from the index.
+        for limit in [1, pairs.len()] {
+            let list = RangeRequest {
+                range_end: "\0".into(),
+                revision,
+                limit: limit as i64,
+                ..get("\0")
+            };
+            let found = clients.kv.range(list).await.unwrap().into_inner();
+            assert_eq!(found.kvs, pairs[..limit]);
+            assert_eq!(found.count, pairs.len() as i64);
+        }
+    }
+
+    let mut leased = recorded_pairs(server, "present.json");
+    leased.retain(|kv| kv.lease != 0);
+    let listed = clients.lease.lease_leases(LeaseLeasesRequest {}).await;
+    assert_eq!(listed.unwrap().into_inner().leases.len(), leased.len());
+    for KeyValue { key, lease: id, .. } in leased {
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        let lease = clients.lease.lease_time_to_live(request).await;
+        let lease = lease.unwrap().into_inner();
+        assert_eq!((lease.granted_ttl, lease.keys), (100_000, vec![key]));
+    }
+}
+
+async fn check_users_and_disable_auth(server: &Server) {
+    let mut kv = server.clients().kv;
+    let allowed = as_user(server, "alice", get("overwritten")).await;
+    kv.range(allowed).await.unwrap();
+    let denied = as_user(server, "alice", get("recreated")).await;
+    let refusal = kv.range(denied).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::PermissionDenied);
+    let disable = as_user(server, "root", AuthDisableRequest {}).await;
+    let mut auth = AuthClient::new(server.channel());
+    auth.auth_disable(disable).await.unwrap();
+}
+
+async fn as_user<T>(server: &Server, name: &str, message: T) -> Request<T> {
+    let login = AuthenticateRequest {
+        name: name.to_owned(),
+        password: "secret".to_owned(),
+    };
+    let response = AuthClient::new(server.channel()).authenticate(login).await;
+    let token = response.unwrap().into_inner().token.parse().unwrap();
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("token", token);
+    request
+}

@@ -1,0 +1,87 @@
+#!/usr/bin/env bash
+# Makes the test data of one release: a small data directory, and that release's own
+# answers about it. The server is killed at the end, so its last writes are only in the
+# raft log.
+#
+#   tests/formats/make.sh STELE_BINARY [PORT]
+#
+# Writes format-N.tar.gz beside this script. Needs etcdctl, and PORT and PORT + 1 free.
+# Format 1 was made by commit 8693963, format 2 by a4abc92.
+set -euo pipefail
+
+binary=${1:?usage: make.sh STELE_BINARY [PORT]}
+port=${2:-22379}
+url=http://127.0.0.1:$port
+work=$(mktemp -d)
+server=
+trap '[[ -z $server ]] || kill "$server"; rm -rf "$work"' EXIT
+
+ask() { etcdctl --endpoints "$url" "$@"; }
+tell() { ask "$@" > /dev/null; }
+revision() { ask get any -w fields | awk '/"Revision"/ { print $3 }'; }
+grant() { ask lease grant 100000 | awk '{ print $2 }'; }
+large() { printf "$1%.0s" {1..1000}; }
+
+start() {
+    "$binary" --name test --data-dir "$work/data" --log-level error \
+        --listen-client-urls "$url" --advertise-client-urls "$url" \
+        --listen-peer-urls "http://127.0.0.1:$((port + 1))" \
+        --initial-advertise-peer-urls "http://127.0.0.1:$((port + 1))" &
+    server=$!
+    tell --dial-timeout 60s --command-timeout 60s get any
+}
+
+stop() {
+    kill "-$1" "$server"
+    # The status only repeats the signal.
+    wait "$server" || true
+    server=
+}
+
+# Every kind of change, on new keys below $1 and on keys that earlier rounds wrote.
+write() {
+    local lease
+    { echo; printf "put $1/small/%03d $1\\n" {1..100}; printf '\n\n'; } | tell txn
+    tell del --prefix "$1/small/01"
+    tell put "$1/small/015" again
+    tell put "$1/large" "$(large "$1")"
+    tell del recreated
+    tell put recreated "$(large "$1")"
+    tell put overwritten "$(large "$1")"
+    tell put "$1/leased" "$(large "$1")" --lease "$(grant)"
+    lease=$(grant)
+    tell put "$1/revoked" gone --lease "$lease"
+    tell lease revoke "$lease"
+}
+
+start
+format=$(awk '{ print $NF }' "$work/data/FORMAT")
+write compacted
+compacted=$(revision)
+write flushed
+tell compact --physical "$compacted"
+# The release of format 1 has no users.
+if ((format > 1)); then
+    tell user add root:secret
+    tell user grant-role root root
+    tell role add reader
+    tell role grant-permission reader read overwritten
+fi
+stop TERM
+
+start
+write unflushed
+ask get --prefix '' -w json > "$work/present.json"
+ask get --prefix '' --rev "$compacted" -w json > "$work/past.json"
+ask endpoint hashkv -w json > "$work/hash.json"
+if ((format > 1)); then
+    tell user add alice:secret
+    tell user grant-role alice reader
+    tell auth enable
+fi
+stop KILL
+
+# RocksDB's text logs describe the machine and are never read.
+tar --create --gzip --file "$(dirname "$0")/format-$format.tar.gz" --directory "$work" \
+    --exclude 'LOG*' --sort name --owner 0 --group 0 --numeric-owner \
+    data present.json past.json hash.json
