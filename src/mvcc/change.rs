@@ -53,9 +53,9 @@ pub struct FoundChange<'a> {
     pub change: Change<'a>,
     /// The key that was changed.
     pub user_key: &'a [u8],
-    /// The lease that the key hangs on since; 0 is none.
+    /// The lease that the key is attached to; 0 is none.
     pub lease: i64,
-    /// 0 of a tombstone, as the next.
+    /// 0 for a tombstone, like `version`.
     pub(super) create_revision: i64,
     /// How often the key was put since it exists.
     pub version: i64,

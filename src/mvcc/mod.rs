@@ -44,10 +44,12 @@
 //!
 //! # Reading order
 //!
-//! `range` (which keys), `select` (which of them are returned), the sources
-//! they are read from (`current`, `history`, `staged`), `counts`, `writer` and
-//! `overlay`, `compaction`, `events`, `changes`, `hash`,
-//! `load`. The byte formats are in `record` and `log_row`; `values` is about
+//! `store` and `view` (the entry points), `range` (which keys), `select` (which of them
+//! are returned), the sources they are read from (`current`, `history` with its
+//! `shortcuts`, `staged`), `counts`, `writer` and `overlay`, `compaction`, `events`,
+//! `changes`, `hash`, `load`.
+//!
+//! The byte formats are in `record`, `log_row` and `change`; `values` is about
 //! records that are too large to be copied, `unread` about answers that are too large
 //! to be read at once, `sweep` about deletions that are too many to be kept.
 
