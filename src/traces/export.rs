@@ -9,7 +9,7 @@ use http::HeaderMap;
 use http::uri::PathAndQuery;
 use thiserror::Error;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
@@ -38,6 +38,8 @@ enum ExportError {
     Dial(#[from] DialError),
     #[error("the collector refuses: {0}")]
     Refused(#[from] tonic::Status),
+    #[error("the collector did not answer within {0:?}")]
+    Silent(Duration),
 }
 
 /// Sends what comes through the queue until nobody can put anything into it.
@@ -53,7 +55,7 @@ pub(super) async fn run(
     let mut reported_at: Option<Instant> = None;
     while let Some(batch) = next_batch(&mut queue).await {
         let count = batch.len() as u64;
-        let Err(error) = collector.export(batch).await else {
+        let Err(error) = collector.export(batch, EXPORT_LIMIT).await else {
             continue;
         };
         dropped.fetch_add(count, Ordering::Relaxed);
@@ -85,17 +87,19 @@ struct Collector {
 }
 
 impl Collector {
-    async fn export(&mut self, batch: Vec<Span>) -> Result<(), ExportError> {
+    async fn export(&mut self, batch: Vec<Span>, limit: Duration) -> Result<(), ExportError> {
         let link = match self.link.take() {
             Some(link) => link,
             None => self.connect().await?,
         };
         let mut client = Grpc::new(link.clone());
         let mut request = tonic::Request::new(request(&self.settings, &batch));
-        request.set_timeout(EXPORT_LIMIT);
+        // This only tells the collector; nothing below enforces it.
+        request.set_timeout(limit);
         let codec = ProstCodec::<otlp::ExportRequest, otlp::ExportResponse>::default();
         let path = PathAndQuery::from_static(otlp::EXPORT);
-        client.unary(request, path, codec).await?;
+        let answer = timeout(limit, client.unary(request, path, codec)).await;
+        answer.map_err(|_| ExportError::Silent(limit))??;
         self.link = Some(link);
         Ok(())
     }
@@ -166,5 +170,34 @@ fn span(span: &Span) -> otlp::Span {
         status: (span.code != 0).then_some(otlp::Status {
             code: otlp::STATUS_ERROR,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_collector_fails_the_batch() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = TraceSettings {
+            address: listener.local_addr().unwrap().to_string(),
+            service_name: "etcd".to_owned(),
+            instance_id: String::new(),
+            sampling_rate: 0,
+        };
+        let silent = axum::Router::new().fallback(std::future::pending::<()>);
+        tokio::spawn(async move { axum::serve(listener, silent).await });
+        let mut collector = Collector {
+            settings,
+            link: None,
+        };
+        let export = collector.export(Vec::new(), Duration::from_millis(50));
+        let outcome = timeout(Duration::from_secs(60), export).await;
+        assert!(
+            matches!(outcome, Ok(Err(ExportError::Silent(_)))),
+            "{outcome:?}"
+        );
+        assert!(collector.link.is_none(), "the next batch connects again");
     }
 }
