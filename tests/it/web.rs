@@ -13,9 +13,8 @@
 //!
 //! Answers are printed as documents: without white space, names in order. What a
 //! server chooses for itself is named as in `show`; `fields` leaves no more than
-//! the names of what is there. Refusals in the words of a JSON library say so,
-//! and of errors only the keys are printed that etcd 3.7 has. With `cors` the
-//! headers for browsers are printed too.
+//! the names of what is there. Of errors only the keys are printed that etcd 3.7
+//! has. With `cors` the headers for browsers are printed too.
 
 use std::io;
 use std::time::Duration;
@@ -280,7 +279,10 @@ fn named(value: Value, names: &mut Names) -> Value {
             let fields = fields.map(|(name, value)| {
                 let value = match (name.as_str(), value) {
                     ("ID" | "memberID", Value::String(id)) => id_named(&id, names).into(),
-                    ("message", Value::String(text)) if is_own(&text) => OWN_WORDS.into(),
+                    // Go's protobuf picks one of two spaces by a hash of the binary.
+                    ("message", Value::String(text)) => {
+                        text.replace("proto:\u{a0}", "proto: ").into()
+                    }
                     (_, value) => named(value, names),
                 };
                 (name, value)
@@ -340,12 +342,4 @@ fn without_old_keys(mut object: Map<String, Value>) -> Map<String, Value> {
         }
     }
     object
-}
-
-/// Whether the text of an error is that of a library that reads JSON.
-fn is_own(text: &str) -> bool {
-    let of_go = ["proto: ", "invalid character", "unexpected EOF", "json: "];
-    let of_rust = [" at line ", "EOF while parsing"];
-    of_go.iter().any(|start| text.starts_with(start))
-        || of_rust.iter().any(|part| text.contains(part))
 }

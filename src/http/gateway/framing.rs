@@ -5,24 +5,24 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body::Body as _;
-use prost::Message;
 
 use super::failure::Failure;
 
 /// A flag, then the length of the message.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-pub(super) fn frame(message: &impl Message) -> Bytes {
-    let len = message.encoded_len();
-    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + len);
-    framed.put_u8(0);
+/// After copying this much of a long answer, its task lets others run.
+const TURN_BYTES: usize = 256 << 10;
+
+/// Fills in the prefix of a message that follows [`PREFIX_BYTES`] zeros.
+pub(super) fn seal(mut framed: Vec<u8>) -> Bytes {
     // A request's JSON is bounded far below the four gigabytes that fit.
-    framed.put_u32(len as u32);
-    message.encode(&mut framed).expect("the buffer grows");
-    framed.freeze()
+    let len = (framed.len() - PREFIX_BYTES) as u32;
+    framed[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    framed.into()
 }
 
 /// The messages of an answer, and how it ends.
@@ -46,9 +46,14 @@ impl Messages {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Failure>>> {
+        let turn_end = self.pending.len() + TURN_BYTES;
         loop {
             if let Some(message) = self.take_whole() {
                 return Poll::Ready(Some(Ok(message)));
+            }
+            if self.pending.len() > turn_end {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
@@ -81,6 +86,9 @@ impl Messages {
         let [_, length @ ..] = *prefix;
         let len = u32::from_be_bytes(length) as usize;
         if self.pending.len() - PREFIX_BYTES < len {
+            // Growing step by step would copy a long answer several times.
+            self.pending
+                .reserve(PREFIX_BYTES + len - self.pending.len());
             return None;
         }
         self.pending.advance(PREFIX_BYTES);

@@ -1,96 +1,247 @@
-//! Messages from JSON, in the mapping of protobuf: fields by their names in the
-//! `.proto` files or in camel case, 64-bit integers as strings or numbers, bytes
-//! in either alphabet of base64. Unknown fields are ignored, as at etcd. The other
-//! direction is in `writer`.
+//! Requests from JSON, encoded straight from the text.
 //!
-//! A body may hold several values one after the other; [`Values`] cuts them
-//! apart as they come, and looks at each byte once.
+//! Accepts what Go's `protojson` accepts in etcd and refuses the rest in its words,
+//! which name the field and its position: no Rust library does either. Fields have
+//! their names of the `.proto` files or camel case; unknown fields and unknown enum
+//! names are ignored. The other direction is in `writer`.
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+mod scalars;
+mod tokens;
+mod values;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use thiserror::Error;
 
 use super::framing;
+use scalars::integer;
+use tokens::{SyntaxError, Token, Tokens};
+pub(super) use values::Values;
 
-const OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
+/// Open brackets around a message; bounds the recursion. It is above the deepest
+/// transaction that the services decode (TXN-28), at three brackets a level.
+const MAX_DEPTH: usize = 200;
 
-/// The message that `text` stands for, framed for gRPC. No text at all is the
+/// The first string is the position, as `line:column`.
+#[derive(Debug, Error)]
+pub(super) enum ReadError {
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    #[error("proto: syntax error (line {0}): {1}")]
+    Token(String, String),
+    #[error("proto: (line {0}): {1}")]
+    Field(String, String),
+    #[error("proto: exceeded max recursion depth")]
+    TooDeep,
+}
+
+/// The first value of `text` as a message, framed for gRPC. No text at all is the
 /// empty message.
-pub(super) fn read(descriptor: &MessageDescriptor, text: &[u8]) -> serde_json::Result<Bytes> {
-    let mut message = DynamicMessage::new(descriptor.clone());
+pub(super) fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes, ReadError> {
+    let mut encoded = Vec::with_capacity(framing::PREFIX_BYTES + text.len());
+    encoded.resize(framing::PREFIX_BYTES, 0);
+    let mut reader = Reader {
+        text,
+        tokens: Tokens::new(text),
+        encoded,
+    };
     if !text.is_empty() {
-        let mut json = serde_json::Deserializer::from_slice(text);
-        message =
-            DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &OPTIONS)?;
-        json.end()?;
-    }
-    Ok(framing::frame(&message))
-}
-
-/// The values of a body, as far as it is there.
-#[derive(Debug, Default)]
-pub(super) struct Values {
-    text: BytesMut,
-    /// Bytes of `text` that were looked at.
-    seen: usize,
-    /// Brackets that are open there.
-    depth: usize,
-    is_in_string: bool,
-    is_escaped: bool,
-}
-
-impl Values {
-    pub(super) fn push(&mut self, text: &[u8]) {
-        self.text.extend_from_slice(text);
-    }
-
-    /// Bytes of the value that is not complete yet.
-    pub(super) fn len(&self) -> usize {
-        self.text.len()
-    }
-
-    /// The next complete value. Text that does not begin with a bracket cannot be
-    /// a message, and is returned as far as it has come.
-    pub(super) fn next(&mut self) -> Option<Bytes> {
-        if self.seen == 0 {
-            let blank = self
-                .text
-                .iter()
-                .take_while(|byte| byte.is_ascii_whitespace());
-            let blank = blank.count();
-            self.text.advance(blank);
-            if !matches!(self.text.first()?, b'{' | b'[') {
-                return Some(self.rest());
-            }
+        let first = reader.tokens.next()?;
+        let outcome = reader.message(descriptor, first);
+        // Bad JSON is reported first, even if it comes after a bad field.
+        while !matches!(outcome, Err(ReadError::Syntax(_))) && reader.tokens.depth() > 0 {
+            reader.tokens.next()?;
         }
-        while let Some(byte) = self.text.get(self.seen) {
-            self.seen += 1;
-            if self.is_escaped {
-                self.is_escaped = false;
-            } else if self.is_in_string {
-                self.is_escaped = *byte == b'\\';
-                self.is_in_string = *byte != b'"';
+        outcome?;
+    }
+    Ok(framing::seal(reader.encoded))
+}
+
+struct Reader<'a> {
+    text: &'a [u8],
+    tokens: Tokens<'a>,
+    encoded: Vec<u8>,
+}
+
+impl<'a> Reader<'a> {
+    /// Encodes the fields of the object that begins with `first`.
+    fn message(
+        &mut self,
+        descriptor: &MessageDescriptor,
+        first: Token<'a>,
+    ) -> Result<(), ReadError> {
+        self.require(first, b"{")?;
+        if self.tokens.depth() > MAX_DEPTH {
+            return Err(ReadError::TooDeep);
+        }
+        let (mut numbers, mut oneofs) = (Vec::new(), Vec::new());
+        loop {
+            let key = self.tokens.next()?;
+            // Only the closing bracket is not a string here.
+            let Some(name) = self.string(key)? else {
+                return Ok(());
+            };
+            let field = descriptor.get_field_by_name(&name);
+            let Some(field) = field.or_else(|| descriptor.get_field_by_json_name(&name)) else {
+                self.skip_value()?;
+                continue;
+            };
+            if numbers.contains(&field.number()) {
+                let problem = format!("duplicate field {}", shown(key));
+                return Err(ReadError::Field(self.position(key), problem));
+            }
+            numbers.push(field.number());
+            let value = self.tokens.next()?;
+            if value.text == b"null" {
+                continue;
+            }
+            if let Some(oneof) = field.containing_oneof() {
+                if oneofs.contains(&oneof) {
+                    let (name, oneof) = (shown(key), oneof.full_name());
+                    let problem = format!("error parsing {name}, oneof {oneof} is already set");
+                    return Err(ReadError::Field(self.position(key), problem));
+                }
+                oneofs.push(oneof);
+            }
+            if field.is_list() {
+                self.list(&field, value)?;
             } else {
-                match byte {
-                    b'"' => self.is_in_string = true,
-                    b'{' | b'[' => self.depth += 1,
-                    b'}' | b']' => self.depth -= 1,
-                    _ => {}
-                }
-                if self.depth == 0 {
-                    let value = self.text.split_to(self.seen).freeze();
-                    self.seen = 0;
-                    return Some(value);
-                }
+                self.value(&field, value)?;
             }
         }
-        None
     }
 
-    /// What is left when the body has ended: nothing, or an incomplete value.
-    pub(super) fn rest(&mut self) -> Bytes {
-        let text = std::mem::take(self).text;
-        text.freeze()
+    fn list(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), ReadError> {
+        self.require(first, b"[")?;
+        loop {
+            match self.tokens.next()? {
+                Token { text: b"]", .. } => return Ok(()),
+                element => self.value(field, element)?,
+            }
+        }
     }
+
+    fn value(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), ReadError> {
+        let kind = field.kind();
+        if let Kind::Message(descriptor) = &kind {
+            encode_key(field.number(), WireType::LengthDelimited, &mut self.encoded);
+            let start = self.encoded.len();
+            self.message(descriptor, first)?;
+            // The length is known only now, and belongs before the fields.
+            let end = self.encoded.len();
+            encode_varint((end - start) as u64, &mut self.encoded);
+            self.encoded[start..].rotate_left(end - start);
+            return Ok(());
+        }
+        let string = self.string(first)?;
+        self.scalar(field.number(), &kind, first.text, string.as_deref())
+            .ok_or_else(|| {
+                let kind = scalar_name(&kind).unwrap_or("unsupported");
+                let (name, value) = (field.json_name(), shown(first));
+                let problem = format!("invalid value for {kind} field {name}: {value}");
+                ReadError::Field(self.position(first), problem)
+            })
+    }
+
+    /// Encodes a token, whose content is `string` if it is one. `None`: it does not
+    /// fit the field.
+    fn scalar(
+        &mut self,
+        number: u32,
+        kind: &Kind,
+        token: &[u8],
+        string: Option<&str>,
+    ) -> Option<()> {
+        let digits = string.map_or(token, str::as_bytes);
+        match (kind, string) {
+            (Kind::String, Some(text)) => self.put_bytes(number, text.as_bytes()),
+            (Kind::Bytes, Some(text)) => self.put_bytes(number, &scalars::bytes(text)?),
+            (Kind::Bool, None) if token == b"true" => self.put_integer(number, 1),
+            (Kind::Bool, None) if token == b"false" => self.put_integer(number, 0),
+            (Kind::Int64, _) => self.put_integer(number, integer(digits)?),
+            (Kind::Uint64, _) => self.put_integer(number, integer::<u64>(digits)?.cast_signed()),
+            (Kind::Enum(_), None) => self.put_integer(number, integer::<i32>(digits)?.into()),
+            (Kind::Enum(values), Some(name)) => {
+                if let Some(value) = values.get_value_by_name(name) {
+                    self.put_integer(number, value.number().into());
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn put_integer(&mut self, number: u32, value: i64) {
+        prost::encoding::int64::encode(number, &value, &mut self.encoded);
+    }
+
+    fn put_bytes(&mut self, number: u32, value: &[u8]) {
+        encode_key(number, WireType::LengthDelimited, &mut self.encoded);
+        encode_varint(value.len() as u64, &mut self.encoded);
+        self.encoded.extend_from_slice(value);
+    }
+
+    fn skip_value(&mut self) -> Result<(), ReadError> {
+        let depth = self.tokens.depth();
+        loop {
+            let token = self.tokens.next()?;
+            self.string(token)?;
+            if self.tokens.depth() == depth {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The content of a token, if it is a string.
+    fn string(&self, token: Token<'a>) -> Result<Option<Cow<'a, str>>, ReadError> {
+        if !token.text.starts_with(b"\"") {
+            return Ok(None);
+        }
+        let content = scalars::string(token.text).map(Some);
+        content.map_err(|problem| ReadError::Token(self.position(token), problem.to_owned()))
+    }
+
+    fn require(&self, token: Token<'a>, bracket: &[u8]) -> Result<(), ReadError> {
+        if token.text == bracket {
+            return Ok(());
+        }
+        self.string(token)?;
+        let problem = format!("unexpected token {}", shown(token));
+        Err(ReadError::Token(self.position(token), problem))
+    }
+
+    /// Both count from 1; a column is a character.
+    fn position(&self, token: Token<'a>) -> String {
+        let before = String::from_utf8_lossy(&self.text[..token.offset]);
+        let line = before.matches('\n').count() + 1;
+        let column = before
+            .chars()
+            .rev()
+            .take_while(|each| *each != '\n')
+            .count()
+            + 1;
+        format!("{line}:{column}")
+    }
+}
+
+fn shown(token: Token<'_>) -> Cow<'_, str> {
+    String::from_utf8_lossy(token.text)
+}
+
+/// The kinds of scalars that are read. A test checks that no request has another.
+fn scalar_name(kind: &Kind) -> Option<&'static str> {
+    Some(match kind {
+        Kind::String => "string",
+        Kind::Bytes => "bytes",
+        Kind::Bool => "bool",
+        Kind::Int64 => "int64",
+        Kind::Uint64 => "uint64",
+        Kind::Enum(_) => "enum",
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -98,35 +249,6 @@ mod tests {
     use super::super::methods;
     use super::super::writer::write;
     use super::*;
-
-    fn cut(pieces: &[&str]) -> (Vec<String>, String) {
-        let mut values = Values::default();
-        let mut found = Vec::new();
-        let text = |value: Bytes| String::from_utf8(value.to_vec()).unwrap();
-        for piece in pieces {
-            values.push(piece.as_bytes());
-            while let Some(value) = values.next() {
-                found.push(text(value));
-            }
-        }
-        (found, text(values.rest()))
-    }
-
-    #[test]
-    fn values_are_cut_apart_wherever_the_body_is() {
-        let body = r#" {"a":"}\"{"} {"b":[{},{"c":"\\"}]}
-            {}[1]{"cut": "#;
-        let expected = [r#"{"a":"}\"{"}"#, r#"{"b":[{},{"c":"\\"}]}"#, "{}", "[1]"];
-        for at in 0..=body.len() {
-            let (found, rest) = cut(&[&body[..at], &body[at..]]);
-            assert_eq!(found, expected);
-            assert_eq!(rest, r#"{"cut": "#);
-        }
-        let bytes: Vec<&str> = body.split("").collect();
-        assert_eq!(cut(&bytes).0, expected);
-        assert_eq!(cut(&["", " \n "]), (vec![], String::new()));
-        assert_eq!(cut(&["]{}"]).0, ["]{}"]);
-    }
 
     /// The request of a path from JSON, and back.
     fn request(path: &str, text: &str) -> String {
@@ -158,24 +280,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
-        for text in [
-            "null",
-            "[]",
-            "1",
-            r#""a""#,
-            "{",
-            r#"{"key":1}"#,
-            r#"{"key":"%"}"#,
-            r#"{"limit":"a"}"#,
-            r#"{"limit":1.5}"#,
-            r#"{"limit":9223372036854775808}"#,
-            r#"{"keys_only":"true"}"#,
-            r#"{"key":"YQ==",}"#,
-            "{} {}",
-        ] {
-            let refused = request("kv/range", text);
-            assert!(refused.starts_with("refused: "), "{text}: {refused}");
+    fn nesting_is_bounded() {
+        let nested =
+            |levels| r#"{"success":[{"request_txn":"#.repeat(levels) + "{}" + &"}]}".repeat(levels);
+        assert_eq!(request("kv/txn", &nested(50)), nested(50));
+        assert!(request("kv/txn", &nested(1000)).ends_with("exceeded max recursion depth"));
+        assert!(request("kv/txn", &nested(4000)).ends_with("exceeded max depth"));
+    }
+
+    #[test]
+    fn every_field_of_a_request_can_be_read() {
+        let mut seen = std::collections::BTreeSet::new();
+        let mut messages: Vec<_> = methods::all().map(|method| method.input.clone()).collect();
+        while let Some(message) = messages.pop() {
+            for field in message
+                .fields()
+                .filter(|field| seen.insert(field.full_name().to_owned()))
+            {
+                match field.kind() {
+                    Kind::Message(inner) if !field.is_map() => messages.push(inner),
+                    kind => assert!(scalar_name(&kind).is_some(), "{}", field.full_name()),
+                }
+            }
         }
     }
 }

@@ -13,6 +13,7 @@
 //!
 //! Behaves as etcd's does, which is grpc-gateway set up in its `embed/serve.go`.
 
+mod convert;
 mod failure;
 mod framing;
 mod json;
@@ -49,10 +50,6 @@ const INNER_TYPE: &str = "grpc-metadata-content-type";
 /// What a body may have besides twice its request: enough for whatever the
 /// services take without reading it.
 const TEXT_OVERHEAD_BYTES: usize = 1 << 20;
-
-/// From this size on a message is written as text by a thread of its own: it takes
-/// some milliseconds.
-const LONG_BYTES: usize = 1 << 20;
 
 /// In etcd's words.
 const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request against gateway will \
@@ -182,25 +179,12 @@ async fn one(method: &'static Method, answer: Response) -> Result<Response, Fail
     if let Some(surplus) = messages.next().await {
         surplus?;
     }
-    let text = if message.len() < LONG_BYTES {
-        write(method, &message)
-    } else {
-        let writing = tokio::task::spawn_blocking(move || write(method, &message));
-        let written = writing.await;
-        written.unwrap_or_else(|error| Err(Failure::internal(error.to_string())))
-    };
-    let mut response = answer_with(text?.into());
+    let text = convert::answer(method, message, "", "").await?;
+    let mut response = answer_with(text.into());
     if let Some(share) = head.extensions.remove::<Share>() {
         response.extensions_mut().insert(share);
     }
     Ok(response)
-}
-
-fn write(method: &Method, message: &[u8]) -> Result<Vec<u8>, Failure> {
-    let mut text = Vec::with_capacity(2 * message.len() + 64);
-    writer::write(&method.output, message, &mut text)
-        .map_err(|error| Failure::internal(error.to_string()))?;
-    Ok(text)
 }
 
 /// The answers of a call that may have many. The head waits for the first: if

@@ -158,7 +158,9 @@ async fn answer_into(
     let answer = gateway.call(method, request).await;
     let mut body = answer.unwrap_or_else(Failure::into_response).into_body();
     while let Some(Ok(frame)) = body.frame().await {
+        // The newline of a long line comes in a frame of its own.
         if let Ok(line) = frame.into_data()
+            && line != "\n"
             && lines.send(line).await.is_err()
         {
             return;

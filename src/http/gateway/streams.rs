@@ -13,11 +13,19 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use tracing::debug;
 
+use super::convert;
 use super::failure::Failure;
 use super::framing::Messages;
-use super::json::{self, Values};
+use super::json::Values;
 use super::methods::Method;
-use super::writer;
+use crate::http::BoxFuture;
+
+/// The newline of a longer line is a chunk of its own, as in etcd. nginx holds back
+/// the end of a chunk that exceeds its buffer until more bytes arrive.
+const MAX_WHOLE_LINE_BYTES: usize = 2048;
+
+/// A message on its way from or to JSON.
+type Conversion = BoxFuture<'static, Result<Bytes, Failure>>;
 
 /// The messages in a request's body, framed for gRPC.
 pub(super) struct Requests {
@@ -25,6 +33,7 @@ pub(super) struct Requests {
     /// Gone when it has ended.
     body: Option<Body>,
     values: Values,
+    reading: Option<Conversion>,
     /// What one value may come to.
     max_text_bytes: usize,
 }
@@ -35,12 +44,18 @@ impl Requests {
             method,
             body: Some(body),
             values: Values::default(),
+            reading: None,
             max_text_bytes,
         }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Failure>>> {
         loop {
+            if let Some(reading) = &mut self.reading {
+                let message = ready!(reading.as_mut().poll(cx));
+                self.reading = None;
+                return Poll::Ready(Some(message));
+            }
             let value = self.values.next();
             let bytes = value.as_ref().map_or(self.values.len(), Bytes::len);
             if bytes > self.max_text_bytes {
@@ -50,7 +65,8 @@ impl Requests {
                 return Poll::Ready(Some(Err(failure)));
             }
             if let Some(value) = value {
-                return Poll::Ready(Some(self.read(&value)));
+                self.start_reading(value);
+                continue;
             }
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
@@ -69,7 +85,7 @@ impl Requests {
                     self.body = None;
                     let cut = self.values.rest();
                     if !cut.is_empty() {
-                        return Poll::Ready(Some(self.read(&cut)));
+                        self.start_reading(cut);
                     }
                 }
             }
@@ -85,7 +101,7 @@ impl Requests {
     pub(super) async fn only(mut self) -> Result<Bytes, Failure> {
         let message = match self.next().await {
             Some(message) => message?,
-            None => self.read(b"")?,
+            None => convert::request(self.method, Bytes::new()).await?,
         };
         while let Some(body) = &mut self.body {
             let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await;
@@ -96,8 +112,8 @@ impl Requests {
         Ok(message)
     }
 
-    fn read(&self, text: &[u8]) -> Result<Bytes, Failure> {
-        json::read(&self.method.input, text).map_err(|error| Failure::invalid(error.to_string()))
+    fn start_reading(&mut self, text: Bytes) {
+        self.reading = Some(Box::pin(convert::request(self.method, text)));
     }
 
     /// The body of a call, which begins with a message that was read already.
@@ -147,11 +163,12 @@ impl http_body::Body for Sending {
     }
 }
 
-/// The answers of a call, a line each. Every line is one frame, so that it is
+/// The answers of a call, a line each. Every document is one frame, so that it is
 /// one chunk of HTTP/1: there are clients that parse chunks.
 pub(super) struct Lines {
     method: &'static Method,
-    first: Option<Bytes>,
+    writing: Option<Conversion>,
+    owes_newline: bool,
     /// Gone when the call has ended.
     messages: Option<Messages>,
 }
@@ -161,30 +178,32 @@ impl Lines {
     pub(super) fn new(method: &'static Method, first: Bytes, messages: Messages) -> Lines {
         Lines {
             method,
-            first: Some(first),
+            writing: Some(line(method, first)),
+            owes_newline: false,
             messages: Some(messages),
         }
     }
 
-    fn line(&mut self, message: Result<Bytes, Failure>) -> Bytes {
-        const BEFORE: &[u8] = br#"{"result":"#;
-        let written = message.and_then(|message| {
-            // Its bytes in base64 are a third more, its names about as much again.
-            let mut line = Vec::with_capacity(BEFORE.len() + 2 * message.len() + 64);
-            line.extend_from_slice(BEFORE);
-            writer::write(&self.method.output, &message, &mut line)
-                .map_err(|error| Failure::internal(error.to_string()))?;
-            line.extend_from_slice(b"}\n");
-            Ok(line)
-        });
-        match written {
-            Ok(line) => line.into(),
-            Err(failure) => {
-                self.messages = None;
-                failure.line().into()
+    fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Failure>>> {
+        loop {
+            if let Some(writing) = &mut self.writing {
+                let line = ready!(writing.as_mut().poll(cx));
+                self.writing = None;
+                return Poll::Ready(Some(line));
+            }
+            let Some(messages) = &mut self.messages else {
+                return Poll::Ready(None);
+            };
+            match ready!(messages.poll_next(cx)?) {
+                Some(message) => self.writing = Some(line(self.method, message)),
+                None => self.messages = None,
             }
         }
     }
+}
+
+fn line(method: &'static Method, message: Bytes) -> Conversion {
+    Box::pin(convert::answer(method, message, r#"{"result":"#, "}\n"))
 }
 
 impl http_body::Body for Lines {
@@ -195,15 +214,21 @@ impl http_body::Body for Lines {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let message = match (self.first.take(), &mut self.messages) {
-            (Some(first), _) => Some(Ok(first)),
-            (None, Some(messages)) => ready!(messages.poll_next(cx)),
-            (None, None) => None,
+        if std::mem::take(&mut self.owes_newline) {
+            return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b"\n")))));
+        }
+        let chunk = match ready!(self.poll_line(cx)) {
+            None => return Poll::Ready(None),
+            Some(Ok(line)) if line.len() > MAX_WHOLE_LINE_BYTES => {
+                self.owes_newline = true;
+                line.slice(..line.len() - 1)
+            }
+            Some(Ok(line)) => line,
+            Some(Err(failure)) => {
+                self.messages = None;
+                failure.line().into()
+            }
         };
-        let Some(message) = message else {
-            self.messages = None;
-            return Poll::Ready(None);
-        };
-        Poll::Ready(Some(Ok(Frame::data(self.line(message)))))
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 }

@@ -66,6 +66,10 @@ where
     }
 }
 
+fn frame(message: &impl Message) -> Bytes {
+    framing::seal([vec![0; framing::PREFIX_BYTES], message.encode_to_vec()].concat())
+}
+
 fn status(code: &str, message: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert("grpc-status", code.parse().unwrap());
@@ -124,7 +128,7 @@ async fn answer_by_rote(call: http::Request<Body>) -> Response {
             } else {
                 status("0", "")
             };
-            answer(vec![framing::frame(&response)], trailers)
+            answer(vec![frame(&response)], trailers)
         }
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
             let body = body.collect().await.unwrap().to_bytes();
@@ -132,7 +136,7 @@ async fn answer_by_rote(call: http::Request<Body>) -> Response {
             let mut answers = Vec::new();
             while let Some(Ok(message)) = messages.next().await {
                 let request = LeaseKeepAliveRequest::decode(message).unwrap();
-                answers.push(framing::frame(&LeaseKeepAliveResponse {
+                answers.push(frame(&LeaseKeepAliveResponse {
                     id: request.id,
                     ..LeaseKeepAliveResponse::default()
                 }));
@@ -150,9 +154,9 @@ async fn answer_by_rote(call: http::Request<Body>) -> Response {
                         cancel_reason: "x".repeat(LARGE_BYTES),
                         ..WatchResponse::default()
                     };
-                    sender.send(framing::frame(&response)).await.unwrap();
+                    sender.send(frame(&response)).await.unwrap();
                 }
-                let last = framing::frame(&WatchResponse::default());
+                let last = frame(&WatchResponse::default());
                 // The client may have gone.
                 let _ = sender.send(last).await;
             });
@@ -276,7 +280,7 @@ async fn bytes(stream: &mut TcpStream, len: usize) -> Vec<u8> {
 /// There are clients that parse a chunk as a document. The watch goes on after
 /// the end of the request.
 #[tokio::test]
-async fn every_line_is_one_chunk() {
+async fn every_document_is_one_chunk_and_a_long_ones_newline_another() {
     let address = serve(CancellationToken::new());
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n{}{}";
@@ -288,8 +292,25 @@ async fn every_line_is_one_chunk() {
         let chunk = bytes(&mut stream, len).await;
         let document: Value = serde_json::from_slice(&chunk).unwrap();
         assert_eq!(document["result"]["watch_id"], watch_id);
-        assert_eq!(chunk.last(), Some(&b'\n'));
         assert_eq!(line(&mut stream).await, "");
+        assert_eq!(chunk.ends_with(b"\n"), len < LARGE_BYTES);
+        if len >= LARGE_BYTES {
+            assert_eq!(bytes(&mut stream, 6).await, b"1\r\n\n\r\n");
+        }
+    }
+}
+
+#[test]
+fn only_long_bodies_are_read_on_another_thread() {
+    for (zeros, is_long) in [(10, false), (50_000, true)] {
+        let (started, threads) = std::sync::mpsc::sync_channel(1);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .on_thread_start(move || started.send(()).unwrap())
+            .build()
+            .unwrap();
+        let body = json!({ "key": "Zm9v", "unknown": vec![0; zeros] }).to_string();
+        assert_eq!(runtime.block_on(post("/v3/kv/range", &body)).0, 200);
+        assert_eq!(threads.try_recv().is_ok(), is_long);
     }
 }
 
@@ -348,10 +369,14 @@ fn fuzzed_bodies_are_refused_or_understood() {
             let Ok(framed) = json::read(descriptor, body) else {
                 continue;
             };
-            let message = &framed[framing::PREFIX_BYTES..];
-            let message = DynamicMessage::decode(descriptor.clone(), message).unwrap();
+            let decode = |framed: Bytes| {
+                let message = framed.slice(framing::PREFIX_BYTES..);
+                DynamicMessage::decode(descriptor.clone(), message).unwrap()
+            };
+            let message = decode(framed);
             let written = serde_json::to_vec(&message).unwrap();
-            assert_eq!(json::read(descriptor, &written).unwrap(), framed);
+            let again = decode(json::read(descriptor, &written).unwrap());
+            assert_eq!(again.encode_to_vec(), message.encode_to_vec());
         }
     });
 }

@@ -5,8 +5,8 @@
 //! `.proto` files, 64-bit integers are strings, bytes are base64, enums have
 //! their names, and what is not in the encoding is left out. That is enough for
 //! what services answer: their encoder writes no default value, and the
-//! elements of a repeated field one after the other. A test compares with the
-//! library that reads requests (`json`).
+//! elements of a repeated field one after the other. A test compares with
+//! prost-reflect.
 
 use std::fmt;
 use std::io::Write as _;
