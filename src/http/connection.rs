@@ -26,7 +26,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -83,14 +83,19 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// the connections that the listener takes, and the sign to end.
 #[derive(Clone)]
 pub(super) struct Place {
-    _slot: Arc<OwnedSemaphorePermit>,
+    /// The listener waits for the receiver to be dropped before it stops.
+    _held: Arc<(OwnedSemaphorePermit, watch::Receiver<()>)>,
     shutdown: CancellationToken,
 }
 
 impl Place {
-    pub(super) fn new(slot: OwnedSemaphorePermit, shutdown: CancellationToken) -> Place {
+    pub(super) fn new(
+        slot: OwnedSemaphorePermit,
+        open: watch::Receiver<()>,
+        shutdown: CancellationToken,
+    ) -> Place {
         Place {
-            _slot: Arc::new(slot),
+            _held: Arc::new((slot, open)),
             shutdown,
         }
     }

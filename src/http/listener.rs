@@ -1,4 +1,4 @@
-//! The ports: sockets, connections, and what serves each request.
+//! The ports: accepts connections on the sockets of `socket` and serves them.
 //!
 //! One client port carries gRPC and plain HTTP, with or without TLS: a
 //! connection is HTTP/1 or HTTP/2 by its first bytes, and which side answers a
@@ -10,10 +10,10 @@
 //! is still open after [`DRAIN_LIMIT`] is closed. Services end their endless streams
 //! themselves when the server stops; otherwise that limit ends them.
 
+mod socket;
+
 use std::convert::Infallible;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +21,9 @@ use axum::Router;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +32,9 @@ use tracing::{debug, error, warn};
 use super::access::Access;
 use super::connection::{BoxError, Connection, Place, Protocol};
 use super::dispatch::Dispatch;
-use super::{Url, tls};
+use super::{Slots, Url, tls};
+pub use socket::{BindError, Listener, SocketOptions};
+use socket::{Socket, Stream};
 
 /// How long running calls may take to end once the server stops. Writes end
 /// within their own time-out of a few seconds or are lost causes.
@@ -49,11 +50,8 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// dead, since answers that it has asked for hold memory.
 const UNREAD_LIMIT: Duration = Duration::from_secs(60);
 
-/// Connections that wait to be accepted; the kernel lowers it to its own limit.
-const BACKLOG: u32 = 4096;
-
-/// File descriptors that connections leave for everything else (etcd's number).
-const RESERVED_DESCRIPTORS: u64 = 150;
+/// A listener that cannot take connections logs this at most so often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Calls that a member may have open to another one: raft messages, and client
 /// requests that only the leader can answer. Further calls wait at the caller.
@@ -86,12 +84,6 @@ impl Settings {
             min_ping_interval: Duration::ZERO,
         }
     }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SocketOptions {
-    /// SO_REUSEPORT: several processes may listen on one port.
-    pub reuses_port: bool,
 }
 
 /// What answers on a listener.
@@ -141,180 +133,6 @@ where
     type Body = B;
 }
 
-#[derive(Debug, Error)]
-#[error("cannot listen on {url}: {source}")]
-pub struct BindError {
-    pub url: Url,
-    pub source: io::Error,
-}
-
-/// A socket that accepts connections which are not served yet.
-#[derive(Debug)]
-pub struct Listener {
-    /// One, or several that differ in nothing but whether they speak TLS.
-    urls: Vec<Url>,
-    socket: Socket,
-}
-
-#[derive(Debug)]
-enum Socket {
-    Tcp(TcpListener),
-    Unix {
-        listener: UnixListener,
-        /// Removed when the socket is dropped.
-        _file: SocketFile,
-    },
-}
-
-/// A connection as it was accepted.
-enum Stream {
-    Tcp(TcpStream, SocketAddr),
-    Unix(UnixStream),
-}
-
-impl Socket {
-    async fn accept(&self) -> io::Result<Stream> {
-        match self {
-            Socket::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
-                Ok(Stream::Tcp(stream, peer))
-            }
-            Socket::Unix { listener, .. } => {
-                let (stream, _) = listener.accept().await?;
-                Ok(Stream::Unix(stream))
-            }
-        }
-    }
-
-    /// Closes the socket. Answers the connections that the kernel has made and that
-    /// waited to be accepted: it would reset them.
-    fn close(self) -> io::Result<Vec<Stream>> {
-        let mut waiting = Vec::new();
-        // The sockets do not block: an error says that no connection is left.
-        match self {
-            Socket::Tcp(listener) => {
-                let listener = listener.into_std()?;
-                while let Ok((stream, peer)) = listener.accept() {
-                    stream.set_nonblocking(true)?;
-                    waiting.push(Stream::Tcp(TcpStream::from_std(stream)?, peer));
-                }
-            }
-            Socket::Unix { listener, _file } => {
-                let listener = listener.into_std()?;
-                while let Ok((stream, _)) = listener.accept() {
-                    stream.set_nonblocking(true)?;
-                    waiting.push(Stream::Unix(UnixStream::from_std(stream)?));
-                }
-            }
-        }
-        Ok(waiting)
-    }
-}
-
-/// The file of a Unix socket, removed with it.
-#[derive(Debug)]
-struct SocketFile(PathBuf);
-
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // It does not matter if it is gone already.
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
-
-impl Listener {
-    /// Opens the socket of `url`. Must be called in a tokio runtime.
-    pub fn bind(url: &Url, options: &SocketOptions) -> Result<Listener, BindError> {
-        let socket = match (url.host_and_port(), url.socket_file()) {
-            (Some((host, port)), _) => bind_tcp(host, port, options).map(Socket::Tcp),
-            (None, Some(path)) => bind_unix(path),
-            (None, None) => unreachable!("a URL has a port or a file"),
-        };
-        match socket {
-            Ok(socket) => Ok(Listener {
-                urls: vec![url.clone()],
-                socket,
-            }),
-            Err(source) => Err(BindError {
-                url: url.clone(),
-                source,
-            }),
-        }
-    }
-
-    /// Opens the sockets of `urls`. Those for one host and port, with and without
-    /// TLS, share a socket; a connection's first byte tells which it wants.
-    pub fn bind_all(urls: &[Url], options: &SocketOptions) -> Result<Vec<Listener>, BindError> {
-        let mut listeners: Vec<Listener> = Vec::new();
-        for url in urls {
-            let address = url.host_and_port();
-            let shares = |listener: &&mut Listener| {
-                address.is_some() && listener.urls[0].host_and_port() == address
-            };
-            match listeners.iter_mut().find(shares) {
-                Some(listener) => listener.urls.push(url.clone()),
-                None => listeners.push(Listener::bind(url, options)?),
-            }
-        }
-        Ok(listeners)
-    }
-
-    pub fn urls(&self) -> &[Url] {
-        &self.urls
-    }
-
-    /// The address with the port the kernel has chosen, if port 0 was asked
-    /// for. None for a socket file.
-    pub fn local_addr(&self) -> Option<SocketAddr> {
-        match &self.socket {
-            Socket::Tcp(listener) => listener.local_addr().ok(),
-            Socket::Unix { .. } => None,
-        }
-    }
-}
-
-/// `localhost` is tried as IPv4 first, as Go does.
-fn bind_tcp(host: &str, port: u16, options: &SocketOptions) -> io::Result<TcpListener> {
-    if host != "localhost" {
-        let address: IpAddr = host.parse().map_err(|_| io::ErrorKind::AddrNotAvailable)?;
-        return bind_address(SocketAddr::new(address, port), options);
-    }
-    bind_address((Ipv4Addr::LOCALHOST, port).into(), options).or_else(|error| {
-        let has_no_ipv4 = error.kind() == io::ErrorKind::AddrNotAvailable;
-        if has_no_ipv4 {
-            bind_address((Ipv6Addr::LOCALHOST, port).into(), options)
-        } else {
-            Err(error)
-        }
-    })
-}
-
-fn bind_address(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    // A restart must not wait for the last connections of the process before.
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(options.reuses_port)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
-fn bind_unix(path: PathBuf) -> io::Result<Socket> {
-    // Left behind by a process that was killed.
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(&path)?;
-    Ok(Socket::Unix {
-        listener,
-        _file: SocketFile(path),
-    })
-}
-
 /// Serves `services` on all of `listeners` until `shutdown`, then drains.
 /// `tls` must be there if a listener's URL asks for TLS.
 pub async fn serve<G: Side>(
@@ -327,8 +145,10 @@ pub async fn serve<G: Side>(
     let tls = tls.map(Arc::new);
     let mut loops = JoinSet::new();
     for listener in listeners {
-        let (secured, plain): (Vec<_>, _) =
-            listener.urls.iter().partition(|url| url.scheme().is_tls());
+        let (secured, plain): (Vec<_>, _) = listener
+            .urls()
+            .iter()
+            .partition(|url| url.scheme().is_tls());
         let security = match (secured.is_empty(), &tls) {
             (true, _) => Security::Plain,
             (false, Some(tls)) if plain.is_empty() => Security::Tls(Arc::clone(tls)),
@@ -337,15 +157,16 @@ pub async fn serve<G: Side>(
         };
         let is_plain = matches!(security, Security::Plain);
         let port = Arc::new(Port {
-            url: listener.urls[0].clone(),
+            url: listener.urls()[0].clone(),
             from: settings.from,
             services: services.clone(),
             security,
             protocol: Protocol::new(&settings, is_plain),
             shutdown: shutdown.clone(),
             closed: CancellationToken::new(),
+            open: watch::Sender::new(()),
         });
-        loops.spawn(port.accept_all(listener.socket));
+        loops.spawn(port.accept_all(listener.socket, listener.slots));
     }
     while let Some(result) = loops.join_next().await {
         if let Err(error) = result {
@@ -365,6 +186,8 @@ struct Port<G> {
     /// Nobody can connect any more, so connections may end. Before that, clients that
     /// are told to go would come back to a socket that is about to close.
     closed: CancellationToken,
+    /// Each open connection holds a receiver, until all its answers are written.
+    open: watch::Sender<()>,
 }
 
 /// What a listener speaks below HTTP.
@@ -406,21 +229,46 @@ const LEAST_AGE: Duration = Duration::from_millis(200);
 
 impl<G: Side> Port<G> {
     /// Accepts until the server stops, then waits for the connections to end.
-    async fn accept_all(self: Arc<Self>, socket: Socket) {
-        let max_connections = max_connections();
-        let slots = Arc::new(Semaphore::new(max_connections as usize));
+    async fn accept_all(self: Arc<Self>, socket: Socket, slots: Slots) {
+        let mut reported_at: Option<Instant> = None;
+        let mut should_report = || {
+            let is_due = reported_at.is_none_or(|at| at.elapsed() > REPORT_INTERVAL);
+            if is_due {
+                reported_at = Some(Instant::now());
+            }
+            is_due
+        };
         loop {
             let accepted = tokio::select! {
                 () = self.shutdown.cancelled() => break,
-                accepted = accept(&socket, &slots) => accepted,
+                accepted = socket.accept() => accepted,
             };
-            match accepted {
-                Ok((stream, slot)) => self.take(stream, slot),
+            let stream = match accepted {
+                Ok(stream) => stream,
                 // Out of descriptors, most likely; pausing beats spinning.
                 Err(error) => {
-                    error!(url = %self.url, %error, "cannot accept a connection");
+                    if should_report() {
+                        error!(url = %self.url, %error, "cannot accept a connection");
+                    }
                     tokio::time::sleep(Duration::from_millis(100)).await;
+                    continue;
                 }
+            };
+            // The slot is taken second: an idle listener must not hold one.
+            if let Some(slot) = slots.try_take() {
+                self.take(stream, slot);
+                continue;
+            }
+            if should_report() {
+                warn!(
+                    url = %self.url,
+                    limit = slots.total,
+                    "too many connections, new ones wait; raise the limit on open files (ulimit -n)"
+                );
+            }
+            tokio::select! {
+                () = self.shutdown.cancelled() => break,
+                slot = slots.take() => self.take(stream, slot),
             }
         }
         let waiting = socket.close().unwrap_or_else(|error| {
@@ -429,14 +277,13 @@ impl<G: Side> Port<G> {
         });
         for stream in waiting {
             // Without a slot it could not be served.
-            if let Ok(slot) = Arc::clone(&slots).try_acquire_owned() {
+            if let Some(slot) = slots.try_take() {
                 self.take(stream, slot);
             }
         }
         self.closed.cancel();
         debug!(url = %self.url, "no more connections are accepted");
-        // A connection holds its slot until all its answers are written.
-        let _ = slots.acquire_many(max_connections).await;
+        self.open.closed().await;
     }
 
     /// Resolves when a connection that was `accepted` then is to end.
@@ -448,8 +295,11 @@ impl<G: Side> Port<G> {
     /// Serves a new connection, in a task of its own.
     fn take(self: &Arc<Self>, stream: Stream, slot: OwnedSemaphorePermit) {
         let port = Arc::clone(self);
+        let place = Place::new(slot, self.open.subscribe(), self.closed.clone());
         match stream {
-            Stream::Tcp(stream, peer) => {
+            Stream::Tcp(stream, mut peer) => {
+                // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
+                peer.set_ip(peer.ip().to_canonical());
                 tune(&stream);
                 tokio::spawn(async move {
                     let accepted = Instant::now();
@@ -458,14 +308,14 @@ impl<G: Side> Port<G> {
                         tls = port.security.of(&stream) => tls,
                         () = port.ended(accepted) => return,
                     };
-                    port.greet(stream, Some(peer), accepted, tls, slot).await;
+                    port.greet(stream, Some(peer), accepted, tls, place).await;
                 });
             }
             Stream::Unix(stream) => {
                 tokio::spawn(async move {
                     let accepted = Instant::now();
                     let tls = port.security.only();
-                    port.greet(stream, None, accepted, tls, slot).await;
+                    port.greet(stream, None, accepted, tls, place).await;
                 });
             }
         }
@@ -479,7 +329,7 @@ impl<G: Side> Port<G> {
         address: Option<SocketAddr>,
         accepted: Instant,
         tls: Option<&Arc<tls::Settings>>,
-        slot: OwnedSemaphorePermit,
+        place: Place,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -490,7 +340,7 @@ impl<G: Side> Port<G> {
             ..Connection::default()
         };
         let Some(tls) = tls else {
-            return self.serve(stream, peer, connection, accepted, slot).await;
+            return self.serve(stream, peer, connection, accepted, place).await;
         };
         let handshake = Arc::clone(tls).accept(stream, address.map(|address| address.ip()));
         let handshake = tokio::time::timeout(HANDSHAKE_LIMIT, handshake);
@@ -503,7 +353,12 @@ impl<G: Side> Port<G> {
             Ok(Ok(stream)) => {
                 connection.is_tls = true;
                 connection.common_name = tls.common_name(&stream);
-                return self.serve(stream, peer, connection, accepted, slot).await;
+                return self.serve(stream, peer, connection, accepted, place).await;
+            }
+            // Load balancers and kubelet probe a port by connecting and closing.
+            Ok(Err(error)) if error.is_disconnect() => {
+                debug!(url = %self.url, "remote-addr" = peer, %error, "a connection ended in its handshake");
+                return;
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no TLS handshake".to_owned(),
@@ -518,28 +373,18 @@ impl<G: Side> Port<G> {
         peer: &str,
         connection: Connection,
         accepted: Instant,
-        slot: OwnedSemaphorePermit,
+        place: Place,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let dispatch = Dispatch {
             services: self.services.clone(),
             connection: Arc::new(connection),
-            place: Place::new(slot, self.closed.clone()),
+            place,
         };
         let ended = self.ended(accepted);
         self.protocol.serve(stream, peer, dispatch, ended).await;
     }
-}
-
-/// The next connection, once there is a slot for it.
-async fn accept(
-    socket: &Socket,
-    slots: &Arc<Semaphore>,
-) -> io::Result<(Stream, OwnedSemaphorePermit)> {
-    let slot = Arc::clone(slots).acquire_owned().await;
-    let slot = slot.map_err(io::Error::other)?;
-    Ok((socket.accept().await?, slot))
 }
 
 pub(super) fn tune(stream: &TcpStream) {
@@ -553,13 +398,4 @@ pub(super) fn tune(stream: &TcpStream) {
     if let Err(error) = tuned {
         debug!(%error, "cannot tune a connection");
     }
-}
-
-/// How many connections one listener takes: what the limit on descriptors
-/// leaves. More would starve the store of files.
-fn max_connections() -> u32 {
-    let limit = rlimit::Resource::NOFILE.get_soft().unwrap_or(1024);
-    let limit = limit.saturating_sub(RESERVED_DESCRIPTORS).max(1);
-    // A semaphore counts no further than half a usize, and no machine that far.
-    u32::try_from(limit).unwrap_or(u32::MAX).min(1 << 24)
 }

@@ -4,7 +4,7 @@
 //! each step:
 //!
 //! ```text
-//! listener     accepts; bounds the number of connections; stops
+//! listener     accepts as many connections as `slots` allows; stops
 //!   tls        encrypts, if the URL says https
 //!   connection speaks HTTP/1 or HTTP/2, with wrappers that it draws
 //!     dispatch sends each request to one of two sides:
@@ -25,6 +25,7 @@ mod authority;
 mod connection;
 pub mod dial;
 mod dispatch;
+pub mod dns;
 mod frames;
 mod gateway;
 mod gather;
@@ -33,7 +34,7 @@ pub mod listener;
 mod paths;
 mod pings;
 mod slices;
-pub mod srv;
+mod slots;
 pub mod tls;
 mod url;
 
@@ -51,6 +52,7 @@ pub use access::Access;
 pub use connection::Connection;
 pub use gateway::Gateway;
 pub use slices::Share;
+pub use slots::Slots;
 pub use url::{Scheme, Url, UrlError};
 
 use crate::metrics;

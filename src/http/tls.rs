@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `clients` | which clients are let in: authorities, revocation, names |
 //! | `anchored` | certificates that are in the file of authorities themselves |
+//! | `purpose` | whether a certificate is for clients, servers or both |
 //! | `version1` | certificates that the library does not read |
 //! | `revocation` | lists of revoked certificates |
 //! | `names` | names that a certificate must have |
@@ -26,6 +27,7 @@ mod client;
 mod clients;
 mod names;
 mod origin;
+mod purpose;
 mod refusal;
 mod revocation;
 mod self_made;
@@ -42,7 +44,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{RootCertStore, ServerConfig, SignatureScheme};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -56,6 +58,13 @@ use refusal::Refusal;
 pub use self_made::{SelfMade, SelfMadeError};
 pub use suites::is_cipher_suite;
 use suites::{provider, versions};
+
+/// Post-quantum signatures (FIPS 204), which TLS 1.2 does not have.
+const ML_DSA: [SignatureScheme; 3] = [
+    SignatureScheme::ML_DSA_44,
+    SignatureScheme::ML_DSA_65,
+    SignatureScheme::ML_DSA_87,
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -119,6 +128,14 @@ pub enum TlsError {
     Io(io::Error),
 }
 
+impl TlsError {
+    /// Whether the other side closed or reset the connection without a TLS alert.
+    pub(super) fn is_disconnect(&self) -> bool {
+        use io::ErrorKind::{ConnectionReset, UnexpectedEof};
+        matches!(self, TlsError::Io(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset))
+    }
+}
+
 impl From<io::Error> for TlsError {
     fn from(error: io::Error) -> TlsError {
         match Refusal::behind(&error) {
@@ -166,7 +183,7 @@ impl Settings {
     fn server_config(&self) -> Result<ServerConfig, TlsError> {
         let versions = versions(self.min_version, self.max_version);
         let provider = Arc::new(provider(&self.cipher_suites, versions)?);
-        let own = certified_key(&self.cert_file, &self.key_file, &provider)?;
+        let own = certified_key(&self.cert_file, &self.key_file, &provider, self.max_version)?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?;
         let builder = match &self.client_auth {
@@ -204,6 +221,7 @@ fn certified_key(
     cert_file: &Path,
     key_file: &Path,
     provider: &CryptoProvider,
+    max_version: Version,
 ) -> Result<SingleCertAndKey, TlsError> {
     let der = PrivateKeyDer::from_pem_file(key_file).map_err(unreadable(key_file))?;
     let chain = certificates(cert_file)?;
@@ -222,6 +240,10 @@ fn certified_key(
             None => error.to_string(),
         })
     })?;
+    if max_version < Version::Tls13 && key.choose_scheme(&ML_DSA).is_some() {
+        let problem = "ML-DSA keys need TLS 1.3; raise --tls-max-version or use another key";
+        return Err(unusable(problem.to_owned()));
+    }
     let wanted = own_key.and_then(|key| key.to_der().ok());
     if let (Some(wanted), Some(public)) = (wanted, key.public_key())
         && *public != *wanted

@@ -13,16 +13,16 @@ use tracing::info;
 
 use crate::config::{Config, Discovery, DnsDiscovery};
 use crate::http::Url;
-use crate::http::srv::{Resolver, SrvError};
+use crate::http::dns::{DnsError, Resolver};
 pub(super) use service::ServiceError;
 
 /// Why no members were found.
 #[derive(Debug, Error)]
 pub enum DiscoveryError {
     #[error(transparent)]
-    Resolver(#[from] SrvError),
+    Resolver(#[from] DnsError),
     #[error("error querying DNS SRV records for _{service} {source}")]
-    Lookup { service: String, source: SrvError },
+    Lookup { service: String, source: DnsError },
     #[error("error querying DNS SRV records for _{service} {problem}")]
     Unusable { service: String, problem: String },
     #[error("cannot find local etcd member {0:?} in SRV records")]

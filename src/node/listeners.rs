@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::config::Config;
 use crate::http::listener::{self, BindError, Listener, Services, Side};
-use crate::http::{self, Url, tls};
+use crate::http::{self, Slots, Url, tls};
 
 /// How long the calls under way may take to finish when the node stops.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ impl Listeners {
         config: &Config,
     ) {
         self.serving.spawn(listener::serve(
-            ports,
+            with_slots(ports, &Slots::for_probes()),
             Services::One(http::metrics_router(probes)),
             metrics_tls(config),
             config.connections.clone(),
@@ -83,7 +83,7 @@ impl Listeners {
         runtime: &Handle,
     ) {
         let serving = listener::serve(
-            ports,
+            with_slots(ports, &Slots::for_peers()),
             services,
             config.peer_tls.listen.clone(),
             listener::Settings::for_peers(config.election_timeout),
@@ -100,6 +100,11 @@ impl Listeners {
             self.serving.shutdown().await;
         }
     }
+}
+
+fn with_slots(ports: Vec<Listener>, slots: &Slots) -> Vec<Listener> {
+    let ports = ports.into_iter();
+    ports.map(|port| port.with_slots(slots.clone())).collect()
 }
 
 /// The ports for metrics compare a client's address with its certificate, as

@@ -55,7 +55,7 @@ async fn talk(protocol: &Protocol, services: Services<Router>, request: &[u8]) -
     let dispatch = Dispatch {
         services,
         connection: Arc::default(),
-        place: Place::new(slot, shutdown.clone()),
+        place: Place::new(slot, tokio::sync::watch::channel(()).1, shutdown.clone()),
     };
     let mut answer = Vec::new();
     let asking = async {

@@ -2,6 +2,7 @@
 
 mod ends;
 mod heads;
+mod ports;
 mod raw;
 mod streams;
 

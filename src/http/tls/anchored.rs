@@ -14,36 +14,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
-use x509_cert::ext::pkix::ExtendedKeyUsage;
 use x509_cert::time::Validity;
 
-/// For what a certificate is shown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Client,
-    Server,
-}
-
-impl Purpose {
-    /// Whether a certificate is for this. One that does not say is for
-    /// anything.
-    pub(super) fn is_of(self, certificate: &Certificate) -> bool {
-        /// RFC 5280, section 4.2.1.12.
-        const ANY: &str = "2.5.29.37.0";
-        let own = match self {
-            Purpose::Client => "1.3.6.1.5.5.7.3.2",
-            Purpose::Server => "1.3.6.1.5.5.7.3.1",
-        };
-        match certificate.tbs_certificate.get::<ExtendedKeyUsage>() {
-            Ok(Some((_, ExtendedKeyUsage(usages)))) => {
-                let mut usages = usages.iter().map(ToString::to_string);
-                usages.any(|usage| usage == own || usage == ANY)
-            }
-            Ok(None) => true,
-            Err(_) => false,
-        }
-    }
-}
+use super::purpose::Purpose;
 
 /// Whether one of `authorities` is the certificate itself, and it is good now.
 pub(super) fn is_anchor(

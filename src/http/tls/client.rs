@@ -11,22 +11,24 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::anchored::{Purpose, is_anchor};
+use super::anchored::is_anchor;
 use super::names::AllowedNames;
+use super::purpose::Purpose;
 use super::refusal::{check_key, explain};
-use super::{TlsError, Version, authorities, certificates, certified_key, provider, versions};
+use super::{
+    TlsError, Version, authorities, certificates, certified_key, provider, version1, versions,
+};
 
 /// How this member dials a port that speaks TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +116,8 @@ impl ClientTls {
             .with_custom_certificate_verifier(verifier);
         let mut config = match &self.key_pair {
             Some(pair) => {
-                let own = certified_key(&pair.cert_file, &pair.key_file, &provider)?;
+                let own =
+                    certified_key(&pair.cert_file, &pair.key_file, &provider, self.max_version)?;
                 builder.with_client_cert_resolver(Arc::new(own))
             }
             None => builder.with_no_client_auth(),
@@ -132,9 +135,12 @@ impl ClientTls {
     ) -> Result<NamedServers, TlsError> {
         let trusted = certificates(ca_file)?;
         let roots = Arc::new(authorities(ca_file, &trusted)?);
-        let inner = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
+        let inner =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         Ok(NamedServers {
             inner: inner.build()?,
+            roots,
+            algorithms: provider.signature_verification_algorithms,
             authorities: trusted,
             allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
         })
@@ -145,6 +151,8 @@ impl ClientTls {
 #[derive(Debug)]
 struct NamedServers {
     inner: Arc<WebPkiServerVerifier>,
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
     authorities: Vec<CertificateDer<'static>>,
     allowed: AllowedNames,
 }
@@ -168,7 +176,10 @@ impl ServerCertVerifier for NamedServers {
         );
         if let Err(error) = verified {
             if !is_anchor(end_entity, &self.authorities, Purpose::Server, now) {
-                return Err(explain(error, end_entity, intermediates));
+                let (roots, algorithms) = (&self.roots, &self.algorithms);
+                Purpose::Server
+                    .verify_again(error, end_entity, intermediates, roots, algorithms, now)
+                    .map_err(|error| explain(error, end_entity, intermediates))?;
             }
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         }
@@ -225,7 +236,7 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        version1::verify_handshake(TLSv1_2, message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -234,7 +245,7 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        version1::verify_handshake(TLSv1_3, message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

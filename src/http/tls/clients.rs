@@ -6,18 +6,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, RootCertStore,
-    SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
-use super::anchored::{Purpose, is_anchor};
+use super::anchored::is_anchor;
 use super::names::AllowedNames;
+use super::purpose::Purpose;
 use super::refusal::{check_key, explain};
 use super::revocation::Revoked;
 use super::{TlsError, authorities, certificates, version1};
@@ -43,11 +42,12 @@ impl ClientAuth {
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let authorities_der = certificates(&self.ca_file)?;
-        let roots: RootCertStore = authorities(&self.ca_file, &authorities_der)?;
+        let roots = Arc::new(authorities(&self.ca_file, &authorities_der)?);
         let inner =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         Ok(Arc::new(Clients {
             inner: inner.build()?,
+            roots,
             authorities: authorities_der,
             algorithms: provider.signature_verification_algorithms,
             revoked: self.crl_file.as_deref().map(Revoked::read).transpose()?,
@@ -59,6 +59,7 @@ impl ClientAuth {
 #[derive(Debug)]
 struct Clients {
     inner: Arc<dyn ClientCertVerifier>,
+    roots: Arc<RootCertStore>,
     authorities: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
     revoked: Option<Revoked>,
@@ -85,7 +86,10 @@ impl ClientCertVerifier for Clients {
             if let Err(error) = verified
                 && !is_anchor(end_entity, &self.authorities, Purpose::Client, now)
             {
-                return Err(explain(error, end_entity, intermediates));
+                let (roots, algorithms) = (&self.roots, &self.algorithms);
+                Purpose::Client
+                    .verify_again(error, end_entity, intermediates, roots, algorithms, now)
+                    .map_err(|error| explain(error, end_entity, intermediates))?;
             }
         }
         if let Some(revoked) = &self.revoked {
@@ -101,17 +105,7 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let inner = &self.inner;
-        match version1::parse(certificate) {
-            None => inner.verify_tls12_signature(message, certificate, signature),
-            Some(old) => version1::verify_handshake(
-                ProtocolVersion::TLSv1_2,
-                message,
-                &old,
-                signature,
-                &self.algorithms,
-            ),
-        }
+        version1::verify_handshake(TLSv1_2, message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -120,17 +114,7 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let inner = &self.inner;
-        match version1::parse(certificate) {
-            None => inner.verify_tls13_signature(message, certificate, signature),
-            Some(old) => version1::verify_handshake(
-                ProtocolVersion::TLSv1_3,
-                message,
-                &old,
-                signature,
-                &self.algorithms,
-            ),
-        }
+        version1::verify_handshake(TLSv1_3, message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

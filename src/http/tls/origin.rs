@@ -3,13 +3,12 @@
 //! A peer's certificate may name addresses and hosts, and a thief of it sits
 //! somewhere else. As etcd does it (client/pkg/transport/listener_tls.go,
 //! `checkCertSAN`): a certificate without such names may come from anywhere;
-//! one of its addresses must be the remote one; failing that, the name of the
+//! one of its addresses must be the remote one; failing that, a name of the
 //! remote address must be one of its hosts, or one of its hosts must resolve to
 //! the remote address. Names with a star are compared with the former only,
 //! and a star stands for any number of labels.
 //!
-//! Looking up is the system's business (`/etc/hosts`, DNS), takes its time, and
-//! is bounded by the limit of a handshake.
+//! Look-ups (`/etc/hosts`, DNS) are bounded by the time limit of a handshake.
 
 use std::net::IpAddr;
 
@@ -20,6 +19,8 @@ use x509_cert::der::Decode;
 
 use super::TlsError;
 use super::refusal::{self, Refusal};
+use crate::http::connection::BoxError;
+use crate::http::dns::Resolver;
 
 /// Names that are quoted in a refusal.
 const MAX_NAMES: usize = 20;
@@ -62,11 +63,13 @@ pub(super) async fn check(
 /// Whether an address has one of these names. If not, why a name could not be
 /// looked up.
 async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String>> {
+    let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
     let mut failure = None;
+    let mut has_name = false;
     let reverse = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote));
     match reverse.await {
-        Ok(Ok(name)) if hosts.iter().any(|host| is_name(host, &name)) => return Ok(()),
-        Ok(Ok(_)) => {}
+        Ok(Ok(name)) if is_listed(&name) => return Ok(()),
+        Ok(Ok(_)) => has_name = true,
         Ok(Err(error)) => failure = Some(format!("lookup {remote}: {error}")),
         Err(error) => failure = Some(error.to_string()),
     }
@@ -80,7 +83,20 @@ async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String
             Err(error) => failure = Some(format!("lookup {}: {error}", refusal::cut(host))),
         }
     }
+    // The system returns only the first name; a pod behind two Services has two.
+    if has_name {
+        match all_names(remote).await {
+            Ok(names) if names.iter().any(is_listed) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => failure = Some(error.to_string()),
+        }
+    }
     Err(failure)
+}
+
+async fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
+    let resolver = tokio::task::spawn_blocking(Resolver::of_system).await??;
+    Ok(resolver.names(address).await?)
 }
 
 /// Whether the name of an address, as it was looked up, is `host`.

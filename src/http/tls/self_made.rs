@@ -134,7 +134,7 @@ mod tests {
     use x509_cert::der::Decode;
     use x509_cert::ext::pkix::KeyUsage;
 
-    use super::super::anchored::Purpose;
+    use super::super::purpose::Purpose;
     use super::super::refusal::{alternative_names, is_authority};
     use super::*;
 

@@ -3,6 +3,7 @@
 
 mod clients;
 mod dialing;
+mod mutual;
 mod revocations;
 
 use std::time::Duration;
@@ -217,6 +218,19 @@ async fn plaintext_on_a_tls_port_gets_nothing() {
         ask(&authority.client(None), address).await.is_ok(),
         "others are served"
     );
+}
+
+#[tokio::test]
+async fn a_tcp_probe_is_told_from_a_failed_handshake() {
+    let authority = Authority::new();
+    authority.renew_server();
+    for (sent, is_probe) in [("", true), ("GET / HTTP/1.1\r\n\r\n", false)] {
+        let stream = tokio::io::join(sent.as_bytes(), tokio::io::sink());
+        let accepted = Arc::new(authority.settings(None))
+            .accept(stream, None)
+            .await;
+        assert_eq!(accepted.unwrap_err().is_disconnect(), is_probe, "{sent:?}");
+    }
 }
 
 #[tokio::test]

@@ -13,7 +13,10 @@
 use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, ProtocolVersion};
 use webpki::RawPublicKeyEntity;
@@ -22,7 +25,8 @@ use x509_cert::der::{Decode, Encode, SliceReader};
 use x509_cert::ext::pkix::{KeyUsage, NameConstraints};
 use x509_cert::{Certificate, Version};
 
-use super::anchored::{Purpose, is_valid_at};
+use super::anchored::is_valid_at;
+use super::purpose::Purpose;
 use super::refusal::{self, Refusal};
 
 /// Reads a certificate if it is an old one.
@@ -134,8 +138,24 @@ fn has_signed(
     })
 }
 
-/// Verifies what the owner of an old certificate has signed in a handshake.
+/// Verifies what the owner of a certificate, old or not, has signed in a handshake.
 pub(super) fn verify_handshake(
+    version: ProtocolVersion,
+    message: &[u8],
+    der: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    match (parse(der), version) {
+        (Some(old), _) => verify_old_handshake(version, message, &old, signature, algorithms),
+        (None, ProtocolVersion::TLSv1_3) => {
+            verify_tls13_signature(message, der, signature, algorithms)
+        }
+        (None, _) => verify_tls12_signature(message, der, signature, algorithms),
+    }
+}
+
+fn verify_old_handshake(
     version: ProtocolVersion,
     message: &[u8],
     certificate: &Certificate,

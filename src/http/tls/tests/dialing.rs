@@ -69,3 +69,17 @@ async fn who_trusts_anybody_still_wants_the_key() {
     let (_served, dialed) = tokio::join!(serving, dialing);
     assert!(dialed.is_err());
 }
+
+#[tokio::test]
+async fn without_verification_a_certificate_of_version_1_is_accepted() {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");
+    for max_version in [Version::Tls12, Version::Tls13] {
+        let server = Settings {
+            cert_file: data.join("version-1-p256.pem"),
+            key_file: data.join("version-1-p256.key"),
+            max_version,
+            ..Authority::new().settings(None)
+        };
+        assert!(is_trusted(&server, &dialing(Trust::Anybody), "localhost").await);
+    }
+}

@@ -1,13 +1,12 @@
-//! SRV records: on which hosts and ports a domain offers a service.
+//! The DNS records that the system's resolver does not return: where a domain
+//! offers a service (SRV), and all names of an address (PTR).
 //!
-//! The system's own resolver answers with addresses only, so the question goes
-//! to the name servers of `/etc/resolv.conf`, by the rules that stand there:
-//! each in turn, a few attempts, over TCP when the answer does not fit into a
-//! datagram. Addresses are left to the system.
+//! The question goes to the name servers of `/etc/resolv.conf`, by the rules of
+//! that file: each in turn, a few attempts, over TCP when the answer does not fit
+//! into a datagram. Addresses are left to the system.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use simple_dns::rdata::RData;
@@ -17,9 +16,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
+const HOSTS_FILE: &str = "/etc/hosts";
 const DNS_PORT: u16 = 53;
 /// The largest answer in a datagram; without extensions it is 512.
 const DATAGRAM_BYTES: usize = 4096;
+
+type Record = RData<'static>;
 
 /// Where a service is offered.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,9 +34,12 @@ pub struct Offer {
 }
 
 #[derive(Debug, Error)]
-pub enum SrvError {
-    #[error("cannot read {RESOLVER_FILE}: {0}")]
-    Configuration(String),
+pub enum DnsError {
+    #[error("cannot read {path}: {source}")]
+    File {
+        path: &'static str,
+        source: io::Error,
+    },
     #[error("lookup {0}: no such host")]
     NotFound(String),
     #[error("lookup {0}: not a domain name")]
@@ -50,6 +55,8 @@ pub enum SrvError {
 /// Whom to ask, and how patiently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolver {
+    /// The text of the hosts file.
+    hosts: String,
     servers: Vec<SocketAddr>,
     /// Added to a name that is not found as it is.
     search: Vec<String>,
@@ -59,12 +66,8 @@ pub struct Resolver {
 
 impl Resolver {
     /// As `/etc/resolv.conf` says; without that file, a server on this machine.
-    pub fn of_system() -> Result<Resolver, SrvError> {
-        let text = match std::fs::read(Path::new(RESOLVER_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(SrvError::Configuration(error.to_string())),
-            Ok(text) => text,
-        };
+    pub fn of_system() -> Result<Resolver, DnsError> {
+        let text = read_file(RESOLVER_FILE)?;
         // Lines that are not understood are passed over, as by the system.
         let (config, _) = resolv_conf::Config::parse_with_errors(&text);
         let servers = config.nameservers.iter().map(IpAddr::from);
@@ -74,6 +77,7 @@ impl Resolver {
             servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
         }
         Ok(Resolver {
+            hosts: String::from_utf8_lossy(&read_file(HOSTS_FILE)?).into_owned(),
             servers,
             search: config.get_last_search_or_domain().cloned().collect(),
             timeout: Duration::from_secs(config.timeout.max(1).into()),
@@ -84,6 +88,7 @@ impl Resolver {
     /// One server, asked once.
     pub fn of_server(server: SocketAddr, timeout: Duration) -> Resolver {
         Resolver {
+            hosts: String::new(),
             servers: vec![server],
             search: Vec::new(),
             timeout,
@@ -93,45 +98,61 @@ impl Resolver {
 
     /// Where `service` (such as `etcd-server`) is offered over TCP in `domain`,
     /// in the order of priority, then of names.
-    pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<Offer>, SrvError> {
+    pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<Offer>, DnsError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
         let mut names = vec![name.clone()];
         if !domain.ends_with('.') {
             names.extend(self.search.iter().map(|suffix| format!("{name}.{suffix}")));
         }
         for name in &names {
-            let offers = self.ask(name).await?;
+            let records = self.ask(name, TYPE::SRV).await?;
+            let mut offers: Vec<Offer> = records.iter().filter_map(offer).collect();
+            offers.sort();
             if !offers.is_empty() {
                 return Ok(offers);
             }
         }
-        Err(SrvError::NotFound(name))
+        Err(DnsError::NotFound(name))
+    }
+
+    /// All names of an address: those in the hosts file or, if it has none, in DNS.
+    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+        let local = names_in_hosts(&self.hosts, address);
+        if !local.is_empty() {
+            return Ok(local);
+        }
+        let records = self.ask(&reverse_name(address), TYPE::PTR).await?;
+        let names = records.iter().filter_map(|record| match record {
+            RData::PTR(name) => Some(name.0.to_string()),
+            _ => None,
+        });
+        Ok(names.collect())
     }
 
     /// The answer of the first server that gives one; empty if there are no
     /// such records.
-    async fn ask(&self, name: &str) -> Result<Vec<Offer>, SrvError> {
+    async fn ask(&self, name: &str, kind: TYPE) -> Result<Vec<Record>, DnsError> {
         let id = rand::random();
-        let bad_name = |_| SrvError::BadName(name.to_owned());
+        let bad_name = |_| DnsError::BadName(name.to_owned());
         let mut packet = Packet::new_query(id);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
         packet.questions.push(Question::new(
             Name::new(name).map_err(bad_name)?,
-            QTYPE::TYPE(TYPE::SRV),
+            QTYPE::TYPE(kind),
             QCLASS::CLASS(CLASS::IN),
             false,
         ));
         let query = packet.build_bytes_vec().map_err(bad_name)?;
-        let mut failure = SrvError::NotFound(name.to_owned());
+        let mut failure = DnsError::NotFound(name.to_owned());
         for _ in 0..self.attempts {
             for server in &self.servers {
                 let asking = ask_server(*server, id, &query);
                 let problem = match tokio::time::timeout(self.timeout, asking).await {
-                    Ok(Ok(offers)) => return Ok(offers),
+                    Ok(Ok(records)) => return Ok(records),
                     Ok(Err(problem)) => problem,
                     Err(_) => "i/o timeout".to_owned(),
                 };
-                failure = SrvError::Failed {
+                failure = DnsError::Failed {
                     name: name.to_owned(),
                     server: *server,
                     problem,
@@ -142,11 +163,19 @@ impl Resolver {
     }
 }
 
-async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<Offer>, String> {
+/// A missing file counts as empty.
+fn read_file(path: &'static str) -> Result<Vec<u8>, DnsError> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(|source| DnsError::File { path, source }),
+    }
+}
+
+async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<Record>, String> {
     let text = |error: io::Error| error.to_string();
     let answer = by_datagram(server, id, query).await.map_err(text)?;
     match read(&answer, id)? {
-        Some(offers) => Ok(offers),
+        Some(records) => Ok(records),
         None => {
             let answer = by_stream(server, query).await.map_err(text)?;
             read(&answer, id)?.ok_or_else(|| "the answer has no end".to_owned())
@@ -187,7 +216,7 @@ async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// The records of an answer; none if it was cut short.
-fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Offer>>, String> {
+fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Record>>, String> {
     let packet = Packet::parse(answer).map_err(|error| error.to_string())?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
         return Err("the answer is to another question".to_owned());
@@ -200,24 +229,56 @@ fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Offer>>, String> {
         RCODE::NameError => return Ok(Some(Vec::new())),
         code => return Err(format!("the server answers {code:?}")),
     }
-    let offer = |data: &RData<'_>| match data {
+    let records = packet.answers.into_iter();
+    Ok(Some(
+        records.map(|record| record.rdata.into_owned()).collect(),
+    ))
+}
+
+fn offer(record: &Record) -> Option<Offer> {
+    match record {
         RData::SRV(record) => Some(Offer {
             priority: record.priority,
             host: record.target.to_string(),
             port: record.port,
         }),
         _ => None,
-    };
-    let offers = packet.answers.iter();
-    let mut offers: Vec<Offer> = offers.filter_map(|record| offer(&record.rdata)).collect();
-    offers.sort();
-    Ok(Some(offers))
+    }
+}
+
+/// The name under which DNS keeps the names of an address (RFC 1035, section 3.5;
+/// RFC 3596, section 2.5).
+fn reverse_name(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => {
+            let [a, b, c, d] = address.octets();
+            format!("{d}.{c}.{b}.{a}.in-addr.arpa")
+        }
+        IpAddr::V6(address) => {
+            let digits = format!("{:032x}", address.to_bits());
+            let labels: String = digits
+                .chars()
+                .rev()
+                .flat_map(|digit| [digit, '.'])
+                .collect();
+            labels + "ip6.arpa"
+        }
+    }
+}
+
+/// All names and aliases of an address in the text of a hosts file.
+fn names_in_hosts(hosts: &str, address: IpAddr) -> Vec<String> {
+    let lines = hosts.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        (words.next()?.parse() == Ok(address)).then_some(words)
+    });
+    lines.flatten().map(str::to_owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use simple_dns::ResourceRecord;
-    use simple_dns::rdata::SRV;
+    use simple_dns::rdata::{PTR, SRV};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -229,7 +290,15 @@ mod tests {
         let query = Packet::parse(query).unwrap();
         let name = query.questions[0].qname.to_string();
         let mut answer = Packet::new_reply(query.id());
-        if name != NAME {
+        if name == "1.2.0.192.in-addr.arpa" {
+            for host in ["m1.clients.example", "m1.peers.example"] {
+                let data = RData::PTR(PTR(Name::new(host).unwrap()));
+                let name = query.questions[0].qname.clone();
+                answer
+                    .answers
+                    .push(ResourceRecord::new(name, CLASS::IN, 60, data));
+            }
+        } else if name != NAME {
             *answer.rcode_mut() = RCODE::NameError;
         } else if is_cut {
             answer.set_flags(PacketFlag::TRUNCATION);
@@ -304,6 +373,23 @@ mod tests {
             let offers = resolver.offers("etcd-server", "example").await;
             assert_eq!(offers.unwrap(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn an_address_may_have_several_names() {
+        let mut resolver = Resolver::of_server(server(false).await, Duration::from_secs(60));
+        resolver.hosts = "192.0.2.2 a b # c\n# 192.0.2.1 d\n\n192.0.2.2\te".to_owned();
+        let names = async |address: &str| resolver.names(address.parse().unwrap()).await.unwrap();
+        assert_eq!(
+            names("192.0.2.1").await,
+            ["m1.clients.example", "m1.peers.example"]
+        );
+        assert_eq!(names("192.0.2.2").await, ["a", "b", "e"]);
+        assert!(names("2001:db8::1").await.is_empty());
+        assert_eq!(
+            reverse_name("2001:db8::1f".parse().unwrap()),
+            format!("f.1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(22))
+        );
     }
 
     #[tokio::test]

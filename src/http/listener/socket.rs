@@ -1,0 +1,248 @@
+//! The sockets behind listen URLs: TCP, or a socket file.
+//!
+//! As in Go's `net.Listen`, `0.0.0.0` and `[::]` both mean every address of the
+//! machine, IPv4 and IPv6.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use thiserror::Error;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+use tracing::info;
+
+use crate::http::{Slots, Url};
+
+/// Connections that wait to be accepted; the kernel lowers it to its own limit.
+const BACKLOG: u32 = 4096;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SocketOptions {
+    /// SO_REUSEPORT: several processes may listen on one port.
+    pub reuses_port: bool,
+}
+
+#[derive(Debug, Error)]
+#[error("cannot listen on {url}: {source}")]
+pub struct BindError {
+    pub url: Url,
+    pub source: io::Error,
+}
+
+/// A socket that accepts connections which are not served yet.
+#[derive(Debug)]
+pub struct Listener {
+    /// One, or several that differ in nothing but whether they speak TLS.
+    urls: Vec<Url>,
+    pub(super) socket: Socket,
+    pub(super) slots: Slots,
+}
+
+#[derive(Debug)]
+pub(super) enum Socket {
+    Tcp(TcpListener),
+    Unix {
+        listener: UnixListener,
+        /// Removed when the socket is dropped.
+        _file: SocketFile,
+    },
+}
+
+/// A connection as it was accepted.
+pub(super) enum Stream {
+    Tcp(TcpStream, SocketAddr),
+    Unix(UnixStream),
+}
+
+impl Socket {
+    pub(super) async fn accept(&self) -> io::Result<Stream> {
+        match self {
+            Socket::Tcp(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                Ok(Stream::Tcp(stream, peer))
+            }
+            Socket::Unix { listener, .. } => {
+                let (stream, _) = listener.accept().await?;
+                Ok(Stream::Unix(stream))
+            }
+        }
+    }
+
+    /// Closes the socket. Answers the connections that the kernel has made and that
+    /// waited to be accepted: it would reset them.
+    pub(super) fn close(self) -> io::Result<Vec<Stream>> {
+        let mut waiting = Vec::new();
+        // The sockets do not block: an error says that no connection is left.
+        match self {
+            Socket::Tcp(listener) => {
+                let listener = listener.into_std()?;
+                while let Ok((stream, peer)) = listener.accept() {
+                    stream.set_nonblocking(true)?;
+                    waiting.push(Stream::Tcp(TcpStream::from_std(stream)?, peer));
+                }
+            }
+            Socket::Unix { listener, _file } => {
+                let listener = listener.into_std()?;
+                while let Ok((stream, _)) = listener.accept() {
+                    stream.set_nonblocking(true)?;
+                    waiting.push(Stream::Unix(UnixStream::from_std(stream)?));
+                }
+            }
+        }
+        Ok(waiting)
+    }
+}
+
+/// The file of a Unix socket, removed with it.
+#[derive(Debug)]
+pub(super) struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // It does not matter if it is gone already.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+impl Listener {
+    /// Opens the socket of `url`. Must be called in a tokio runtime.
+    pub fn bind(url: &Url, options: &SocketOptions) -> Result<Listener, BindError> {
+        Listener::bind_among(url, &[], options)
+    }
+
+    /// If `urls` name the same port with another host, as in `0.0.0.0:2379,[::1]:2379`,
+    /// a socket for both IP versions would collide with that one.
+    fn bind_among(url: &Url, urls: &[Url], options: &SocketOptions) -> Result<Listener, BindError> {
+        let socket = match (url.host_and_port(), url.socket_file()) {
+            (Some((host, port)), _) => {
+                let mut others = urls.iter().filter_map(Url::host_and_port);
+                let owns_port = !others.any(|other| other.1 == port && other.0 != host);
+                bind_tcp(host, port, owns_port, options).map(Socket::Tcp)
+            }
+            (None, Some(path)) => bind_unix(path),
+            (None, None) => unreachable!("a URL has a port or a file"),
+        };
+        match socket {
+            Ok(socket) => Ok(Listener {
+                urls: vec![url.clone()],
+                socket,
+                slots: Slots::for_clients(),
+            }),
+            Err(source) => Err(BindError {
+                url: url.clone(),
+                source,
+            }),
+        }
+    }
+
+    /// Opens the sockets of `urls`. Those for one host and port, with and without
+    /// TLS, share a socket; a connection's first byte tells which it wants.
+    pub fn bind_all(urls: &[Url], options: &SocketOptions) -> Result<Vec<Listener>, BindError> {
+        let mut listeners: Vec<Listener> = Vec::new();
+        for url in urls {
+            let address = url.host_and_port();
+            let shares = |listener: &&mut Listener| {
+                address.is_some() && listener.urls[0].host_and_port() == address
+            };
+            match listeners.iter_mut().find(shares) {
+                Some(listener) => listener.urls.push(url.clone()),
+                None => listeners.push(Listener::bind_among(url, urls, options)?),
+            }
+        }
+        Ok(listeners)
+    }
+
+    /// Counts its connections against `slots` instead of the clients' slots.
+    pub fn with_slots(self, slots: Slots) -> Listener {
+        Listener { slots, ..self }
+    }
+
+    pub fn urls(&self) -> &[Url] {
+        &self.urls
+    }
+
+    /// The address with the port the kernel has chosen, if port 0 was asked
+    /// for. None for a socket file.
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        match &self.socket {
+            Socket::Tcp(listener) => listener.local_addr().ok(),
+            Socket::Unix { .. } => None,
+        }
+    }
+}
+
+/// `localhost` is tried as IPv4 first, as Go does.
+fn bind_tcp(
+    host: &str,
+    port: u16,
+    owns_port: bool,
+    options: &SocketOptions,
+) -> io::Result<TcpListener> {
+    if host != "localhost" {
+        let address: IpAddr = host.parse().map_err(|_| io::ErrorKind::AddrNotAvailable)?;
+        let address = SocketAddr::new(address, port);
+        if address.ip().is_unspecified() && owns_port {
+            return bind_dual_stack(address, options);
+        }
+        return bind_address(address, options);
+    }
+    bind_address((Ipv4Addr::LOCALHOST, port).into(), options).or_else(|error| {
+        let has_no_ipv4 = error.kind() == io::ErrorKind::AddrNotAvailable;
+        if has_no_ipv4 {
+            bind_address((Ipv6Addr::LOCALHOST, port).into(), options)
+        } else {
+            Err(error)
+        }
+    })
+}
+
+/// Falls back to `address` alone, for example on a kernel without IPv6.
+fn bind_dual_stack(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
+    let dual = TcpSocket::new_v6().and_then(|socket| {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+        listen(
+            socket,
+            (Ipv6Addr::UNSPECIFIED, address.port()).into(),
+            options,
+        )
+    });
+    dual.or_else(|error| {
+        let listener = bind_address(address, options)?;
+        info!(%address, %error, "listening on one IP version only");
+        Ok(listener)
+    })
+}
+
+fn bind_address(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    listen(socket, address, options)
+}
+
+fn listen(
+    socket: TcpSocket,
+    address: SocketAddr,
+    options: &SocketOptions,
+) -> io::Result<TcpListener> {
+    // A restart must not wait for the last connections of the process before.
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(options.reuses_port)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+fn bind_unix(path: PathBuf) -> io::Result<Socket> {
+    // Left behind by a process that was killed.
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(&path)?;
+    Ok(Socket::Unix {
+        listener,
+        _file: SocketFile(path),
+    })
+}

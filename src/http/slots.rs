@@ -1,0 +1,102 @@
+//! How many connections the process accepts.
+//!
+//! Connections and files share one limit, `RLIMIT_NOFILE`, and a member that cannot
+//! open a file stops. So the limit is divided once, for all listeners:
+//!
+//! | use | descriptors | of 1,024 |
+//! |---|---|---|
+//! | the store's tables (`storage/options.rs`) | 1/4 | 256 |
+//! | the raft log, transfers, outgoing connections, other files | 64 + 1/16 | 128 |
+//! | connections to the peer ports | 32 + 1/64 | 48 |
+//! | connections to the metrics ports | 8 + 1/256 | 12 |
+//! | connections to the client ports | the rest | 580 |
+//!
+//! Each kind of port has its own slots, so clients cannot lock out peers or probes.
+
+use std::sync::{Arc, LazyLock};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Clients get this many slots even under a limit that is too low for the table.
+const MIN_CLIENTS: usize = 16;
+
+/// Higher limits, "unlimited" among them, count as this one.
+const MAX_DESCRIPTORS: u64 = 1 << 24;
+
+/// Divided when the first port is bound; the soft limit has been raised by then.
+static OF_PROCESS: LazyLock<Shares> = LazyLock::new(|| {
+    let limit = rlimit::Resource::NOFILE.get_soft().unwrap_or(1024);
+    Shares::of(limit.min(MAX_DESCRIPTORS) as usize)
+});
+
+/// A limit on open connections. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Slots {
+    free: Arc<Semaphore>,
+    pub(super) total: usize,
+}
+
+impl Slots {
+    pub fn for_clients() -> Slots {
+        OF_PROCESS.clients.clone()
+    }
+
+    pub fn for_peers() -> Slots {
+        OF_PROCESS.peers.clone()
+    }
+
+    pub fn for_probes() -> Slots {
+        OF_PROCESS.probes.clone()
+    }
+
+    pub(super) fn new(total: usize) -> Slots {
+        let free = Arc::new(Semaphore::new(total));
+        Slots { free, total }
+    }
+
+    pub(super) fn try_take(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_owned().ok()
+    }
+
+    pub(super) async fn take(&self) -> OwnedSemaphorePermit {
+        let slot = Arc::clone(&self.free).acquire_owned().await;
+        slot.expect("the semaphore is never closed")
+    }
+}
+
+struct Shares {
+    clients: Slots,
+    peers: Slots,
+    probes: Slots,
+}
+
+impl Shares {
+    fn of(limit: usize) -> Shares {
+        let store = limit / 4;
+        let reserve = 64 + limit / 16;
+        let peers = 32 + limit / 64;
+        let probes = 8 + limit / 256;
+        let clients = limit.saturating_sub(store + reserve + peers + probes);
+        Shares {
+            clients: Slots::new(clients.max(MIN_CLIENTS)),
+            peers: Slots::new(peers),
+            probes: Slots::new(probes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_descriptors_for_files() {
+        for limit in [200, 1024, 65_536, 1 << 24] {
+            let shares = Shares::of(limit);
+            let connections = shares.clients.total + shares.peers.total + shares.probes.total;
+            assert!(connections + limit / 4 + 64 < limit, "{limit}");
+        }
+        assert_eq!(Shares::of(1024).clients.total, 580);
+        assert_eq!(Shares::of(100).clients.total, MIN_CLIENTS);
+    }
+}

@@ -1,0 +1,107 @@
+//! What a certificate may be used for: its extended key usage.
+//!
+//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose. The
+//! library's verifiers refuse it, so a chain that they refuse for its purpose is
+//! verified again, completely, with Go's rule in place of theirs.
+
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, Error, RootCertStore};
+use webpki::{
+    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage,
+    RequiredEkuNotFoundContext,
+};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::ExtendedKeyUsage;
+
+use super::refusal::{self, Refusal};
+
+// RFC 5280, section 4.2.1.12.
+const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
+const SERVER: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
+const CLIENT: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
+
+/// The side of a connection that shows the certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Client,
+    Server,
+}
+
+impl Purpose {
+    /// Whether a certificate allows this purpose. One without usages allows all.
+    pub(super) fn is_of(self, certificate: &Certificate) -> bool {
+        match certificate.tbs_certificate.get::<ExtendedKeyUsage>() {
+            Ok(Some((_, ExtendedKeyUsage(usages)))) => {
+                usages.iter().any(|usage| self.usages().contains(usage))
+            }
+            Ok(None) => true,
+            Err(_) => false,
+        }
+    }
+
+    /// Accepts a chain that the library has refused with `error`, if its only fault
+    /// is `anyExtendedKeyUsage`. Does not check host names.
+    pub(super) fn verify_again(
+        self,
+        error: Error,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        roots: &RootCertStore,
+        algorithms: &WebPkiSupportedAlgorithms,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }) = error
+        else {
+            return Err(error);
+        };
+        let verified = EndEntityCert::try_from(end_entity).and_then(|own| {
+            own.verify_for_usage(
+                algorithms.all,
+                &roots.roots,
+                intermediates,
+                now,
+                self,
+                None,
+                None,
+            )
+            .map(drop)
+        });
+        verified.map_err(|fault| match (fault, Certificate::from_der(end_entity)) {
+            (webpki::Error::RequiredEkuNotFoundContext(_), _) | (_, Err(_)) => error,
+            (fault, Ok(certificate)) => Error::from(Refusal::Unusable {
+                subject: refusal::subject(&certificate),
+                problem: format!("has no valid chain to a trusted authority: {fault}"),
+            }),
+        })
+    }
+
+    /// The usages that allow this purpose.
+    fn usages(self) -> [ObjectIdentifier; 2] {
+        match self {
+            Purpose::Client => [CLIENT, ANY],
+            Purpose::Server => [SERVER, ANY],
+        }
+    }
+}
+
+impl ExtendedKeyUsageValidator for Purpose {
+    fn validate(&self, present: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        let present = present.collect::<Result<Vec<_>, _>>()?;
+        let is_present =
+            |usage: &ObjectIdentifier| present.contains(&KeyPurposeId::new(usage.as_bytes()));
+        if present.is_empty() || self.usages().iter().any(is_present) {
+            return Ok(());
+        }
+        let context = RequiredEkuNotFoundContext {
+            required: match self {
+                Purpose::Client => KeyUsage::client_auth(),
+                Purpose::Server => KeyUsage::server_auth(),
+            },
+            present: present.iter().map(KeyPurposeId::to_decoded_oid).collect(),
+        };
+        Err(webpki::Error::RequiredEkuNotFoundContext(context))
+    }
+}

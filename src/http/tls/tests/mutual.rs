@@ -1,0 +1,103 @@
+//! Both sides show a certificate and verify the other's, as members do.
+
+use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning, ServerAuth};
+use rcgen::{DnType, ExtendedKeyUsagePurpose};
+
+use super::*;
+
+/// A handshake between the owners of two authorities' `server.pem`, who both trust
+/// `trusted`. Fails with the error of the side that refuses.
+async fn handshake(
+    trusted: &Authority,
+    server: &Authority,
+    client: &Authority,
+    host: &str,
+) -> Result<(), String> {
+    let accepting = Settings {
+        client_auth: trusted.settings(Some(&[])).client_auth,
+        ..server.settings(None)
+    };
+    let own = crate::http::tls::KeyPair {
+        cert_file: client.file("server.pem"),
+        key_file: client.file("server.key"),
+    };
+    let dialing = ClientTls::new(Some(own), Trust::Authorities(trusted.file("ca.pem")));
+    let (near, far) = tokio::io::duplex(1 << 20);
+    let (dialed, accepted) = tokio::join!(
+        Arc::new(dialing).connect(host, near),
+        Arc::new(accepting).accept(far, None)
+    );
+    dialed.map_err(|error| format!("client: {error}"))?;
+    accepted
+        .map(drop)
+        .map_err(|error| format!("server: {error}"))
+}
+
+/// An authority whose `server.pem` is a chain through an intermediate, with these usages.
+fn chain(intermediate: &[ExtendedKeyUsagePurpose], own: &[ExtendedKeyUsagePurpose]) -> Authority {
+    let authority = Authority::new();
+    let mut params = CertificateParams::default();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "intermediate");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.extended_key_usages = intermediate.to_vec();
+    let issuer =
+        CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &authority.issuer)
+            .unwrap();
+    let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.extended_key_usages = own.to_vec();
+    let key = KeyPair::generate().unwrap();
+    let chain = params.signed_by(&key, &issuer).unwrap().pem() + &issuer.pem();
+    std::fs::write(authority.file("server.pem"), chain).unwrap();
+    std::fs::write(authority.file("server.key"), key.serialize_pem()).unwrap();
+    authority
+}
+
+#[tokio::test]
+async fn every_certificate_of_a_chain_must_allow_the_purpose_or_any() {
+    for (ca, refused_by) in [
+        (chain(&[], &[Any]), None),
+        (chain(&[Any], &[ClientAuth, ServerAuth]), None),
+        (chain(&[ClientAuth, ServerAuth], &[CodeSigning, Any]), None),
+        (chain(&[ServerAuth], &[Any]), Some("server")),
+        (chain(&[Any], &[ServerAuth]), Some("server")),
+        (chain(&[Any], &[ClientAuth]), Some("client")),
+    ] {
+        let error = handshake(&ca, &ca, &ca, "localhost").await.err();
+        let side = error.as_ref().and_then(|error| error.split(':').next());
+        assert_eq!(side, refused_by, "{error:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_for_any_purpose_needs_its_authority_and_name() {
+    let (ca, other) = (chain(&[], &[Any]), chain(&[], &[Any]));
+    for (server, client, host, reason) in [
+        (&ca, &other, "localhost", "no valid chain"),
+        (&other, &ca, "localhost", "no valid chain"),
+        (&ca, &ca, "other.example", "not valid for name"),
+    ] {
+        let error = handshake(&ca, server, client, host).await.unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn ml_dsa_certificates_work_with_tls_1_3() {
+    for algorithm in [
+        &rcgen::PKCS_ML_DSA_44,
+        &rcgen::PKCS_ML_DSA_65,
+        &rcgen::PKCS_ML_DSA_87,
+    ] {
+        let ca = Authority::with_keys(algorithm);
+        ca.renew_server();
+        let key = PrivateKeyDer::from_pem_file(ca.file("server.key")).unwrap();
+        assert_eq!(key.secret_der().len(), 54, "the file holds only the seed");
+        handshake(&ca, &ca, &ca, "localhost").await.unwrap();
+        let mut settings = ca.settings(None);
+        settings.max_version = Version::Tls12;
+        let error = settings.check().unwrap_err().to_string();
+        assert!(error.contains("ML-DSA keys need TLS 1.3"), "{error}");
+    }
+}
