@@ -2,24 +2,24 @@
 //! known, which takes a majority, and compares its data with the others' if it
 //! is to.
 
+mod publish;
+
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch as value;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use super::root_user;
 use crate::auth::{PasswordError, Passwords, Tokens};
 use crate::chores::check_hash;
 use crate::config::Config;
-use crate::consensus::{Consensus, ProposeError};
+use crate::consensus::Consensus;
 use crate::http::listener::{self, Listener, Services};
 use crate::http::{self, Gateway, Url};
-use crate::machine::version::Version;
-use crate::machine::{Published, command};
-use crate::proto::etcdserverpb::Member;
-use crate::{metrics, rpc};
+use crate::machine::Published;
+use crate::rpc;
 
 /// How long the others may take to be reached for the first comparison of data.
 /// A majority is there by then.
@@ -69,7 +69,8 @@ impl Clients {
         ready: value::Sender<bool>,
     ) {
         let shutdown = self.shutdown.clone();
-        let publishing = publish(&consensus, &config, member_id, &published);
+        let member = publish::own_member(&config, member_id);
+        let publishing = publish::at_start(&consensus, &member, &published);
         tokio::select! {
             outcome = publishing => if outcome.is_err() {
                 return;
@@ -111,12 +112,14 @@ impl Clients {
             connections.clone(),
             shutdown.clone(),
         );
-        match http_services {
-            None => clients.await,
-            Some(services) => {
-                let http = listener::serve(self.client_http, services, tls, connections, shutdown);
-                tokio::join!(clients, http);
+        let http = async {
+            if let Some(services) = http_services {
+                listener::serve(self.client_http, services, tls, connections, shutdown).await;
             }
+        };
+        tokio::select! {
+            ((), ()) = async { tokio::join!(clients, http) } => {}
+            never = publish::after_upgrades(&consensus, &member, &published) => match never {},
         }
     }
 
@@ -137,74 +140,3 @@ impl Clients {
         }
     }
 }
-
-/// Tells name, client URLs and version of this member (CLU-14), however long it takes:
-/// until then it knows of no majority, and has nothing to serve. On a single
-/// member the answer also says that the log has been replayed.
-async fn publish(
-    consensus: &Consensus,
-    config: &Config,
-    member_id: u64,
-    published: &Published,
-) -> Result<(), ProposeError> {
-    let client_urls = config.advertise_client_urls.iter();
-    let member = Member {
-        id: member_id,
-        name: config.name.clone(),
-        client_ur_ls: client_urls.map(ToString::to_string).collect(),
-        ..Member::default()
-    };
-    loop {
-        let outcome = if is_published(&member, published) {
-            // A restart. A proposal would do as well, but nobody answers one
-            // that comes back as part of a received state.
-            consensus.read_barrier().await
-        } else {
-            let request = command::Publish {
-                member: Some(member.clone()),
-                version: Some(Version::OWN),
-            };
-            let seen = async {
-                while !is_published(&member, published) {
-                    tokio::time::sleep(PUBLISH_RETRY).await;
-                }
-            };
-            let proposing = consensus.propose(command::Origin::Member, request);
-            let proposing = tokio::time::timeout(PUBLISH_LIMIT, proposing);
-            let began = Instant::now();
-            let outcome = tokio::select! {
-                outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
-                // In the state that a member which joins was sent.
-                () = seen => Ok(()),
-            };
-            let success = if outcome.is_ok() { "true" } else { "false" };
-            metrics::SERVER_REQUEST_DURATION_SECONDS
-                .with_label_values(&["ClusterMemberAttrSet", success])
-                .observe(began.elapsed().as_secs_f64());
-            outcome
-        };
-        match outcome {
-            Ok(()) if is_published(&member, published) => return Ok(()),
-            // It was applied before this member was one.
-            Ok(()) => {}
-            Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
-            Err(error) => warn!(%error, "this member is not known to its cluster yet, will retry"),
-        }
-        tokio::time::sleep(PUBLISH_RETRY).await;
-    }
-}
-
-fn is_published(member: &Member, published: &Published) -> bool {
-    let members = published.members();
-    let is_same = |each: &Member| {
-        (each.id, &each.name, &each.client_ur_ls) == (member.id, &member.name, &member.client_ur_ls)
-    };
-    members.iter().any(is_same) && published.version_of(member.id) == Some(Version::OWN)
-}
-
-/// How long one attempt may take. On its way to the leader it can be lost, while
-/// the members connect to each other; and twice does no harm.
-const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
-
-/// How long to wait before publishing, or looking, again.
-const PUBLISH_RETRY: Duration = Duration::from_millis(100);

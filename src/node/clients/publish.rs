@@ -1,0 +1,175 @@
+//! A member tells its cluster its name, client URLs and version (CLU-14).
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use tracing::{debug, warn};
+
+use crate::config::Config;
+use crate::consensus::{Consensus, ProposeError};
+use crate::machine::version::Version;
+use crate::machine::{Published, command};
+use crate::metrics;
+use crate::proto::etcdserverpb::Member;
+
+/// How long one attempt may take. On its way to the leader it can be lost, while
+/// the members connect to each other; and twice does no harm.
+const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
+
+/// How long to wait before publishing, or looking, again.
+const PUBLISH_RETRY: Duration = Duration::from_millis(100);
+
+/// How often the versions of the members are looked at; upgrades take longer.
+const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This member as its options describe it.
+pub(super) fn own_member(config: &Config, id: u64) -> Member {
+    let client_urls = config.advertise_client_urls.iter();
+    Member {
+        id,
+        name: config.name.clone(),
+        client_ur_ls: client_urls.map(ToString::to_string).collect(),
+        ..Member::default()
+    }
+}
+
+/// Publishes `member`, however long it takes: until then it knows of no majority,
+/// and has nothing to serve. On a single member the answer also says that the log
+/// has been replayed.
+pub(super) async fn at_start(
+    consensus: &Consensus,
+    member: &Member,
+    published: &Published,
+) -> Result<(), ProposeError> {
+    loop {
+        let outcome = if is_published(member, published) {
+            // A restart. A proposal would do as well, but nobody answers one
+            // that comes back as part of a received state.
+            consensus.read_barrier().await
+        } else {
+            let seen = async {
+                while !is_published(member, published) {
+                    tokio::time::sleep(PUBLISH_RETRY).await;
+                }
+            };
+            let proposing = tokio::time::timeout(PUBLISH_LIMIT, propose(consensus, member));
+            let began = Instant::now();
+            let outcome = tokio::select! {
+                outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
+                // In the state that a member which joins was sent.
+                () = seen => Ok(()),
+            };
+            let success = if outcome.is_ok() { "true" } else { "false" };
+            metrics::SERVER_REQUEST_DURATION_SECONDS
+                .with_label_values(&["ClusterMemberAttrSet", success])
+                .observe(began.elapsed().as_secs_f64());
+            outcome
+        };
+        match outcome {
+            Ok(()) if is_published(member, published) => return Ok(()),
+            // It was applied before this member was one.
+            Ok(()) => {}
+            Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
+            Err(error) => warn!(%error, "this member is not known to its cluster yet, will retry"),
+        }
+        tokio::time::sleep(PUBLISH_RETRY).await;
+    }
+}
+
+/// Publishes `member` again whenever the version of a member changes, and once for
+/// the changes that it missed while it was down. The first release drops the versions
+/// that others publish, so after its upgrade a member has to hear them again.
+pub(super) async fn after_upgrades(
+    consensus: &Consensus,
+    member: &Member,
+    published: &Published,
+) -> Infallible {
+    let mut known = vec![(member.id, Version::OWN)];
+    loop {
+        let version = |each: &Member| Some((each.id, published.version_of(each.id)?));
+        let versions: Vec<_> = published.members().iter().filter_map(version).collect();
+        if versions != known {
+            match propose(consensus, member).await {
+                Ok(()) => known = versions,
+                Err(error) => debug!(%error, "cannot publish this member's version, will retry"),
+            }
+        }
+        tokio::time::sleep(VERSIONS_INTERVAL).await;
+    }
+}
+
+async fn propose(consensus: &Consensus, member: &Member) -> Result<(), ProposeError> {
+    let request = command::Publish {
+        member: Some(member.clone()),
+        version: Some(Version::OWN),
+    };
+    consensus.propose(command::Origin::Member, request).await
+}
+
+fn is_published(member: &Member, published: &Published) -> bool {
+    let members = published.members();
+    let is_same = |each: &Member| {
+        (each.id, &each.name, &each.client_ur_ls) == (member.id, &member.name, &member.client_ur_ls)
+    };
+    members.iter().any(is_same) && published.version_of(member.id) == Some(Version::OWN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{self, Request};
+    use crate::machine::command::{MemberChange, MemberChangeKind, Origin, Publish};
+    use crate::node::Node;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_member_publishes_again_when_another_is_upgraded() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = [
+            &format!("--data-dir={}/data", dir.path().display()),
+            "--listen-client-urls=http://127.0.0.1:0",
+            "--advertise-client-urls=http://127.0.0.1:2379",
+            "--listen-peer-urls=http://127.0.0.1:0",
+        ];
+        let Ok(Request::Serve(config)) = config::read(args.map(str::to_owned), []) else {
+            panic!("the options are valid");
+        };
+        let node = Node::start(*config).await.unwrap();
+        let own = node.published.members()[0].clone();
+        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let other = Member {
+            id: 7,
+            peer_ur_ls: vec![format!("http://{}", port.local_addr().unwrap())],
+            ..Member::default()
+        };
+        let add = MemberChange {
+            kind: MemberChangeKind::AddLearner.into(),
+            member: Some(other.clone()),
+            max_learners: 1,
+        };
+        node.consensus.propose(Origin::Member, add).await.unwrap();
+        // The wrong name stays until the member publishes again.
+        let renamed = Member {
+            name: "wrong".to_owned(),
+            ..own.clone()
+        };
+        for member in [renamed, other] {
+            let publish = Publish {
+                member: Some(member),
+                version: Some(Version::OWN),
+            };
+            node.consensus
+                .propose(Origin::Member, publish)
+                .await
+                .unwrap();
+        }
+        let republished = async {
+            while !is_published(&own, &node.published) {
+                tokio::time::sleep(PUBLISH_RETRY).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), republished)
+            .await
+            .unwrap();
+        node.stop().await;
+    }
+}
