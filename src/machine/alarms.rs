@@ -53,7 +53,8 @@ impl Alarms {
                 | Body::Publish(_)
                 | Body::MemberChange(_)
                 | Body::AuthChange(_)
-                | Body::Login(_) => {}
+                | Body::Login(_)
+                | Body::Downgrade(_) => {}
             }
         }
         if self.is_active(AlarmType::Nospace) {

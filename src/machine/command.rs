@@ -14,8 +14,8 @@ pub use crate::proto::command::auth_change::Change as AuthChangeKind;
 pub use crate::proto::command::command::Body;
 pub use crate::proto::command::member_change::Kind as MemberChangeKind;
 pub use crate::proto::command::{
-    AuthChange, Command, Header, LeaseCheckpoint, LeaseCheckpoints, LeaseExpiry, Login,
-    MemberChange, Publish,
+    AuthChange, Command, Downgrade, Header, LeaseCheckpoint, LeaseCheckpoints, LeaseExpiry, Login,
+    MemberChange, Publish, Version,
 };
 use crate::proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
@@ -73,6 +73,7 @@ pub enum Reply {
     AuthChange,
     /// The token.
     Login(String),
+    Downgrade,
 }
 
 /// The answer to a deletion.
@@ -254,4 +255,5 @@ requests_without_reply! {
     LeaseExpiry => LeaseExpiry;
     LeaseCheckpoints => LeaseCheckpoint;
     AuthChange => AuthChange;
+    Downgrade => Downgrade;
 }

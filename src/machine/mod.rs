@@ -292,6 +292,12 @@ impl Machine {
                 Reply::AuthChange
             }
             Body::Login(login) => Reply::Login(self.login(index, login)?),
+            Body::Downgrade(downgrade) => {
+                self.versions
+                    .set_downgrade(&mut self.writer, downgrade.target);
+                self.publish_members();
+                Reply::Downgrade
+            }
         })
     }
 

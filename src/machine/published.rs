@@ -70,10 +70,24 @@ impl Published {
         self.versions.load().of_member(member_id)
     }
 
+    /// The target version, while a downgrade is enabled.
+    pub fn downgrade(&self) -> Option<Version> {
+        self.versions.load().downgrade()
+    }
+
     /// Whether every member knows this command.
     pub fn may_propose(&self, body: &Body) -> bool {
-        let known = self.cluster_version().unwrap_or(Version::FIRST).commands;
-        known_since(body) <= known
+        let knows = |version: Option<Version>| {
+            known_since(body) <= version.unwrap_or(Version::FIRST).commands
+        };
+        if knows(self.cluster_version()) {
+            return true;
+        }
+        let members = self.members();
+        !members.is_empty()
+            && members
+                .iter()
+                .all(|member| knows(self.version_of(member.id)))
     }
 
     pub(super) fn set_permissions(&self, permissions: Arc<Permissions>) {

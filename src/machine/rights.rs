@@ -35,9 +35,11 @@ impl Machine {
             Body::LeaseRevoke(request) => check.lease(Access::Write, request.id),
             Body::LeaseGrant(_) => check.user(),
             Body::Alarm(request) if request.action == AlarmAction::Get as i32 => check.user(),
-            Body::Alarm(_) | Body::Compaction(_) | Body::MemberChange(_) | Body::AuthChange(_) => {
-                check.root()
-            }
+            Body::Alarm(_)
+            | Body::Compaction(_)
+            | Body::MemberChange(_)
+            | Body::AuthChange(_)
+            | Body::Downgrade(_) => check.root(),
             Body::Publish(_) | Body::LeaseExpiry(_) | Body::LeaseCheckpoint(_) | Body::Login(_) => {
                 Err(Denied::PermissionDenied)
             }

@@ -563,6 +563,31 @@ fn the_cluster_works_at_its_oldest_members_version() {
     );
 }
 
+#[test]
+fn a_downgrade_needs_every_member_and_locks_out_no_release() {
+    let earlier = Version {
+        commands: 2,
+        ..Version::OWN
+    };
+    let publish = |id, version| Publish {
+        member: Some(member(id, "")),
+        version: Some(version),
+    };
+    let target = Some(Version::FIRST);
+    let downgrade = command::Downgrade { target };
+    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let published = fixture.machine.published();
+    fixture.run(publish(1, Version::OWN)).unwrap();
+    assert!(!published.may_propose(&downgrade.into()));
+    for version in [Version::OWN, earlier, Version::OWN] {
+        fixture.run(publish(2, version)).unwrap();
+        assert_eq!(published.may_propose(&downgrade.into()), version != earlier);
+        assert_eq!(published.cluster_version(), Some(earlier));
+    }
+    fixture.run(downgrade).unwrap();
+    assert_eq!(fixture.reopen().machine.published().downgrade(), target);
+}
+
 /// etcd issue 15247: the leader of another term has given the lease more time.
 #[test]
 fn only_the_terms_own_leader_ends_a_lease() {

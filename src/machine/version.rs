@@ -7,7 +7,7 @@
 //! - The *cluster version* is the lowest of all members' versions. Each member
 //!   makes its own known when it starts (`Publish`), and the cluster's follows
 //!   from them, the same on every member. It only rises. A command that is newer
-//!   than the cluster version is not proposed.
+//!   than the cluster version is proposed only while every member knows it.
 //! - An entry that this release cannot read stops the member, and so does a state
 //!   whose cluster version is higher than its own: an upgrade cannot be taken back
 //!   once the whole cluster has made it (etcd server/etcdserver/version/monitor.go,
@@ -30,12 +30,15 @@ const PREFIX: &[u8] = b"version/";
 /// Row of `Meta`: the cluster's `Version`.
 const CLUSTER: &[u8] = b"cluster-version";
 
+/// Row of `Meta`, while a downgrade is enabled: its target `Version`.
+const DOWNGRADE: &[u8] = b"downgrade";
+
 impl Version {
     /// Of this release.
     pub const OWN: Version = Version {
         major: 3,
         minor: 7,
-        commands: 2,
+        commands: 3,
     };
 
     /// Of the first release: no member understands less.
@@ -44,6 +47,19 @@ impl Version {
         minor: 7,
         commands: 1,
     };
+
+    /// What a cluster of such members requires of a release. Set 3 adds only
+    /// `Downgrade`, which stores nothing that a release with set 2 would misread, so
+    /// such a release can still join the cluster or open its data.
+    fn required(self) -> Version {
+        match self.commands {
+            3 => Version {
+                commands: 2,
+                ..self
+            },
+            _ => self,
+        }
+    }
 
     /// What both understand.
     fn common(self, other: Version) -> Version {
@@ -88,6 +104,7 @@ pub fn known_since(body: &Body) -> u32 {
         | Body::MemberChange(_)
         | Body::LeaseExpiry(_) => 1,
         Body::AuthChange(_) | Body::Login(_) => 2,
+        Body::Downgrade(_) => 3,
     }
 }
 
@@ -127,6 +144,8 @@ pub(super) struct Versions {
     by_member: BTreeMap<u64, Version>,
     /// None before the first member has started.
     cluster: Option<Version>,
+    /// The target of the downgrade that is enabled.
+    downgrade: Option<Version>,
 }
 
 impl Versions {
@@ -141,10 +160,11 @@ impl Versions {
             };
             by_member.insert(u64::from_be_bytes(id), decode(&key, &value)?);
         }
-        let cluster = match state.get(Column::Meta, CLUSTER)? {
-            None => None,
-            Some(row) => Some(decode(CLUSTER, &row)?),
+        let read = |key| {
+            let row = state.get(Column::Meta, key)?;
+            row.map(|row| decode(key, &row)).transpose()
         };
+        let (cluster, downgrade) = (read(CLUSTER)?, read(DOWNGRADE)?);
         if let Some(version) = cluster
             && version.joint(Version::OWN) != Version::OWN
         {
@@ -157,11 +177,27 @@ impl Versions {
                 Version::OWN.commands
             )));
         }
-        Ok(Versions { by_member, cluster })
+        Ok(Versions {
+            by_member,
+            cluster,
+            downgrade,
+        })
     }
 
     pub(super) fn cluster(&self) -> Option<Version> {
         self.cluster
+    }
+
+    pub(super) fn downgrade(&self) -> Option<Version> {
+        self.downgrade
+    }
+
+    pub(super) fn set_downgrade(&mut self, writer: &mut Writer, target: Option<Version>) {
+        match target {
+            Some(target) => writer.put_meta(DOWNGRADE, &target.encode_to_vec()),
+            None => writer.delete_meta(DOWNGRADE),
+        }
+        self.downgrade = target;
     }
 
     pub(super) fn of_member(&self, id: u64) -> Option<Version> {
@@ -186,7 +222,7 @@ impl Versions {
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
         let mut known = members.map(|id| self.by_member.get(&id).copied());
         let lowest = known.try_fold(None, |lowest: Option<Version>, version| {
-            let version = version?;
+            let version = version?.required();
             Some(Some(
                 lowest.map_or(version, |lowest| lowest.common(version)),
             ))

@@ -1,6 +1,8 @@
 //! The Maintenance service: how this member is, its alarms, its hashes, and
 //! giving disk space back.
 
+mod downgrade;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,9 +22,8 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest,
-    StatusResponse,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
+    MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use crate::storage::Engine;
 
@@ -76,7 +77,7 @@ impl MaintenanceService {
             is_learner: consensus.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: self.quota_bytes,
-            downgrade_info: Some(DowngradeInfo::default()),
+            downgrade_info: Some(self.downgrade_info()),
         })
     }
 
@@ -127,13 +128,6 @@ impl MaintenanceService {
         }
         self.consensus.transfer_leadership(target).await?;
         Ok(MoveLeaderResponse { header: None })
-    }
-
-    pub(super) async fn downgrade(
-        &self,
-        _call: Call<DowngradeRequest>,
-    ) -> Result<DowngradeResponse, Status> {
-        Err(status::not_yet("there is no older version to downgrade to"))
     }
 }
 

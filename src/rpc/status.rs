@@ -105,6 +105,13 @@ refusals! {
     NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition, "etcdserver: rpc not supported for learner";
     BAD_LEADER_TRANSFEREE = FailedPrecondition, "etcdserver: bad leader transferee";
 
+    // Downgrades
+    WRONG_DOWNGRADE_FORMAT = InvalidArgument, "etcdserver: wrong downgrade target version format";
+    INVALID_DOWNGRADE_TARGET = InvalidArgument, "etcdserver: invalid downgrade target version";
+    NO_CLUSTER_VERSION = FailedPrecondition, "etcdserver: cluster version not found during downgrade";
+    DOWNGRADE_IN_PROGRESS = FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
+    UNKNOWN_METHOD = Unknown, "etcdserver: unknown method";
+
     // The cluster, now
     NO_LEADER = Unavailable, "etcdserver: no leader";
     LEADER_CHANGED = Unavailable, "etcdserver: leader changed";
@@ -287,12 +294,6 @@ pub fn too_large(bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: {TOO_LARGE} ({bytes} vs. {MAX_MESSAGE_BYTES})"
     ))
-}
-
-/// What comes with a later version: says so, and what to do meanwhile if
-/// there is anything.
-pub fn not_yet(what: &str) -> Status {
-    Status::unimplemented(format!("stele: {what}"))
 }
 
 /// The code's name as Go's gRPC library spells it; dashboards and alerts

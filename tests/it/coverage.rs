@@ -65,7 +65,6 @@ const EXEMPT: &[(&str, &str)] = &[
     ("MNT-24", NO_SNAPSHOT),
     ("MNT-25", NO_SNAPSHOT),
     ("MNT-26", NO_SNAPSHOT),
-    ("MNT-28", "downgrades come with a later version"),
     ("VEC-12", "needs ports 23800; tested where IDs are made"),
 ];
 

@@ -10,7 +10,7 @@
 //! grant TTL [id=]   revoke ID   ttl ID [keys]   leases
 //! user ... role ... auth ... login ... as ...                    see accounts.rs
 //! status   alarm ...   members [linearizable]   defragment
-//! move_leader self | ID
+//! move_leader self | ID           downgrade ACTION [VERSION]
 //! call /service/Method            an empty message to any method
 //! open NAME watch [slow] | open NAME keepalive | close NAME
 //! open NAME observe ELECTION      lock campaign ...   see contenders.rs
@@ -31,13 +31,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stele::proto::client::etcdserverpb::cluster_client::ClusterClient;
+use stele::proto::client::etcdserverpb::downgrade_request::DowngradeAction;
 use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use stele::proto::client::etcdserverpb::lease_client::LeaseClient;
 use stele::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use stele::proto::client::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest,
-    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
-    MoveLeaderRequest, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
+    CompactionRequest, DefragmentRequest, DowngradeRequest, HashKvRequest, HashRequest,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    MemberListRequest, MoveLeaderRequest, RangeRequest, RangeResponse, ResponseHeader,
+    StatusRequest,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
@@ -542,6 +544,20 @@ impl Session {
             "defragment" => {
                 let answer = client.defragment(self.request(DefragmentRequest {})).await;
                 answer.map(|response| vec![header_or_none(response.into_inner().header)])
+            }
+            "downgrade" => {
+                let action = first.ok_or_else(|| Mistake::new("which action?"))?;
+                let action = match DowngradeAction::from_str_name(&action.text()?.to_uppercase()) {
+                    Some(action) => action.into(),
+                    None => action.number()? as i32,
+                };
+                let version = words.get(1).map_or(Ok(""), Word::text)?.to_owned();
+                let request = self.request(DowngradeRequest { action, version });
+                client.downgrade(request).await.map(|response| {
+                    let response = response.into_inner();
+                    let header = self.names.header(response.header.as_ref());
+                    vec![format!("{header} version={}", response.version)]
+                })
             }
             "move_leader" => {
                 self.learn_member_id().await;

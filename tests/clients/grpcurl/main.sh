@@ -74,10 +74,9 @@ contains Status '"version": "3.7.' "$(call etcdserverpb.Maintenance/Status '{}')
 pass 'errors, health, status'
 
 # Each method of etcd is there, whatever it says to an empty message. Streams that do not end
-# are cut off. There is no older release yet to downgrade to.
+# are cut off.
 methods=$(cut -f 1,2 "$(dirname "${BASH_SOURCE[0]}")/../../data/api.tsv" | sed -n 's/^rpc\t//p')
 for method in $methods; do
-    [[ $method != */Downgrade ]] || continue
     if ! answer=$(grpcurl -plaintext -max-time 5 -d '{}' "$endpoint" "$method" 2>&1) &&
         [[ $answer != *'Code: '* || $answer == *Unimplemented* ]]; then
         equals "$method" 'an answer' "$answer"
