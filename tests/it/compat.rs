@@ -34,7 +34,7 @@ const REFUSAL: Duration = Duration::from_secs(5);
 const NOT_YET: &str = "**not yet**";
 
 /// What differences belong to that concern no single name.
-const TOPICS: [&str; 3] = ["gRPC", "JSON gateway", "TLS"];
+const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
 
 /// Refused like by etcd 3.7, unlike other flags that it has dropped.
 const REFUSED: &str = "--discovery";
