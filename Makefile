@@ -75,20 +75,20 @@ etcd: ## the same with real etcd, etcdutl and etcd's load generator, for tests a
 
 .PHONY: compat
 compat: server etcd ## the scripts against real etcd, 52,000 random requests beside it, real clients
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test it
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential -- --nocapture
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test it -- --ignored against_etcd against_a_leader
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential -- --include-ignored --nocapture
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --include-ignored --nocapture
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --nocapture
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --include-ignored --nocapture
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --include-ignored --nocapture
-	STELE_COMPAT=1 STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --nocapture
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --include-ignored --nocapture
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \

@@ -8,7 +8,6 @@
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_COMPAT | run at all | unset: not |
 //! | STELE_REFERENCE_ETCD | the etcd to compare with | `etcd` of the search path |
 //! | STELE_DIFF_REQUESTS | requests altogether | 20,000 |
 //! | STELE_DIFF_SEEDS | over how many seeds | 5 |
@@ -46,6 +45,7 @@ use self::support::settings::{is_set, seed, setting};
 use tokio::task::JoinSet;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd; `make compat` runs it"]
 async fn random_requests_get_the_same_answers() {
     let members = setting("STELE_DIFF_MEMBERS", 1);
     let speaks_json = is_set("STELE_DIFF_GATEWAY");
@@ -65,6 +65,7 @@ async fn random_requests_get_the_same_answers() {
 
 /// Users, roles, permissions, tokens and logins, and requests for keys among them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd; `make compat` runs it"]
 async fn random_accounts_get_the_same_answers() {
     run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed, chosen.subject)).await;
 }
@@ -104,10 +105,6 @@ async fn run_all<F>(begin: impl Fn(Chosen, u64) -> F)
 where
     F: Future<Output = Result<String, Box<Difference>>> + Send + 'static,
 {
-    if !is_set("STELE_COMPAT") {
-        eprintln!("skipped: STELE_COMPAT is not set (run `make compat`)");
-        return;
-    }
     let chosen = Chosen::read();
     let jobs: usize = setting("STELE_DIFF_JOBS", 2);
     let started = Instant::now();
@@ -146,11 +143,8 @@ where
 
 /// The tester itself: a write that only one of two etcds gets is noticed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd; `make compat` runs it"]
 async fn a_planted_difference_is_found() {
-    if !is_set("STELE_COMPAT") {
-        eprintln!("skipped: STELE_COMPAT is not set (run `make compat`)");
-        return;
-    }
     let plan = Plan {
         seed: 1,
         requests: 400,

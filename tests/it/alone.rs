@@ -1,6 +1,6 @@
 //! Scripts that a member of a cluster need not answer as recorded from a server
-//! that is alone, each with the reason. `STELE_COMPAT_CLUSTER` shows that real
-//! etcd does not either.
+//! that is alone, each with the reason. `scripts_against_a_cluster_of_etcd` shows
+//! that real etcd does not either.
 
 use crate::member::Program;
 use crate::server::{Kind, Role};

@@ -4,12 +4,12 @@
 //! The expected output in a script is only ever recorded from the last.
 //!
 //! - `STELE_SCRIPTS=watch/*` runs some of them;
-//! - `STELE_COMPAT=1` also runs real etcd (`STELE_REFERENCE_ETCD` or `etcd` in
-//!   the path), which is how the recorded output is kept honest, and the leader
-//!   of our cluster besides a follower; `certainty.rs` says when a difference counts;
-//! - `STELE_COMPAT_CLUSTER=1` runs a leader and a follower of a real cluster of
-//!   etcd, which is how the list of scripts for a single server is kept honest;
-//! - `STELE_RECORD=1` with `STELE_COMPAT=1` writes etcd's answers into the scripts.
+//! - `-- --ignored against_etcd` runs real etcd (`STELE_REFERENCE_ETCD` or `etcd` in
+//!   the path), which checks the recorded output; `certainty.rs` says when a
+//!   difference counts;
+//! - `STELE_RECORD=1` with that test writes etcd's answers into the scripts;
+//! - `-- --ignored a_cluster_of_etcd` runs a leader and a follower of real etcd,
+//!   which checks the list of scripts for a single server.
 //!
 //! `script.rs` describes the file format, `session.rs`, `requests.rs`,
 //! `streams.rs`, `accounts.rs` and `web.rs` the commands, `show.rs` what is printed.
@@ -68,29 +68,26 @@ fn scripts_against_a_follower() {
 }
 
 #[test]
+#[ignore = "slow, and a follower covers most of it; `make compat` runs it"]
 fn scripts_against_a_leader() {
-    if is_set("STELE_COMPAT") {
-        run_all(child(), Role::Leader);
-    }
+    run_all(child(), Role::Leader);
 }
 
 #[test]
+#[ignore = "needs real etcd; `make compat` runs it"]
 fn scripts_against_etcd() {
-    if is_set("STELE_COMPAT") {
-        let kind = Kind {
-            program: reference(),
-            role: Role::Alone,
-        };
-        run::run_all(&kind, is_set("STELE_RECORD"));
-    }
+    let kind = Kind {
+        program: reference(),
+        role: Role::Alone,
+    };
+    run::run_all(&kind, is_set("STELE_RECORD"));
 }
 
 #[test]
+#[ignore = "needs real etcd and is slow; run it after a change of alone.rs"]
 fn scripts_against_a_cluster_of_etcd() {
-    if is_set("STELE_COMPAT_CLUSTER") {
-        run_all(reference(), Role::Leader);
-        run_all(reference(), Role::Follower);
-    }
+    run_all(reference(), Role::Leader);
+    run_all(reference(), Role::Follower);
 }
 
 #[test]

@@ -28,7 +28,6 @@ use tonic::{Code, Status, Streaming};
 
 use crate::support::client::Clients;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::settings::is_set;
 use crate::support::web::Web;
 
 const DIFFERENCES: &str = include_str!("../data/differences.tsv");
@@ -72,11 +71,8 @@ const VARYING: &[&str] = &[
 type Scrape = BTreeMap<String, bool>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd; `make compat` runs it"]
 async fn every_series_of_etcd_is_there_and_moves() {
-    if !is_set("STELE_COMPAT") {
-        eprintln!("skipped: STELE_COMPAT is not set (run `make compat`)");
-        return;
-    }
     let mut lacks = compare().await;
     for _ in 1..REPETITIONS {
         if lacks.is_empty() {
