@@ -212,7 +212,6 @@ macro_rules! flags {
 
 // Why some options have no effect.
 const NO_BBOLT: &str = "it tunes bbolt, which is not here";
-const NO_DOWNGRADE: &str = "there are no downgrades yet";
 const NO_PAUSES: &str = "a compaction drops whole files and needs no pauses";
 const DISCOVERY_GONE: &str =
     "the discovery of etcd's second version is gone, as in etcd 3.7; use --discovery-endpoints";
@@ -276,7 +275,7 @@ flags! {
     SNAPSHOT_CATCHUP_ENTRIES: u64 = flag("snapshot-catchup-entries", "5000", Clustering, "Entries kept for slow followers when the log is shortened.");
     CORRUPT_CHECK_TIME: Duration = flag("corrupt-check-time", "0s", Clustering, "Time between two comparisons of the members' data (0: never).");
     COMPACT_HASH_CHECK_TIME: Duration = flag("compact-hash-check-time", "1m", Clustering, "Time between two comparisons of the hashes of compactions.").later("hashes of compactions are not compared; see --corrupt-check-time");
-    _: Duration = flag("downgrade-check-time", "5s", Clustering, "Time between two looks for a downgrade.").later(NO_DOWNGRADE);
+    _: Duration = flag("downgrade-check-time", "5s", Clustering, "Time between two looks for a downgrade.").no_counterpart("a downgrade lasts until it is cancelled");
     AUTO_COMPACTION_MODE: String = flag("auto-compaction-mode", "periodic", Clustering, "What --auto-compaction-retention counts: time or revisions.");
     AUTO_COMPACTION_RETENTION: String = flag("auto-compaction-retention", "0", Clustering, "History to keep: a duration, a number of hours, or a number of revisions (0: everything).");
     _: String = flag("v2-deprecation", "write-only-drop-data", Clustering, "Phase of the end of etcd's v2 store.").one_of(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]).no_counterpart("there never was a v2 store here");

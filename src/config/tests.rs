@@ -460,7 +460,7 @@ fn options_without_effect_are_named_in_one_line() {
         [
             "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
             "flags accepted without effect: --max-wals (the log is shortened as soon as its entries \
-             are in the store), --downgrade-check-time (there are no downgrades yet), --snapshot \
+             are in the store), --downgrade-check-time (a downgrade lasts until it is cancelled), --snapshot \
              (obsolete in etcd, ignored), --proxy (obsolete in etcd, ignored)"
         ]
     );
