@@ -75,7 +75,7 @@ const MAX_QUEUED_BYTES: usize = 128 << 10;
 /// How long a client may take to close its side once this one is closed. If it has sent
 /// something that nobody reads, closing the socket resets the connection, and answers
 /// that the client has not read yet are lost. grpc-go waits as long.
-const PARTING_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const PARTING_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -83,8 +83,9 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// the connections that the listener takes, and the sign to end.
 #[derive(Clone)]
 pub(super) struct Place {
-    /// The listener waits for the receiver to be dropped before it stops.
-    _held: Arc<(OwnedSemaphorePermit, watch::Receiver<()>)>,
+    pub(super) slot: Arc<OwnedSemaphorePermit>,
+    /// The listener waits for this to be dropped before it stops.
+    _open: Arc<watch::Receiver<()>>,
     shutdown: CancellationToken,
 }
 
@@ -95,7 +96,8 @@ impl Place {
         shutdown: CancellationToken,
     ) -> Place {
         Place {
-            _held: Arc::new((slot, open)),
+            slot: Arc::new(slot),
+            _open: Arc::new(open),
             shutdown,
         }
     }

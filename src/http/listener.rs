@@ -357,7 +357,7 @@ impl<G: Side> Port<G> {
             }
             // Load balancers and kubelet probe a port by connecting and closing.
             Ok(Err(error)) if error.is_disconnect() => {
-                debug!(url = %self.url, "remote-addr" = peer, %error, "a connection ended in its handshake");
+                debug!(url = %self.url, "remote-addr" = peer, %error, "no TLS handshake");
                 return;
             }
             Ok(Err(error)) => error.to_string(),
@@ -377,6 +377,8 @@ impl<G: Side> Port<G> {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        // The socket outlives `dispatch` while it waits for the client to close.
+        let _slot = Arc::clone(&place.slot);
         let dispatch = Dispatch {
             services: self.services.clone(),
             connection: Arc::new(connection),

@@ -76,3 +76,14 @@ async fn listeners_share_their_slots() {
     drop(holder);
     assert!(waiting.await.unwrap().contains("200 OK"));
 }
+
+#[tokio::test]
+async fn a_half_closed_connection_keeps_its_slot() {
+    let slots = Slots::new(1);
+    let port = serve(bind("http://127.0.0.1:0").with_slots(slots.clone()));
+    let began = std::time::Instant::now();
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    http1(&mut stream, "/", "").await.unwrap();
+    let _slot = slots.take().await;
+    assert!(began.elapsed() >= connection::PARTING_LIMIT);
+}

@@ -41,7 +41,8 @@ impl MaintenanceService {
             if let Some(target) = target {
                 tracing::warn!(
                     "target-version" = target.text(),
-                    "a downgrade is enabled, but etcd cannot open this data directory; move the data with a snapshot"
+                    "a downgrade is enabled, but etcd cannot open this data directory; \
+                     move the data with a snapshot"
                 );
             }
         }
