@@ -323,7 +323,9 @@ impl Machine {
         self.members.forced_term = last_term;
         self.writer.put_meta(FORCED, &last_term.to_be_bytes());
         self.show_members();
-        self.commit_staged()
+        self.commit_staged()?;
+        // This change is not in the raft log, so no replay would repeat it after a crash.
+        self.engine.flush()
     }
 
     pub(super) fn publish_members(&self) {
