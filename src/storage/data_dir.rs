@@ -380,7 +380,7 @@ fn write_format(path: &Path) -> io::Result<()> {
 
 /// Creates a directory and its missing parents; each parent is synced, or the
 /// new entry could be gone after a power cut.
-pub(super) fn create_dir_durably(path: &Path) -> io::Result<()> {
+pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }

@@ -21,13 +21,19 @@
 //! durable before the next: the note `installing`, the state, a log that is
 //! empty and begins after it.
 
+#[cfg(test)]
+mod fault_tests;
+mod files;
 pub(super) mod recovery;
+mod tail;
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, HardState, SnapshotMetadata};
 use raft_engine::{Command, LogBatch, MessageExt, ReadableSize, RecoveryMode};
@@ -35,6 +41,10 @@ use thiserror::Error;
 
 use super::replica::{Recovered, StoredLog};
 use crate::metrics;
+use crate::storage::data_dir::create_dir_durably;
+use files::LogFiles;
+
+type LogEngine = raft_engine::Engine<LogFiles>;
 
 /// raft-engine holds many groups; we are one.
 const GROUP: u64 = 1;
@@ -61,6 +71,8 @@ pub enum LogError {
     Path(PathBuf),
     #[error("opening the raft log: {0}")]
     Open(#[source] raft_engine::Error),
+    #[error("opening the raft log in {dir}: {source}")]
+    Files { dir: PathBuf, source: io::Error },
     #[error("reading the raft log: {0}")]
     Read(#[source] raft_engine::Error),
     #[error("writing the raft log: {0}")]
@@ -107,7 +119,10 @@ pub trait OpenedLog: StoredLog {
 /// The log on disk. Calls block; only the log writer syncs, or the drive loop
 /// in its place.
 pub(super) struct Log {
-    engine: Arc<raft_engine::Engine>,
+    engine: Arc<LogEngine>,
+    /// Held during a write. raft-engine groups concurrent writers, and reports a
+    /// failed sync to only one of them.
+    writing: Mutex<()>,
     has_failed: AtomicBool,
 }
 
@@ -120,6 +135,7 @@ pub(super) struct Append {
 impl Log {
     /// Opens the log in `dir`, which is created if it is missing. A torn
     /// write at the very end is cut off; it cannot have been acknowledged.
+    /// Damage before the end is an error.
     pub(super) fn open(dir: &Path) -> Result<Log, LogError> {
         let path = dir.to_str().ok_or_else(|| LogError::Path(dir.into()))?;
         let config = raft_engine::Config {
@@ -133,9 +149,18 @@ impl Log {
             enable_log_recycle: true,
             ..raft_engine::Config::default()
         };
-        let engine = raft_engine::Engine::open(config).map_err(LogError::Open)?;
+        let files_error = |source| LogError::Files {
+            dir: dir.into(),
+            source,
+        };
+        create_dir_durably(dir).map_err(files_error)?;
+        let engine = match LogEngine::open_with_file_system(config, Arc::new(LogFiles)) {
+            Err(raft_engine::Error::Io(error)) => return Err(files_error(error)),
+            opened => opened.map_err(LogError::Open)?,
+        };
         Ok(Log {
             engine: Arc::new(engine),
+            writing: Mutex::new(()),
             has_failed: AtomicBool::new(false),
         })
     }
@@ -152,6 +177,7 @@ impl Log {
     /// Writes everything in `append`; when `sync` is set it is durable on
     /// return.
     pub(super) fn write(&self, mut append: Append, sync: bool) -> Result<(), LogError> {
+        let _writing = self.writing.lock();
         raft_engine::take_perf_context();
         let bytes = self.guarded(|engine| engine.write(&mut append.batch, sync))?;
         let spent = raft_engine::get_perf_context();
@@ -166,8 +192,7 @@ impl Log {
     /// Gives back files that hold nothing needed any more. May write, so not
     /// from a thread that others wait for.
     pub(super) fn purge(&self) -> Result<(), LogError> {
-        self.guarded(raft_engine::Engine::purge_expired_files)
-            .map(drop)
+        self.guarded(LogEngine::purge_expired_files).map(drop)
     }
 
     /// Runs something that writes. After a failure nothing is written any more,
@@ -175,7 +200,7 @@ impl Log {
     /// ends: closing it would sync again, and that one must not succeed by luck.
     fn guarded<T>(
         &self,
-        write: impl FnOnce(&raft_engine::Engine) -> raft_engine::Result<T>,
+        write: impl FnOnce(&LogEngine) -> raft_engine::Result<T>,
     ) -> Result<T, LogError> {
         if self.has_failed.load(Ordering::Acquire) {
             return Err(LogError::FailedBefore);
@@ -199,11 +224,15 @@ impl StoredLog for Arc<Log> {
         high: u64,
         max_bytes: Option<usize>,
     ) -> Result<Vec<Entry>, raft::Error> {
-        let mut entries = Vec::new();
-        self.engine
-            .fetch_entries_to::<EntryExt>(GROUP, low, high, max_bytes, &mut entries)
-            .map_err(storage_error)?;
-        Ok(entries)
+        let fetch = || {
+            let mut entries = Vec::new();
+            self.engine
+                .fetch_entries_to::<EntryExt>(GROUP, low, high, max_bytes, &mut entries)
+                .map(|_| entries)
+        };
+        // raft-engine looks entries up and then reads them without a lock, so a purge
+        // may move them in between (tikv/raft-engine #370). Other errors repeat.
+        fetch().or_else(|_| fetch()).map_err(storage_error)
     }
 
     fn term(&self, index: u64) -> Result<u64, raft::Error> {
@@ -344,16 +373,16 @@ mod tests {
     use crate::consensus::NoSnapshots;
     use crate::consensus::replica::LogView;
 
-    const OWNER: u64 = 1;
+    pub(super) const OWNER: u64 = 1;
 
-    fn entry(index: u64, term: u64) -> Entry {
+    pub(super) fn entry(index: u64, term: u64) -> Entry {
         let mut entry = Entry::default();
         (entry.index, entry.term) = (index, term);
         entry.data = format!("data of {index} in {term}").into_bytes().into();
         entry
     }
 
-    fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
+    pub(super) fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
         range.map(|index| entry(index, term)).collect()
     }
 
@@ -363,12 +392,12 @@ mod tests {
         start
     }
 
-    fn open(dir: &TempDir) -> Arc<Log> {
+    pub(super) fn open(dir: &TempDir) -> Arc<Log> {
         Arc::new(Log::open(dir.path()).unwrap())
     }
 
     /// A new log, in a directory that goes with the first of the two.
-    fn begun() -> (TempDir, Arc<Log>) {
+    pub(super) fn begun() -> (TempDir, Arc<Log>) {
         let dir = tempfile::tempdir().unwrap();
         let log = open(&dir);
         log.bootstrap(&start(), OWNER).unwrap();
@@ -385,7 +414,7 @@ mod tests {
         )
     }
 
-    fn write(log: &Log, entries: &[Entry]) {
+    pub(super) fn write(log: &Log, entries: &[Entry]) {
         let mut append = Append::default();
         append.add_entries(entries).unwrap();
         log.write(append, true).unwrap();

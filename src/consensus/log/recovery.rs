@@ -42,7 +42,10 @@ pub(in crate::consensus) fn recover<L: OpenedLog>(
             });
         }
     }
-    if log.installing()? == Some(applied) {
+    // A crash can leave the note of an install that never happened, and the member
+    // may reach the same index through the log. Raft installs only states whose last
+    // entry is not in the log, which tells the two cases apart.
+    if log.installing()? == Some(applied) && !holds(log, applied)? {
         tracing::info!(
             index = applied.0,
             "the log begins after the state received last"
@@ -58,8 +61,7 @@ pub(in crate::consensus) fn recover<L: OpenedLog>(
             applied: applied.0,
         });
     }
-    let is_known = applied.0 + 1 == first && applied.1 == recovered.truncated.1;
-    if !is_known && !matches!(log.term(applied.0), Ok(term) if term == applied.1) {
+    if !holds(log, applied)? {
         return Err(StartError::OtherHistory { index: applied.0 });
     }
     if recovered.truncated.0 < FIRST_APPLIED.0 {
@@ -72,4 +74,16 @@ pub(in crate::consensus) fn recover<L: OpenedLog>(
     let commit = &mut recovered.hard_state.commit;
     *commit = (*commit).max(applied.0);
     Ok(recovered)
+}
+
+/// Whether the log contains the entry of this index and term, or begins right after it.
+fn holds<L: OpenedLog>(log: &L, entry: (u64, u64)) -> Result<bool, StartError> {
+    if log.recover()?.truncated == entry {
+        return Ok(true);
+    }
+    match log.term(entry.0) {
+        Ok(term) => Ok(term == entry.1),
+        Err(raft::Error::Store(raft::StorageError::Unavailable)) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
