@@ -1,20 +1,21 @@
 //! The receiving end: another member's state on its way to the disk, and from
 //! there into the machine.
 //!
-//! One state is received at a time. What has come of it stays when its call
-//! breaks, and the next call for the same transfer goes on from there. Each
-//! chunk is checked before it is written, each file is synced when it is
-//! complete, and nothing is said to raft before everything is.
+//! One state is received at a time. Each chunk is checked before it is written,
+//! each file is synced when it is complete, and raft is told only after that.
 //!
-//! A complete state waits for raft, which may have no use for it any more: it is
-//! then replaced by a later one.
+//! The call owns the state's directory until the state is complete. Then raft's
+//! message owns it, as the data of its snapshot. So the files are removed when the
+//! call breaks, and also when raft drops a snapshot that it has no use for.
 
-use std::fs::{self, File};
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use thiserror::Error;
@@ -22,10 +23,11 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use super::receiving::ReceivingState;
-use super::{TransferKey, remove_dir};
+use super::{STALL_LIMIT, TransferKey};
 use crate::consensus::transport::{SnapshotReceiver, SnapshotReplies, wire};
 use crate::consensus::{PeerInbox, SnapshotInstaller};
 use crate::machine::Machine;
@@ -33,18 +35,10 @@ use crate::metrics;
 use crate::proto::peer::snapshot_part::Part;
 use crate::proto::peer::snapshot_reply::Reply;
 use crate::proto::peer::{
-    SnapshotChunk, SnapshotDone, SnapshotFile, SnapshotHeader, SnapshotPart, SnapshotReply,
-    SnapshotResume,
+    SnapshotAccepted, SnapshotDone, SnapshotHeader, SnapshotPart, SnapshotReply,
 };
 use crate::storage::StorageError;
-
-/// A transfer that has brought nothing for this long makes room for another:
-/// longer than its sender waits between two attempts.
-const IDLE_LIMIT: Duration = Duration::from_secs(10);
-
-/// Complete states that raft may still ask for. It asks for the last one, unless
-/// a later one came while it was on its way to the apply thread.
-const MAX_READY: usize = 2;
+use crate::storage::data_dir::FORMAT_VERSION;
 
 /// RocksDB makes files of 32 MB or more: this is far beyond any state.
 const MAX_FILES: usize = 1 << 20;
@@ -64,26 +58,14 @@ struct IncomingInner {
     inbox: PeerInbox,
     /// Not where calls come in: that one carries raft's messages.
     runtime: Handle,
-    state: Mutex<IncomingState>,
+    latest: Mutex<Option<AdmittedCall>>,
 }
 
-#[derive(Default)]
-struct IncomingState {
-    receiving: Option<ReceivingState>,
-    /// Complete, and known to raft; the latest last.
-    ready: Vec<ReadyState>,
-    last_done: Option<TransferKey>,
-    last_call: u64,
-    /// Bytes after which the disk is full, for tests.
-    #[cfg(test)]
-    space_bytes: Option<u64>,
-}
-
-struct ReadyState {
-    key: TransferKey,
-    dir: PathBuf,
-    /// For raft.
-    message: Message,
+struct AdmittedCall {
+    /// The sender's term.
+    term: u64,
+    /// Cancelled when the call has ended, or to end it.
+    ended: CancellationToken,
 }
 
 /// Why a state was not received.
@@ -93,9 +75,16 @@ pub(super) enum ReceiveError {
     Header(&'static str),
     #[error("file {0} of the state has no plain name")]
     Name(String),
+    #[error(
+        "the state is in data format {0}, but the receiver reads formats up to {FORMAT_VERSION}; \
+         upgrade the receiver to the release of the leader"
+    )]
+    Format(u32),
+    #[error("nothing arrived for {} s", STALL_LIMIT.as_secs())]
+    Stalled,
     #[error("another state is being received")]
     Busy,
-    #[error("another call has taken over")]
+    #[error("a later leader is sending its state")]
     TakenOver,
     #[error("chunk at {offset} of file {file}: {problem}")]
     Chunk {
@@ -125,27 +114,17 @@ impl From<io::Error> for ReceiveError {
 }
 
 impl ReceiveError {
-    /// After these the transfer can go on where it is.
-    fn is_passing(&self) -> bool {
-        matches!(
-            self,
-            ReceiveError::Short
-                | ReceiveError::Call(_)
-                | ReceiveError::TakenOver
-                | ReceiveError::InboxFull
-        )
-    }
-
-    /// What the sender hears. `Aborted` and `Unavailable` are worth another
-    /// attempt.
+    /// What the sender hears.
     fn to_status(&self) -> Status {
         let text = self.to_string();
         match self {
             ReceiveError::Header(_) | ReceiveError::Name(_) => Status::invalid_argument(text),
             ReceiveError::Busy | ReceiveError::NoSpace => Status::resource_exhausted(text),
-            ReceiveError::TakenOver | ReceiveError::Short => Status::aborted(text),
+            ReceiveError::TakenOver | ReceiveError::Short | ReceiveError::Stalled => {
+                Status::aborted(text)
+            }
             ReceiveError::Chunk { .. } => Status::data_loss(text),
-            ReceiveError::Write(_) => Status::failed_precondition(text),
+            ReceiveError::Write(_) | ReceiveError::Format(_) => Status::failed_precondition(text),
             ReceiveError::InboxFull => Status::unavailable(text),
             ReceiveError::Call(status) => status.clone(),
         }
@@ -159,7 +138,7 @@ impl IncomingStates {
                 dir,
                 inbox,
                 runtime,
-                state: Mutex::default(),
+                latest: Mutex::default(),
             }),
         }
     }
@@ -239,154 +218,49 @@ impl IncomingStates {
             from,
             number: header.transfer_id,
         };
-        if self.inner.state.lock().last_done == Some(key) {
-            return Ok(());
-        }
-        if let Some(message) = self.ready_message(key) {
-            return self.tell_raft(key, message).await;
-        }
-        let message = check(key, &header)?;
-        let incoming = self.clone();
-        let (call, resume) = blocking(move || incoming.begin(key, &message, header.files)).await?;
+        let mut message = check(key, &header)?;
+        let ended = self.admit(message.term)?;
+        let _ending = ended.clone().drop_guard();
+        let parent = self.inner.dir.clone();
+        let mut state = blocking(move || Ok(ReceivingState::begin(&parent, header.files)?)).await?;
         // Room for two, and this is the first.
-        let _ = replies.try_send(Ok(reply(Reply::Resume(resume))));
-        let mut is_complete = self.is_complete(key, call)?;
-        while !is_complete {
-            let chunk = match next(parts).await? {
+        let _ = replies.try_send(Ok(reply(Reply::Accepted(SnapshotAccepted {}))));
+        while !state.is_complete() {
+            let part = ended.run_until_cancelled(next(parts)).await;
+            let chunk = match part.ok_or(ReceiveError::TakenOver)?? {
                 Some(Part::Chunk(chunk)) => chunk,
                 Some(Part::Header(_)) => return Err(ReceiveError::Header("a second header")),
                 None => return Err(ReceiveError::Short),
             };
-            let incoming = self.clone();
-            is_complete = blocking(move || incoming.store(key, call, &chunk)).await?;
+            state = blocking(move || state.store(&chunk).map(|()| state)).await?;
         }
-        let incoming = self.clone();
-        let message = blocking(move || incoming.finish(key, call)).await?;
-        self.tell_raft(key, message).await
+        let dir = blocking(move || Ok(state.finish()?)).await?;
+        message.mut_snapshot().data = Bytes::from_owner(dir);
+        self.tell_raft(message).await
     }
 
-    /// Raft's message about a state that is complete.
-    fn ready_message(&self, key: TransferKey) -> Option<Message> {
-        let state = self.inner.state.lock();
-        let ready = state.ready.iter().find(|ready| ready.key == key)?;
-        Some(ready.message.clone())
-    }
-
-    /// Makes room for a transfer, or finds what has come of it already. Returns
-    /// the call's number and where to go on.
-    fn begin(
-        &self,
-        key: TransferKey,
-        message: &Message,
-        files: Vec<SnapshotFile>,
-    ) -> Result<(u64, SnapshotResume), ReceiveError> {
-        let mut state = self.inner.state.lock();
-        state.last_call += 1;
-        let call = state.last_call;
-        if let Some(receiving) = &mut state.receiving {
-            if receiving.key == key && receiving.files == files {
-                receiving.call = call;
-                receiving.touched_at = Instant::now();
-                return Ok((call, receiving.position()));
-            }
-            let is_newer = message.term > receiving.message.term;
-            if !is_newer && receiving.touched_at.elapsed() < IDLE_LIMIT {
+    /// Admits a call if no other is running, or ends one of an earlier term. Two
+    /// calls of the same term could otherwise keep ending each other.
+    fn admit(&self, term: u64) -> Result<CancellationToken, ReceiveError> {
+        let mut latest = self.inner.latest.lock();
+        if let Some(other) = &*latest {
+            if term <= other.term && !other.ended.is_cancelled() {
                 return Err(ReceiveError::Busy);
             }
+            other.ended.cancel();
         }
-        if let Some(abandoned) = state.receiving.take() {
-            remove_dir(&abandoned.dir)?;
-        }
-        let dir = self
-            .inner
-            .dir
-            .join(format!("{:x}-{}", key.from, key.number));
-        remove_dir(&dir)?;
-        fs::create_dir_all(&dir)?;
-        let receiving = ReceivingState::begin(key, call, message.clone(), files, dir)?;
-        let position = receiving.position();
-        state.receiving = Some(receiving);
-        Ok((call, position))
+        let ended = CancellationToken::new();
+        Ok(latest.insert(AdmittedCall { term, ended }).ended.clone())
     }
 
-    fn is_complete(&self, key: TransferKey, call: u64) -> Result<bool, ReceiveError> {
-        let mut state = self.inner.state.lock();
-        Ok(state.receiving(key, call)?.is_complete())
-    }
-
-    /// Checks and writes a chunk; answers whether it was the last. After an
-    /// error that will not pass, nothing of the transfer is kept.
-    fn store(
-        &self,
-        key: TransferKey,
-        call: u64,
-        chunk: &SnapshotChunk,
-    ) -> Result<bool, ReceiveError> {
-        let mut state = self.inner.state.lock();
-        #[cfg(test)]
-        let space_bytes = state.space_bytes;
-        let receiving = state.receiving(key, call)?;
-        #[cfg(test)]
-        let stored = match space_bytes {
-            Some(space_bytes) if receiving.bytes_stored() >= space_bytes => {
-                Err(io::Error::from(io::ErrorKind::StorageFull).into())
-            }
-            _ => receiving.store(chunk),
-        };
-        #[cfg(not(test))]
-        let stored = receiving.store(chunk);
-        if let Err(error) = &stored
-            && !error.is_passing()
-            && let Some(failed) = state.receiving.take()
-        {
-            // The next start removes what stays.
-            let _ = remove_dir(&failed.dir);
-        }
-        stored
-    }
-
-    /// Makes the whole durable and keeps it for raft. Returns raft's message.
-    fn finish(&self, key: TransferKey, call: u64) -> Result<Message, ReceiveError> {
-        let mut state = self.inner.state.lock();
-        let receiving = state.receiving(key, call)?;
-        let began = Instant::now();
-        sync_dir(&receiving.dir)?;
-        sync_dir(&self.inner.dir)?;
-        metrics::SNAP_DB_FSYNC_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
-        let (message, dir) = (receiving.message.clone(), receiving.dir.clone());
-        state.receiving = None;
-        state.ready.push(ReadyState {
-            key,
-            dir,
-            message: message.clone(),
-        });
-        while state.ready.len() > MAX_READY {
-            let oldest = state.ready.remove(0);
-            let _ = remove_dir(&oldest.dir);
-        }
-        Ok(message)
-    }
-
-    async fn tell_raft(&self, key: TransferKey, message: Message) -> Result<(), ReceiveError> {
+    async fn tell_raft(&self, message: Message) -> Result<(), ReceiveError> {
         for _ in 0..INBOX_RETRIES {
             if self.inner.inbox.step(message.clone()).is_ok() {
-                self.inner.state.lock().last_done = Some(key);
                 return Ok(());
             }
             tokio::time::sleep(INBOX_RETRY).await;
         }
         Err(ReceiveError::InboxFull)
-    }
-
-    #[cfg(test)]
-    pub(super) fn bytes_stored(&self) -> Option<u64> {
-        let state = self.inner.state.lock();
-        state.receiving.as_ref().map(ReceivingState::bytes_stored)
-    }
-
-    #[cfg(test)]
-    pub(super) fn fill_disk_after(&self, bytes: u64) {
-        self.inner.state.lock().space_bytes = Some(bytes);
     }
 }
 
@@ -403,46 +277,19 @@ impl SnapshotReceiver for IncomingStates {
 
 impl SnapshotInstaller for IncomingStates {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let key = TransferKey::from_bytes(&snapshot.data);
-        let dir = {
-            let state = self.inner.state.lock();
-            let found = state.ready.iter().find(|ready| Some(ready.key) == key);
-            found.map(|ready| ready.dir.clone())
-        };
-        let Some(dir) = dir else {
-            return Err(StorageError::Files {
-                path: self.inner.dir.clone(),
-                problem: "the state that raft was told of is not there".to_owned(),
-            });
-        };
+        // Set by `try_take`: the transport lets no other snapshot reach raft.
+        let dir = Path::new(OsStr::from_bytes(&snapshot.data));
+        assert_eq!(dir.parent(), Some(&*self.inner.dir));
         let metadata = snapshot.get_metadata();
-        machine.install(&dir, (metadata.index, metadata.term))?;
-        let mut state = self.inner.state.lock();
-        let at = state.ready.iter().position(|ready| Some(ready.key) == key);
-        // Those before it are older states.
-        for used in state.ready.drain(..at.map_or(0, |at| at + 1)) {
-            let _ = remove_dir(&used.dir);
-        }
-        Ok(())
-    }
-}
-
-impl IncomingState {
-    /// The transfer, while it is this call's.
-    fn receiving(
-        &mut self,
-        key: TransferKey,
-        call: u64,
-    ) -> Result<&mut ReceivingState, ReceiveError> {
-        self.receiving
-            .as_mut()
-            .filter(|receiving| receiving.key == key && receiving.call == call)
-            .ok_or(ReceiveError::TakenOver)
+        machine.install(dir, (metadata.index, metadata.term))
     }
 }
 
 /// What raft will be told, if the header makes sense.
 fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveError> {
+    if header.data_format > FORMAT_VERSION {
+        return Err(ReceiveError::Format(header.data_format));
+    }
     let message = header.message.clone();
     let message = message.ok_or(ReceiveError::Header("there is no message of raft"))?;
     let message = wire::from_wire(message)
@@ -482,10 +329,6 @@ fn is_plain(name: &str) -> bool {
     (1..=255).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(is_allowed)
 }
 
-fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
 fn reply(reply: Reply) -> SnapshotReply {
     SnapshotReply { reply: Some(reply) }
 }
@@ -495,7 +338,8 @@ async fn next<S>(parts: &mut S) -> Result<Option<Part>, ReceiveError>
 where
     S: Stream<Item = Result<SnapshotPart, Status>> + Unpin,
 {
-    match parts.next().await {
+    let part = tokio::time::timeout(STALL_LIMIT, parts.next()).await;
+    match part.map_err(|_| ReceiveError::Stalled)? {
         None => Ok(None),
         Some(Err(status)) => Err(ReceiveError::Call(status)),
         Some(Ok(SnapshotPart { part: Some(part) })) => Ok(Some(part)),

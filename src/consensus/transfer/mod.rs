@@ -8,9 +8,9 @@
 //! ```text
 //!  raft: who? -> offer -> checkpoint (hard links) ---+
 //!  raft: MsgSnapshot -> send ------------------------+--> header, files, sizes
-//!                                                           <-- where to begin
+//!                                                           <-- accepted
 //!                                                         chunks, each with CRC32C
-//!                 receiver: incoming/<from>-<number>/ <------+
+//!                 receiver: incoming/<random>/ <-------------+
 //!                 all there, checked, durable: MsgSnapshot to its raft
 //!                                                           <-- done
 //!  raft: snapshot_sent <-------------------------------------+
@@ -20,9 +20,9 @@
 //! Promised: the message of raft names exactly the state that was sent, and
 //! reaches the receiver's raft only when that state is complete, checked and
 //! durable there. A transfer takes a few megabytes of memory whatever the state
-//! takes, and leaves time for what is being written meanwhile. A call that breaks is
-//! made again and goes on where it broke off. Every `MsgSnapshot` is answered
-//! once.
+//! takes, and leaves time for what is being written meanwhile. When a call breaks,
+//! raft asks again and the transfer starts over, as in etcd. Raft always hears the
+//! outcome of its latest `MsgSnapshot` to a member.
 //!
 //! Nothing of this outlives the process: what lies in the two folders at a
 //! start is removed.
@@ -40,6 +40,7 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -58,6 +59,10 @@ pub use snapshot::{NoSnapshots, SnapshotInstaller, SnapshotSource};
 /// are nothing, large enough that their overhead is not seen.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// A call without progress for this long counts as broken, at both ends. Longer
+/// than the receiver's disk needs to sync a file.
+const STALL_LIMIT: Duration = Duration::from_secs(20);
+
 /// What a member needs to know.
 #[derive(Debug, Clone)]
 pub struct TransferSettings {
@@ -67,7 +72,7 @@ pub struct TransferSettings {
     pub member_id: u64,
 }
 
-/// A transfer: unique among those of one receiver.
+/// Names a checkpoint at the sender, and a transfer on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TransferKey {
     from: u64,

@@ -6,6 +6,7 @@
 //! raft asks again with the next heartbeat. One checkpoint serves all who ask
 //! while it is young.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,23 +16,25 @@ use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::checkpoint::{CheckpointError, StateCheckpoint};
 use super::pace::Pace;
-use super::{CHUNK_BYTES, SnapshotCalls, TransferKey, TransferSettings};
+use super::{CHUNK_BYTES, STALL_LIMIT, SnapshotCalls, TransferKey, TransferSettings};
 use crate::consensus::transport::{Peers, SnapshotOutbox, SnapshotReplies, wire};
 use crate::consensus::{PeerInbox, SnapshotSource};
 use crate::metrics;
 use crate::proto::peer::snapshot_part::Part;
 use crate::proto::peer::snapshot_reply::Reply;
 use crate::proto::peer::{
-    SnapshotChunk, SnapshotFile, SnapshotHeader, SnapshotPart, SnapshotReply, SnapshotResume,
+    SnapshotChunk, SnapshotFile, SnapshotHeader, SnapshotPart, SnapshotReply,
 };
 use crate::storage::Engine;
+use crate::storage::data_dir::FORMAT_VERSION;
 
 /// A younger checkpoint is sent again rather than made anew, if the log still
 /// has the entries after it.
@@ -51,13 +54,7 @@ const MAKE_RETRY: Duration = Duration::from_secs(10);
 /// Chunks that were read and wait for the connection.
 const CHUNKS_AHEAD: usize = 4;
 
-/// A connection that takes nothing, or a receiver that does not answer, for this
-/// long counts as broken. Longer than the receiver's disk needs to sync a file.
-const STALL_LIMIT: Duration = Duration::from_secs(20);
-
-/// Without any progress for this long a transfer is given up. Raft asks again if
-/// the peer is still there.
-const RETRY_LIMIT: Duration = Duration::from_secs(60);
+/// Raft hears of a failure this much later, because it asks again at once.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends the state to other members. Cheap to clone.
@@ -84,9 +81,22 @@ struct OutgoingState {
     latest: Option<Arc<StateCheckpoint>>,
     asked_at: Option<Instant>,
     failed_at: Option<Instant>,
-    /// Those being sent, by receiver.
-    sending: Vec<(u64, Arc<StateCheckpoint>)>,
+    /// The number of the latest running transfer to each receiver.
+    sending: HashMap<u64, u64>,
     last_number: u64,
+}
+
+impl OutgoingState {
+    /// A key that no earlier process has used either: a receiver may remember those.
+    fn next_key(&mut self, from: u64) -> TransferKey {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+        let millis = since_epoch.map_or(0, |time| time.as_millis() as u64);
+        self.last_number = millis.max(self.last_number + 1);
+        TransferKey {
+            from,
+            number: self.last_number,
+        }
+    }
 }
 
 /// Why a receiver did not get the state.
@@ -105,28 +115,10 @@ enum SendError {
     Call(#[from] Status),
     #[error("no answer within {} s", STALL_LIMIT.as_secs())]
     Stalled,
-    #[error("the receiver wants to begin where there is nothing")]
-    Resume,
-}
-
-impl SendError {
-    /// Whether another attempt could do better: the connection broke, and the
-    /// receiver has not refused.
-    fn is_passing(&self) -> bool {
-        match self {
-            SendError::Stalled => true,
-            SendError::Call(status) => matches!(
-                status.code(),
-                Code::Unavailable
-                    | Code::Unknown
-                    | Code::Internal
-                    | Code::Cancelled
-                    | Code::Aborted
-                    | Code::DeadlineExceeded
-            ),
-            _ => false,
-        }
-    }
+    #[error("the receiver has ended the call")]
+    Ended,
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
 }
 
 impl OutgoingStates {
@@ -166,18 +158,23 @@ impl OutgoingStates {
         self.inner.closing.cancel();
     }
 
-    async fn deliver(&self, message: Message) {
+    async fn deliver(&self, message: Message, key: TransferKey) {
         let to = message.to;
         let label = [format!("{to:x}")];
         let in_flight = metrics::NETWORK_SNAPSHOT_SEND_INFLIGHTS_TOTAL.with_label_values(&label);
         in_flight.inc();
         let began = Instant::now();
-        let sent = tokio::select! {
-            sent = self.try_deliver(message) => sent,
-            () = self.inner.closing.cancelled() => Err(SendError::Closing),
-        };
+        let outgoing = self.clone();
+        // In a task of its own, so that raft hears the outcome even after a panic.
+        let sending = tokio::spawn(async move {
+            tokio::select! {
+                sent = outgoing.try_deliver(message, key) => sent,
+                () = outgoing.inner.closing.cancelled() => Err(SendError::Closing),
+            }
+        });
+        let sent = sending.await.unwrap_or_else(|panic| Err(panic.into()));
         in_flight.dec();
-        let receiver = format_args!("{to:x}");
+        let receiver = &label[0];
         match &sent {
             Ok(checkpoint) => {
                 metrics::NETWORK_SNAPSHOT_SEND_SUCCESS
@@ -195,56 +192,53 @@ impl OutgoingStates {
                     .with_label_values(&label)
                     .inc();
                 tracing::warn!(receiver, %error, "the state was not sent to a member");
+                let pause = sleep(RETRY_INTERVAL);
+                self.inner.closing.run_until_cancelled(pause).await;
             }
         }
-        self.inner.inbox.snapshot_sent(to, sent.is_ok());
+        // Raft would take the outcome of an earlier transfer for that of the latest.
+        let mut state = self.inner.state.lock();
+        if state.sending.get(&to) == Some(&key.number) {
+            state.sending.remove(&to);
+            self.inner.inbox.snapshot_sent(to, sent.is_ok());
+        }
     }
 
-    async fn try_deliver(&self, message: Message) -> Result<Arc<StateCheckpoint>, SendError> {
-        let to = message.to;
+    async fn try_deliver(
+        &self,
+        mut message: Message,
+        key: TransferKey,
+    ) -> Result<Arc<StateCheckpoint>, SendError> {
         let calls = self.inner.calls.get().ok_or(SendError::NotConnected)?;
-        let checkpoint = self.claim(&message).ok_or(SendError::Gone)?;
+        let checkpoint = self.checkpoint_of(&message).ok_or(SendError::Gone)?;
         let transfer = Transfer {
-            header: SnapshotHeader {
-                transfer_id: checkpoint.key.number,
-                message: Some(wire::to_wire(message)),
-                files: checkpoint.files.clone(),
-            },
             checkpoint: checkpoint.clone(),
             engine: &self.inner.engine,
-            to,
+            to: message.to,
         };
-        let sent = transfer.run(&**calls).await;
-        let mut state = self.inner.state.lock();
-        state
-            .sending
-            .retain(|(receiver, sending)| *receiver != to || !Arc::ptr_eq(sending, &checkpoint));
-        sent.map(|()| checkpoint)
+        message.mut_snapshot().data = key.to_bytes().into();
+        let header = SnapshotHeader {
+            transfer_id: key.number,
+            message: Some(wire::to_wire(message)),
+            files: checkpoint.files.clone(),
+            data_format: FORMAT_VERSION,
+        };
+        transfer.run(header, &**calls).await?;
+        Ok(checkpoint)
     }
 
     /// The checkpoint that a message of raft is about.
-    fn claim(&self, message: &Message) -> Option<Arc<StateCheckpoint>> {
+    fn checkpoint_of(&self, message: &Message) -> Option<Arc<StateCheckpoint>> {
         let key = TransferKey::from_bytes(&message.get_snapshot().data)?;
-        let mut state = self.inner.state.lock();
-        let checkpoint = state.latest.iter().find(|latest| latest.key == key)?;
-        let checkpoint = Arc::clone(checkpoint);
-        state.sending.push((message.to, checkpoint.clone()));
-        Some(checkpoint)
+        let latest = self.inner.state.lock().latest.clone();
+        latest.filter(|latest| latest.key == key)
     }
 
     /// Makes a checkpoint, off the threads of the runtime, and drops it
     /// when nobody wants it any more.
     fn start_making(&self, state: &mut OutgoingState) {
         state.is_making = true;
-        // Not used by an earlier process either: a receiver may still know the
-        // transfer of that.
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        let millis = since_epoch.map_or(0, |time| time.as_millis() as u64);
-        state.last_number = millis.max(state.last_number + 1);
-        let key = TransferKey {
-            from: self.inner.settings.member_id,
-            number: state.last_number,
-        };
+        let key = state.next_key(self.inner.settings.member_id);
         let outgoing = self.clone();
         self.inner.runtime.spawn(async move {
             let inner = outgoing.inner.clone();
@@ -302,9 +296,12 @@ impl SnapshotOutbox for OutgoingStates {
     /// Sends a `MsgSnapshot` and the state it speaks of. Returns at once; raft
     /// hears through the inbox how it went.
     fn send(&mut self, message: Message) {
+        let mut state = self.inner.state.lock();
+        let key = state.next_key(self.inner.settings.member_id);
+        state.sending.insert(message.to, key.number);
         let outgoing = self.clone();
         let runtime = &self.inner.runtime;
-        runtime.spawn(async move { outgoing.deliver(message).await });
+        runtime.spawn(async move { outgoing.deliver(message, key).await });
     }
 }
 
@@ -333,102 +330,56 @@ impl SnapshotSource for OutgoingStates {
 
 /// One receiver's transfer.
 struct Transfer<'a> {
-    header: SnapshotHeader,
     checkpoint: Arc<StateCheckpoint>,
     engine: &'a Engine,
     to: u64,
 }
 
 impl Transfer<'_> {
-    /// Calls until the receiver has everything, refuses, or nothing moves any
-    /// more.
-    async fn run(&self, calls: &dyn SnapshotCalls) -> Result<(), SendError> {
-        let mut moved_at = Instant::now();
-        loop {
-            let mut has_moved = false;
-            let error = match self.attempt(calls, &mut has_moved).await {
-                Ok(()) => return Ok(()),
-                Err(error) => error,
-            };
-            if has_moved {
-                moved_at = Instant::now();
-            }
-            if !error.is_passing() || moved_at.elapsed() > RETRY_LIMIT {
-                return Err(error);
-            }
-            let receiver = self.to;
-            tracing::debug!(receiver, %error, "a transfer broke off and is taken up again");
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    async fn attempt(
+    async fn run(
         &self,
+        header: SnapshotHeader,
         calls: &dyn SnapshotCalls,
-        has_moved: &mut bool,
     ) -> Result<(), SendError> {
         let (sender, parts) = mpsc::channel(CHUNKS_AHEAD);
         let header = SnapshotPart {
-            part: Some(Part::Header(self.header.clone())),
+            part: Some(Part::Header(header)),
         };
         // There is room: it is the first.
         let _ = sender.try_send(header);
         let mut replies = timeout(STALL_LIMIT, calls.snapshot(self.to, parts))
             .await
             .map_err(|_| SendError::Stalled)??;
-        let resume = match next(&mut replies).await? {
-            Some(SnapshotReply {
-                reply: Some(Reply::Resume(resume)),
-            }) => resume,
-            Some(SnapshotReply {
-                reply: Some(Reply::Done(_)),
-            }) => return Ok(()),
-            _ => return Err(Status::unavailable("the receiver has ended the call").into()),
+        let Reply::Accepted(_) = next(&mut replies).await? else {
+            return Err(SendError::Ended);
         };
-        self.check(&resume)?;
-        tokio::select! {
+        let last = tokio::select! {
             // A refusal in the middle comes as the reply; it says more than the
             // closed channel that it leaves behind.
             biased;
-            reply = replies.next() => return ended(reply),
-            sent = self.send_chunks(sender, resume, has_moved) => sent?,
-        }
-        match next(&mut replies).await? {
-            Some(SnapshotReply {
-                reply: Some(Reply::Done(_)),
-            }) => Ok(()),
-            _ => Err(Status::unavailable("the receiver has ended the call").into()),
-        }
-    }
-
-    fn check(&self, resume: &SnapshotResume) -> Result<(), SendError> {
-        let files = &self.checkpoint.files;
-        let is_there = match files.get(resume.file as usize) {
-            Some(file) => resume.offset <= file.bytes,
-            None => resume.file as usize == files.len() && resume.offset == 0,
+            reply = replies.next() => unpack(reply)?,
+            sent = self.send_chunks(sender) => {
+                sent?;
+                next(&mut replies).await?
+            }
         };
-        is_there.then_some(()).ok_or(SendError::Resume)
+        match last {
+            Reply::Done(_) => Ok(()),
+            Reply::Accepted(_) => Err(SendError::Ended),
+        }
     }
 
-    async fn send_chunks(
-        &self,
-        sender: mpsc::Sender<SnapshotPart>,
-        resume: SnapshotResume,
-        has_moved: &mut bool,
-    ) -> Result<(), SendError> {
+    async fn send_chunks(&self, sender: mpsc::Sender<SnapshotPart>) -> Result<(), SendError> {
         let mut pace = Pace::default();
-        let first = resume.file as usize;
-        for (file, SnapshotFile { bytes, .. }) in
-            self.checkpoint.files.iter().enumerate().skip(first)
-        {
-            let mut offset = if file == first { resume.offset } else { 0 };
+        for (file, SnapshotFile { bytes, .. }) in self.checkpoint.files.iter().enumerate() {
+            let mut offset = 0;
             while offset < *bytes {
                 let len = usize::try_from(bytes - offset).unwrap_or(CHUNK_BYTES);
                 let len = len.min(CHUNK_BYTES);
                 let began = Instant::now();
                 let part = self.read(file, offset, len).await?;
                 match timeout(STALL_LIMIT, sender.send(part)).await {
-                    Ok(Ok(())) => *has_moved = true,
+                    Ok(Ok(())) => {}
                     Ok(Err(_)) => {
                         // The call has ended. Its reply says why, and ends this.
                         sleep(STALL_LIMIT).await;
@@ -464,22 +415,12 @@ impl Transfer<'_> {
     }
 }
 
-/// The next reply; `None` at the end of the call.
-async fn next(replies: &mut SnapshotReplies) -> Result<Option<SnapshotReply>, SendError> {
-    match timeout(STALL_LIMIT, replies.next()).await {
-        Ok(Some(reply)) => Ok(Some(reply?)),
-        Ok(None) => Ok(None),
-        Err(_) => Err(SendError::Stalled),
-    }
+async fn next(replies: &mut SnapshotReplies) -> Result<Reply, SendError> {
+    let reply = timeout(STALL_LIMIT, replies.next()).await;
+    unpack(reply.map_err(|_| SendError::Stalled)?)
 }
 
-/// A reply while chunks are still being sent can only be the end.
-fn ended(reply: Option<Result<SnapshotReply, Status>>) -> Result<(), SendError> {
-    match reply {
-        Some(Err(status)) => Err(status.into()),
-        Some(Ok(SnapshotReply {
-            reply: Some(Reply::Done(_)),
-        })) => Ok(()),
-        _ => Err(Status::unavailable("the receiver has ended the call").into()),
-    }
+fn unpack(reply: Option<Result<SnapshotReply, Status>>) -> Result<Reply, SendError> {
+    let reply = reply.transpose()?.and_then(|reply| reply.reply);
+    reply.ok_or(SendError::Ended)
 }

@@ -1,70 +1,64 @@
-//! A state that is being received: its files as far as they have come.
+//! The files of a state that is being received, and their directory.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use raft::eraftpb::Message;
+use fail::fail_point;
+use tokio::runtime::Handle;
 
 use super::incoming::ReceiveError;
-use super::{CHUNK_BYTES, TransferKey};
+use super::{CHUNK_BYTES, remove_dir};
 use crate::metrics;
-use crate::proto::peer::{SnapshotChunk, SnapshotFile, SnapshotResume};
+use crate::proto::peer::{SnapshotChunk, SnapshotFile};
 
 /// A state that is not complete yet. Everything before `file` and `offset` is on
 /// disk, and synced for all files but the open one.
 pub(super) struct ReceivingState {
-    pub(super) key: TransferKey,
-    /// The call that brings it; an earlier one may still hang somewhere.
-    pub(super) call: u64,
-    pub(super) message: Message,
-    pub(super) files: Vec<SnapshotFile>,
-    pub(super) dir: PathBuf,
+    files: Vec<SnapshotFile>,
     file: usize,
     offset: u64,
     open: Option<File>,
-    pub(super) touched_at: Instant,
+    dir: ReceivedDir,
+}
+
+/// The directory of one transfer. Dropping this removes it, unless an install has
+/// moved it away. As bytes it is its path.
+pub(super) struct ReceivedDir {
+    path: PathBuf,
+    runtime: Handle,
 }
 
 impl ReceivingState {
-    /// A transfer that begins, in an empty folder.
-    pub(super) fn begin(
-        key: TransferKey,
-        call: u64,
-        message: Message,
-        files: Vec<SnapshotFile>,
-        dir: PathBuf,
-    ) -> io::Result<ReceivingState> {
+    /// Begins a transfer in a new directory below `parent`.
+    pub(super) fn begin(parent: &Path, files: Vec<SnapshotFile>) -> io::Result<ReceivingState> {
+        let dir = ReceivedDir {
+            path: parent.join(format!("{:016x}", rand::random::<u64>())),
+            runtime: Handle::current(),
+        };
+        fs::create_dir_all(&dir.path)?;
         let mut receiving = ReceivingState {
-            key,
-            call,
-            message,
             files,
-            dir,
             file: 0,
             offset: 0,
             open: None,
-            touched_at: Instant::now(),
+            dir,
         };
         // Files without content at the beginning.
         receiving.close_complete()?;
         Ok(receiving)
     }
 
-    pub(super) fn position(&self) -> SnapshotResume {
-        SnapshotResume {
-            file: u32::try_from(self.file).expect("the number of files was checked"),
-            offset: self.offset,
-        }
-    }
-
     pub(super) fn is_complete(&self) -> bool {
         self.file == self.files.len()
     }
 
-    pub(super) fn store(&mut self, chunk: &SnapshotChunk) -> Result<bool, ReceiveError> {
+    /// Checks and writes the next chunk.
+    pub(super) fn store(&mut self, chunk: &SnapshotChunk) -> Result<(), ReceiveError> {
+        fail_point!("receive_before_chunk", |_| std::process::abort());
         let wrong = |problem| ReceiveError::Chunk {
             file: chunk.file,
             offset: chunk.offset,
@@ -83,16 +77,25 @@ impl ReceivingState {
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
             return Err(wrong("its checksum is wrong"));
         }
-        let path = self.dir.join(&self.files[self.file].name);
+        let path = self.dir.path.join(&self.files[self.file].name);
         let file = match &mut self.open {
             Some(file) => file,
             None => self.open.insert(create(&path)?),
         };
         file.write_all(&chunk.data)?;
         self.offset += len as u64;
-        self.touched_at = Instant::now();
-        self.close_complete()?;
-        Ok(self.is_complete())
+        Ok(self.close_complete()?)
+    }
+
+    /// Makes a complete state durable.
+    pub(super) fn finish(self) -> io::Result<ReceivedDir> {
+        let began = Instant::now();
+        // The directory, then its parent.
+        for dir in self.dir.path.ancestors().take(2) {
+            File::open(dir)?.sync_all()?;
+        }
+        metrics::SNAP_DB_FSYNC_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
+        Ok(self.dir)
     }
 
     /// Syncs and closes the file that is complete, and creates those after it
@@ -103,7 +106,7 @@ impl ReceivingState {
         {
             let file = match self.open.take() {
                 Some(file) => file,
-                None => create(&self.dir.join(name))?,
+                None => create(&self.dir.path.join(name))?,
             };
             let began = Instant::now();
             file.sync_all()?;
@@ -113,11 +116,24 @@ impl ReceivingState {
         }
         Ok(())
     }
+}
 
-    #[cfg(test)]
-    pub(super) fn bytes_stored(&self) -> u64 {
-        let complete = self.files[..self.file].iter().map(|file| file.bytes);
-        complete.sum::<u64>() + self.offset
+impl AsRef<[u8]> for ReceivedDir {
+    fn as_ref(&self) -> &[u8] {
+        self.path.as_os_str().as_bytes()
+    }
+}
+
+impl Drop for ReceivedDir {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        // This may be the drive thread, which must not wait for the disk.
+        self.runtime.spawn_blocking(move || {
+            if let Err(error) = remove_dir(&path) {
+                let path = path.display();
+                tracing::warn!(%path, %error, "an unused state stays on disk until the next start");
+            }
+        });
     }
 }
 

@@ -21,6 +21,7 @@ use crate::machine::{Body, Command, Machine};
 use crate::mvcc::{HashKv, Store};
 use crate::proto::etcdserverpb::{LeaseGrantRequest, Member as MemberRow, PutRequest};
 use crate::proto::peer::snapshot_part::Part;
+use crate::storage::data_dir::FORMAT_VERSION;
 use crate::storage::{DataDir, open_data_dir};
 
 const SENDER: u64 = 1;
@@ -159,6 +160,17 @@ impl Member {
         panic!("nothing came");
     }
 
+    /// Waits until so many received states are on disk; they are removed in the background.
+    async fn keeps_states(&self, count: usize) {
+        for _ in 0..6000 {
+            if Member::entries_of(&self.data_dir.incoming_dir()) == count {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("not {count} received states on disk");
+    }
+
     fn entries_of(dir: &std::path::Path) -> usize {
         std::fs::read_dir(dir).map_or(0, Iterator::count)
     }
@@ -182,7 +194,7 @@ struct Faults {
     /// The call breaks after so many chunks, this often.
     break_after: usize,
     breaks_left: AtomicUsize,
-    /// Chunks before the one that is damaged, and how.
+    /// Which part is damaged, and how; the header is part 0.
     damage: Option<(usize, Damage)>,
     calls: AtomicUsize,
     chunks: AtomicUsize,
@@ -221,8 +233,8 @@ impl SnapshotCalls for Pipe {
                         let _ = sender.send(Err(Status::unavailable("cut"))).await;
                         return;
                     }
-                    if let Some((after, damage)) = faults.damage
-                        && chunks == after + 1
+                    if let Some((position, damage)) = faults.damage
+                        && chunks == position
                     {
                         damage(&mut part);
                     }
@@ -326,30 +338,86 @@ async fn a_member_gets_the_state_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_transfer_goes_on_where_it_was() {
+async fn a_broken_transfer_starts_over_in_the_present_term() {
     let (mut sender, mut receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(800, 10_000);
+    sender.fill(200, 10_000);
     let faults = Faults {
-        break_after: 10,
-        breaks_left: 2.into(),
+        break_after: 3,
+        breaks_left: 1.into(),
         ..Faults::default()
     };
-    let faults = connect(&sender, &receiver, faults);
-    let message = sender.offer().await;
-    let state_bytes = bytes_below(&sender.data_dir.outgoing_dir());
+    connect(&sender, &receiver, faults);
+    let mut message = sender.offer().await;
+    sender.outgoing.send(message.clone());
+    assert!(!sender.outcome().await);
+    receiver.keeps_states(0).await;
+    message.term = 3;
     sender.outgoing.send(message);
     assert!(sender.outcome().await);
-    assert_eq!(faults.calls.load(Ordering::Relaxed), 3);
-    // Nothing but what was lost with a call came twice.
-    let sent_bytes = faults.sent_bytes.load(Ordering::Relaxed);
-    let lost_bytes = sent_bytes - state_bytes;
-    assert!(lost_bytes <= 2 * CHUNK_BYTES as u64, "{lost_bytes} bytes");
     let message = receiver.message().await;
+    assert_eq!(message.term, 3);
     let installed = receiver
         .incoming
         .install(&mut receiver.machine, message.get_snapshot());
     installed.unwrap();
     assert_eq!(receiver.hash(), sender.hash());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_raft_drops_is_removed_and_can_be_sent_again() {
+    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
+    sender.fill(1, 10);
+    connect(&sender, &receiver, Faults::default());
+    let mut message = sender.offer().await;
+    for term in [2, 3] {
+        message.term = term;
+        sender.outgoing.send(message.clone());
+        assert!(sender.outcome().await);
+        receiver.keeps_states(1).await;
+        assert_eq!(receiver.message().await.term, term);
+        receiver.keeps_states(0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raft_hears_of_a_transfer_that_panics() {
+    struct Panics;
+    impl SnapshotCalls for Panics {
+        fn snapshot(&self, _: u64, _: mpsc::Receiver<SnapshotPart>) -> Calling {
+            panic!("injected")
+        }
+    }
+    let mut sender = Member::new(SENDER);
+    sender.outgoing.call_by(Box::new(Panics));
+    let message = sender.offer().await;
+    sender.outgoing.send(message);
+    assert!(!sender.outcome().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_data_format_is_refused_and_a_missing_one_is_not() {
+    fn format(part: &mut SnapshotPart) -> &mut u32 {
+        match &mut part.part {
+            Some(Part::Header(header)) => &mut header.data_format,
+            _ => panic!("not a header"),
+        }
+    }
+    let cases: [(Damage, bool); 2] = [
+        (|part| *format(part) += 1, false),
+        (|part| *format(part) = 0, true),
+    ];
+    for (change, is_accepted) in cases {
+        let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
+        let faults = Faults {
+            damage: Some((0, change)),
+            ..Faults::default()
+        };
+        let faults = connect(&sender, &receiver, faults);
+        let message = sender.offer().await;
+        sender.outgoing.send(message);
+        assert_eq!(sender.outcome().await, is_accepted);
+        assert_eq!(faults.chunks.load(Ordering::Relaxed) > 0, is_accepted);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -381,7 +449,7 @@ async fn what_is_damaged_is_refused_and_nothing_stays() {
         let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
         sender.fill(100, 10_000);
         let faults = Faults {
-            damage: Some((2, damage)),
+            damage: Some((3, damage)),
             ..Faults::default()
         };
         let faults = connect(&sender, &receiver, faults);
@@ -389,24 +457,23 @@ async fn what_is_damaged_is_refused_and_nothing_stays() {
         sender.outgoing.send(message);
         assert!(!sender.outcome().await);
         assert_eq!(faults.calls.load(Ordering::Relaxed), 1, "tried again");
-        assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 0);
+        receiver.keeps_states(0).await;
         assert!(receiver.events.is_empty(), "raft knows nothing of it");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_ends_a_transfer() {
+async fn a_disk_error_ends_a_transfer() {
     let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
     sender.fill(200, 10_000);
     connect(&sender, &receiver, Faults::default());
-    receiver.incoming.fill_disk_after(1 << 20);
+    let obstacle = receiver.data_dir.incoming_dir();
+    std::fs::write(&obstacle, "not a directory").unwrap();
     let message = sender.offer().await;
     sender.outgoing.send(message);
     assert!(!sender.outcome().await);
-    assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 0);
     assert!(receiver.events.is_empty());
-    // With room again the same state can be sent.
-    receiver.incoming.fill_disk_after(u64::MAX);
+    std::fs::remove_file(obstacle).unwrap();
     let message = sender.offer().await;
     sender.outgoing.send(message);
     assert!(sender.outcome().await);
@@ -427,6 +494,7 @@ async fn headers_that_make_no_sense_are_refused() {
             name: "CURRENT".to_owned(),
             bytes: 1,
         }],
+        data_format: FORMAT_VERSION,
     };
     type Spoil = fn(&mut crate::proto::peer::SnapshotHeader);
     let spoils: [Spoil; 9] = [
@@ -480,6 +548,7 @@ async fn one_state_is_received_at_a_time() {
                     name: "CURRENT".to_owned(),
                     bytes: 10,
                 }],
+                data_format: FORMAT_VERSION,
             })),
         }
     };
@@ -494,13 +563,12 @@ async fn one_state_is_received_at_a_time() {
         reply.map(|_| ()).map_err(|status| status.code())
     };
     assert_eq!(call(SENDER, 2, 1).await, Ok(()));
-    assert_eq!(call(SENDER, 2, 1).await, Ok(()), "the same one again");
     let busy = Err(tonic::Code::ResourceExhausted);
     assert_eq!(call(SENDER, 2, 2).await, busy);
     assert_eq!(call(3, 2, 1).await, busy);
     assert_eq!(call(3, 3, 1).await, Ok(()), "a later leader's");
     assert_eq!(call(SENDER, 2, 1).await, busy);
-    assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 1);
+    receiver.keeps_states(1).await;
 }
 
 /// Some 100 MB, of which only a few are in memory at any time.
@@ -522,7 +590,8 @@ async fn a_large_state_takes_little_memory() {
     while outcome.is_none() {
         most = most.max(resident_bytes());
         let sent = faults.sent_bytes.load(Ordering::Relaxed);
-        if let Some(stored) = receiver.incoming.bytes_stored() {
+        if sent > 0 {
+            let stored = bytes_below(&receiver.data_dir.incoming_dir());
             most_on_the_way = most_on_the_way.max(sent.saturating_sub(stored));
         }
         outcome = match sender.events.try_recv() {
