@@ -283,7 +283,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     }
 
     /// One step of the clock; `applied` as in [`Replica::applied`]. Answers
-    /// whether readers had to ask again.
+    /// whether readers have waited for another retry interval.
     pub fn tick(&mut self, applied: u64) -> bool {
         self.tick += 1;
         self.applied(applied);
@@ -291,7 +291,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         let context = self
             .reads
             .retry(self.tick, self.read_retry_ticks, R::is_gone);
-        let is_read_slow = context.is_some();
+        let is_read_slow = self.reads.is_stalled(self.read_retry_ticks) || context.is_some();
         if let Some(context) = context {
             self.node.read_index(context);
         }
@@ -300,6 +300,9 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         if self.may_campaign() || self.is_leader() {
             self.node.tick();
             self.hurry_candidate();
+        }
+        if self.is_installing() {
+            self.answer_last_heartbeat();
         }
         self.step_down_if_stalled();
         self.note_transfers();

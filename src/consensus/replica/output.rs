@@ -1,6 +1,6 @@
 //! What comes out of raft, in the order in which it has to be carried out.
 
-use raft::eraftpb::{Entry, HardState, Message, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata};
 use raft::{Ready, StateRole};
 
 use super::members::PendingConf;
@@ -18,6 +18,23 @@ pub struct Output<W, R> {
     pub role: Option<Role>,
     /// Newly committed up to here.
     pub committed: Option<u64>,
+}
+
+impl<W, R> Output<W, R> {
+    fn sending(messages: Vec<Message>) -> Output<W, R> {
+        Output {
+            messages,
+            save: None,
+            apply: Committed {
+                state: None,
+                entries: Vec::new(),
+                reads: Vec::new(),
+            },
+            failed_reads: Vec::new(),
+            role: None,
+            committed: None,
+        }
+    }
 }
 
 /// What one step of raft wants to be stored, all of it or nothing.
@@ -45,6 +62,11 @@ impl<W, R> Committed<W, R> {
     pub fn is_empty(&self) -> bool {
         self.state.is_none() && self.entries.is_empty() && self.reads.is_empty()
     }
+
+    /// The total size of the commands.
+    pub fn bytes(&self) -> usize {
+        self.entries.iter().map(|(entry, _)| entry.data.len()).sum()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +81,8 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     /// What is to be done; `None` when nothing is.
     pub fn take(&mut self) -> Option<Output<W, R>> {
         if self.installing.is_some() {
-            return None;
+            let messages = std::mem::take(&mut self.urgent);
+            return (!messages.is_empty()).then(|| Output::sending(messages));
         }
         self.release_held();
         self.propose_queued();
@@ -73,7 +96,18 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
 
     /// Whether [`Replica::take`] would answer something, as far as known.
     pub fn has_output(&self) -> bool {
-        self.installing.is_none() && (self.node.has_ready() || !self.urgent.is_empty())
+        !self.urgent.is_empty() || (self.installing.is_none() && self.node.has_ready())
+    }
+
+    /// Lets the latest heartbeat response out during an install, when raft's other
+    /// output waits: the leader may need this member for its quorum. The response
+    /// promises nothing about the disk. One per tick is enough, and the leader
+    /// repeats an append for each.
+    pub(super) fn answer_last_heartbeat(&mut self) {
+        let responses = self.node.raft.msgs.extract_if(.., |message| {
+            message.get_msg_type() == MessageType::MsgHeartbeatResponse
+        });
+        self.urgent.extend(responses.last());
     }
 
     /// The save of this number, and all before it, are durable. Answers true
@@ -98,18 +132,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
 
     pub(super) fn take_ready(&mut self, mut ready: Ready) -> Output<W, R> {
         self.last_ready = ready.number();
-        let mut output = Output {
-            messages: std::mem::take(&mut self.urgent),
-            save: None,
-            apply: Committed {
-                state: None,
-                entries: Vec::new(),
-                reads: Vec::new(),
-            },
-            failed_reads: Vec::new(),
-            role: None,
-            committed: None,
-        };
+        let mut output = Output::sending(std::mem::take(&mut self.urgent));
         self.take_role(&ready, &mut output);
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {

@@ -22,6 +22,8 @@ pub(super) struct ReadRounds<R> {
     /// Those who have come since the round began.
     waiting: Vec<R>,
     round: Option<Round<R>>,
+    /// For how long readers have had no leader to ask.
+    stalled_ticks: u64,
 }
 
 /// Readers, and what has been asked for them.
@@ -43,6 +45,7 @@ impl<R> ReadRounds<R> {
             last_request: 0,
             waiting: Vec::new(),
             round: None,
+            stalled_ticks: 0,
         }
     }
 
@@ -66,6 +69,7 @@ impl<R> ReadRounds<R> {
     /// Begins a round; answers its first context.
     pub(super) fn begin(&mut self, leader: u64, term: u64, tick: u64) -> Vec<u8> {
         let context = self.next_context();
+        self.stalled_ticks = 0;
         self.round = Some(Round {
             readers: std::mem::take(&mut self.waiting),
             first_request: self.last_request,
@@ -95,6 +99,17 @@ impl<R> ReadRounds<R> {
         }
         round.asked_at_tick = tick;
         Some(self.next_context())
+    }
+
+    /// Counts a tick. Returns true each time that readers have waited for another
+    /// `after_ticks` in which their round could not begin.
+    pub(super) fn is_stalled(&mut self, after_ticks: u64) -> bool {
+        if !self.is_due() {
+            self.stalled_ticks = 0;
+            return false;
+        }
+        self.stalled_ticks += 1;
+        self.stalled_ticks.is_multiple_of(after_ticks)
     }
 
     /// The readers that an answer with this context lets go on.

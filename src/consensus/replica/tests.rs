@@ -955,3 +955,40 @@ fn the_log_is_kept_for_a_state_on_its_way() {
     assert_eq!(group.states.len(), 0, "one state is enough");
     assert!(write_and_trim(&mut group).is_some_and(|(cut_to, _)| cut_to > index));
 }
+
+#[test]
+fn a_follower_that_installs_a_state_keeps_its_leader_in_office() {
+    let mut group = Group::led(3);
+    group.cut = vec![3];
+    group.at(1).replica.catch_up_entries = Some(0);
+    for id in 0..3 * ELECTION_TICKS as u64 {
+        group.at(1).propose(id, "x");
+        group.tick(1);
+    }
+    let applied = group.at(1).applied;
+    group.at(1).replica.trim(applied).unwrap();
+    group.cut = vec![2];
+    group.tick(1);
+    let state = group.states.pop().unwrap();
+    group.at(3).is_disk_fast = false;
+    group.at(3).replica.step(state);
+    group.at(1).replica.snapshot_sent(3, true);
+    for _ in 0..3 * ELECTION_TICKS {
+        group.tick(1);
+        group.tick(3);
+    }
+    assert!(group.at(3).replica.is_installing());
+    let progress = group.at(1).replica.progress(3).expect("it still leads");
+    assert!(progress.matched < applied, "the state is not acknowledged");
+    assert_eq!(group.states, []);
+}
+
+#[test]
+fn a_read_without_a_leader_counts_as_slow() {
+    let mut lonely = member(1, &conf(&[1, 2, 3], &[]));
+    let slow_in_ten_ticks =
+        |member: &mut Member| (0..10).filter(|_| member.replica.tick(1)).count();
+    assert_eq!(slow_in_ten_ticks(&mut lonely), 0);
+    lonely.replica.read(vec![Name(1)]);
+    assert_eq!(slow_in_ten_ticks(&mut lonely), 2);
+}
