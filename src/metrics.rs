@@ -107,7 +107,7 @@ metrics! {
     // Applying commands
     SERVER_SLOW_APPLY_TOTAL: IntCounter = metric(
         "etcd_server_slow_apply_total",
-        "Commands that took longer to apply than warning-apply-duration.",
+        "Applied commands and syncs of the log that took longer than warning-apply-duration.",
     );
     SERVER_APPLY_DURATION_SECONDS: HistogramVec = metric(
         "etcd_server_apply_duration_seconds",

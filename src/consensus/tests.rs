@@ -620,70 +620,134 @@ impl Transport for Nowhere {
     fn set_peers(&mut self, _peers: &[Peer]) {}
 }
 
-/// When the log's disk stands still its queue fills up. The drive loop must not
-/// wait for room in it: the log writer may be waiting for room in the loop's inbox.
-#[test]
-fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open(
-        &dir.path().join("state"),
-        &crate::storage::Settings::default(),
-    );
-    let engine = Arc::new(engine.unwrap());
-    bootstrap(&engine, &[MEMBER, 2]);
-    let log = Arc::new(Log::open(&dir.path().join("raft")).unwrap());
-    let (inbox, events) = inbox();
-    let start = SteppedStart {
-        settings: ConsensusSettings {
-            catch_up_entries: Some(0),
-            ..settings(dir.path())
-        },
-        machine: Machine::open(engine).unwrap().0,
-        log: log.clone(),
-        events,
-        links: Links {
-            transport: Box::new(Nowhere),
-            ..Links::none()
-        },
-        on_effects: Box::new(|_| {}),
-        run: 1,
-        election_ticks: 10,
-        has_lease_reads: false,
-    };
-    let mut stepped = Stepped::start(start).unwrap().1;
-    let follow = |stepped: &mut Stepped<_>, index: u64| {
+/// A follower of member 2 whose threads the test plays.
+struct SteppedFollower {
+    stepped: Stepped<Arc<Log>>,
+    inbox: PeerInbox,
+    log: Arc<Log>,
+    _dir: tempfile::TempDir,
+}
+
+impl SteppedFollower {
+    fn start() -> SteppedFollower {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(
+            &dir.path().join("state"),
+            &crate::storage::Settings::default(),
+        );
+        let engine = Arc::new(engine.unwrap());
+        bootstrap(&engine, &[MEMBER, 2]);
+        let log = Arc::new(Log::open(&dir.path().join("raft")).unwrap());
+        let (inbox, events) = inbox();
+        let start = SteppedStart {
+            settings: ConsensusSettings {
+                catch_up_entries: Some(0),
+                ..settings(dir.path())
+            },
+            machine: Machine::open(engine).unwrap().0,
+            log: log.clone(),
+            events,
+            links: Links {
+                transport: Box::new(Nowhere),
+                ..Links::none()
+            },
+            on_effects: Box::new(|_| {}),
+            run: 1,
+            election_ticks: 10,
+            has_lease_reads: false,
+        };
+        SteppedFollower {
+            stepped: Stepped::start(start).unwrap().1,
+            inbox,
+            log,
+            _dir: dir,
+        }
+    }
+
+    /// Receives an entry, and word that the one before it is committed.
+    fn follow(&mut self, index: u64, data: Bytes) {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (2, MEMBER, 5);
         (message.index, message.commit) = (index - 1, index - 1);
         message.log_term = if index == 2 { 1 } else { 5 };
         let mut entry = Entry::default();
-        (entry.index, entry.term) = (index, 5);
+        (entry.index, entry.term, entry.data) = (index, 5, data);
         message.set_entries(vec![entry].into());
-        inbox.step(message).unwrap();
-        stepped.drive();
-    };
-    for index in 2..10 {
-        follow(&mut stepped, index);
-        for task in stepped.log_tasks() {
+        self.inbox.step(message).unwrap();
+        self.stepped.drive();
+    }
+
+    /// Writes what is queued for the log. Returns whether there was anything.
+    fn persist(&mut self) -> bool {
+        let tasks = self.stepped.log_tasks();
+        let has_any = !tasks.is_empty();
+        for task in tasks {
             let LogTask::Save(save) = task else {
                 panic!("there is nothing else to do yet");
             };
             let mut append = Append::default();
             append.add_entries(&save.entries).unwrap();
-            log.write(append, true).unwrap();
-            stepped.persisted(save.number, save.messages);
+            self.log.write(append, false).unwrap();
+            self.stepped.persisted(save.number, save.messages);
         }
-        stepped.drive();
-        stepped.apply();
+        self.stepped.drive();
+        has_any
     }
-    let applied = stepped.machine().applied();
+}
+
+/// When the log's disk stands still its queue fills up. The drive loop must not
+/// wait for room in it: the log writer may be waiting for room in the loop's inbox.
+#[test]
+fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
+    let mut follower = SteppedFollower::start();
+    for index in 2..10 {
+        follower.follow(index, Bytes::new());
+        follower.persist();
+        follower.stepped.apply();
+    }
+    let applied = follower.stepped.machine().applied();
     assert!(applied.0 > 2);
     for index in 10..400 {
-        follow(&mut stepped, index);
+        follower.follow(index, Bytes::new());
     }
-    stepped.flushed(applied);
-    stepped.drive();
-    stepped.tick();
-    assert!(stepped.log_tasks().len() > 200);
+    follower.stepped.flushed(applied);
+    follower.stepped.drive();
+    follower.stepped.tick();
+    assert!(follower.stepped.log_tasks().len() > 200);
+}
+
+#[test]
+fn a_follower_queues_only_so_many_bytes_for_applying() {
+    const ENTRIES: usize = 24;
+    let value = vec![0; threads::apply_queue::CAPACITY_BYTES / ENTRIES];
+    let command = crate::machine::Command {
+        header: None,
+        body: Some(put("k", value).into()),
+    };
+    let data = Bytes::from(prost::Message::encode_to_vec(&command));
+    let mut follower = SteppedFollower::start();
+    let persisted = (2..).take(ENTRIES + 5).take_while(|index| {
+        follower.follow(*index, data.clone());
+        follower.persist()
+    });
+    // The last one is not committed yet.
+    assert_eq!(persisted.count(), ENTRIES + 1);
+    follower.stepped.apply();
+    follower.stepped.drive();
+    assert!(follower.persist(), "applying makes room");
+}
+
+#[test]
+fn the_outcome_of_a_snapshot_reaches_a_full_inbox() {
+    let (inbox, events) = inbox();
+    for _ in 0..proposer::INBOX_CAPACITY {
+        inbox.unreachable(2);
+    }
+    inbox.snapshot_sent(2, true);
+    let last = events.receiver.try_iter().last();
+    assert!(matches!(
+        last,
+        Some(DriveEvent::SnapshotSent { id: 2, ok: true })
+    ));
 }

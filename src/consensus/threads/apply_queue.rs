@@ -16,9 +16,13 @@ use super::queue::{Receiver, Sender, TryRecvError, bounded};
 use super::trim::Applied;
 use crate::machine::Machine;
 
-/// Batches waiting for the apply thread; how much they may hold together is
-/// bounded by the proposer's permits and, after a start, by the log's length.
+/// Batches waiting for the apply thread.
 const CAPACITY: usize = 256;
+
+/// Their entries' size at which the queue counts as full: a follower can receive
+/// faster than it applies. A full queue holds up heartbeats, so this is more than
+/// the 64 MB that a member's own clients can have under way.
+pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// The two ends of a queue that leads to `applier`.
 pub(super) fn apply_queue(applier: Applier) -> (ToApply, ApplyLoop) {
@@ -26,6 +30,7 @@ pub(super) fn apply_queue(applier: Applier) -> (ToApply, ApplyLoop) {
     let end = Arc::new(QueueEnd {
         applier: Mutex::new(applier),
         under_way: AtomicUsize::new(0),
+        under_way_bytes: AtomicUsize::new(0),
     });
     let to_apply = ToApply {
         batches: sender,
@@ -43,6 +48,7 @@ struct QueueEnd {
     applier: Mutex<Applier>,
     /// Batches sent and not applied yet.
     under_way: AtomicUsize,
+    under_way_bytes: AtomicUsize,
 }
 
 /// The drive loop's end.
@@ -54,11 +60,14 @@ pub(super) struct ToApply {
 impl ToApply {
     pub(super) fn is_full(&self) -> bool {
         self.batches.room() == 0
+            || self.end.under_way_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
     }
 
     /// Leaves a batch to the apply thread.
     pub(super) fn send(&self, batch: ApplyBatch) {
         self.end.under_way.fetch_add(1, Ordering::Relaxed);
+        let bytes = batch.work.bytes();
+        self.end.under_way_bytes.fetch_add(bytes, Ordering::Relaxed);
         // The apply thread ends only when it has failed, which the loop sees.
         let _ = self.batches.send(batch);
     }
@@ -127,10 +136,14 @@ impl ApplyLoop {
 
     /// Applies a batch and what is queued behind it, as one write.
     fn apply_queued(&self, first: ApplyBatch) -> Result<(), ApplyFailure> {
-        let mut taken = 0;
+        let (mut taken, mut bytes) = (0, 0);
         let batches = std::iter::once(first).chain(self.batches.try_iter());
-        let batches = batches.inspect(|_| taken += 1);
+        let batches = batches.inspect(|batch| {
+            taken += 1;
+            bytes += batch.work.bytes();
+        });
         self.end.applier.lock().apply_group(batches)?;
+        self.end.under_way_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.end.under_way.fetch_sub(taken, Ordering::Release);
         Ok(())
     }

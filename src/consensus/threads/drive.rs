@@ -228,7 +228,9 @@ impl<L: StoredLog> Drive<L> {
             }
             DriveEvent::Persisted { number, messages } => {
                 self.persisted(number, messages);
-                self.take_waiting();
+                // Even if more is being synced: commands forwarded by followers do
+                // not wait here, and can keep the log busy without a gap.
+                self.take_commands(false);
             }
             DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
             DriveEvent::Members(peers) => self.parts.transport.set_peers(&peers),
@@ -253,16 +255,21 @@ impl<L: StoredLog> Drive<L> {
     /// busy with a sync: then these stay where they are, and become one group
     /// with those that come until it is done. Answers whether there were any.
     fn take_waiting(&mut self) -> bool {
-        let DriveParts {
-            replica, shared, ..
-        } = &mut self.parts;
-        let readers = shared.waiting.readers.take(false);
-        let must_wait = replica.is_leader() && !replica.is_saved();
-        let proposals = shared.waiting.proposals.take(must_wait);
-        let has_any = !readers.is_empty() || !proposals.is_empty();
+        let replica = &mut self.parts.replica;
+        let readers = self.parts.shared.waiting.readers.take(false);
+        let has_readers = !readers.is_empty();
         replica.read(readers);
+        let must_wait = replica.is_leader() && !replica.is_saved();
+        self.take_commands(must_wait) || has_readers
+    }
+
+    /// Proposes the waiting commands, unless they `must_wait` for the end of a
+    /// sync. Returns whether it proposed any.
+    fn take_commands(&mut self, must_wait: bool) -> bool {
+        let proposals = self.parts.shared.waiting.proposals.take(must_wait);
+        let has_any = !proposals.is_empty();
         for proposal in proposals {
-            replica.propose(proposal);
+            self.parts.replica.propose(proposal);
         }
         has_any
     }
@@ -272,7 +279,7 @@ impl<L: StoredLog> Drive<L> {
     fn carry_out(&mut self) -> bool {
         loop {
             if self.parts.log_writer.room() < TASKS_PER_OUTPUT || self.parts.apply.is_full() {
-                return !self.parts.replica.has_output();
+                return false;
             }
             // Saves become durable in order: nothing may be left at the log writer.
             let replica = &self.parts.replica;

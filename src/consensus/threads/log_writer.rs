@@ -10,12 +10,14 @@
 //! Failpoints: `raft_before_save`, `raft_after_save` (see [`super`]).
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use fail::fail_point;
 use raft::eraftpb::Message;
 
 use super::drive::DriveEvent;
 use super::queue::{Receiver, Sender};
+use super::slow_sync::SyncLimits;
 use crate::consensus::log::{Append, Log, LogError};
 use crate::consensus::replica::Save;
 use crate::consensus::shared::SharedState;
@@ -52,6 +54,7 @@ pub(super) struct LogWriter {
 pub(super) struct Saver {
     pub(super) log: Arc<Log>,
     pub(super) unsafe_no_fsync: bool,
+    pub(super) limits: SyncLimits,
 }
 
 /// What will be written together, and who is told then.
@@ -138,9 +141,11 @@ impl Saver {
     }
 
     fn write(&self, append: Append, must_sync: bool) -> Result<(), LogError> {
+        let began = Instant::now();
         fail_point!("raft_before_save", |_| std::process::abort());
         if !append.is_empty() {
             self.log.write(append, must_sync && !self.unsafe_no_fsync)?;
+            self.limits.report(began.elapsed());
         }
         fail_point!("raft_after_save", |_| std::process::abort());
         Ok(())

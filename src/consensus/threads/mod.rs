@@ -21,6 +21,7 @@ mod apply_times;
 pub(super) mod drive;
 pub(super) mod log_writer;
 pub(super) mod queue;
+mod slow_sync;
 mod trim;
 pub(super) mod waiting;
 
@@ -43,6 +44,7 @@ use apply_queue::{ApplyLoop, apply_queue};
 use drive::{Drive, DriveEvent, DriveParts, Inbox, LocalReplica};
 use log_writer::{LogWriter, Saver, WriterTask};
 use queue::{Receiver, Sender, bounded};
+use slow_sync::SyncLimits;
 pub(super) use trim::Applied;
 use trim::Trimmer;
 
@@ -96,6 +98,7 @@ pub fn start(
     let saver = Saver {
         log: log.clone(),
         unsafe_no_fsync: settings.unsafe_no_fsync,
+        limits: SyncLimits::new(&settings),
     };
     let consensus = assembled.consensus.clone();
     let threads = Threads {

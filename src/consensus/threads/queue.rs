@@ -34,7 +34,7 @@ struct Queue<T> {
 }
 
 struct QueueState<T> {
-    /// At most `capacity`; none once the receiver is gone.
+    /// At most `capacity`, apart from forced ones; none once the receiver is gone.
     items: VecDeque<T>,
     senders: usize,
     has_receiver: bool,
@@ -82,23 +82,16 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Waits for room, but not for longer than `timeout`; whether it was taken.
-    pub(in crate::consensus) fn send_timeout(&self, item: T, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
-        let queue = &*self.0;
-        let mut state = queue.state.lock();
-        while state.has_receiver && state.items.len() >= queue.capacity {
-            if queue.has_room.wait_until(&mut state, deadline).timed_out() {
-                return false;
-            }
-        }
+    /// Adds an item even to a full queue. The caller bounds the number of such items.
+    pub(in crate::consensus) fn force_send(&self, item: T) -> Result<(), Disconnected> {
+        let mut state = self.0.state.lock();
         if !state.has_receiver {
-            return false;
+            return Err(Disconnected);
         }
         state.items.push_back(item);
         drop(state);
-        queue.has_items.notify_one();
-        true
+        self.0.has_items.notify_one();
+        Ok(())
     }
 
     pub(in crate::consensus) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
@@ -119,7 +112,9 @@ impl<T> Sender<T> {
     /// How many more items it takes at once. It can only grow while there is one
     /// sender.
     pub(in crate::consensus) fn room(&self) -> usize {
-        self.0.capacity - self.0.state.lock().items.len()
+        self.0
+            .capacity
+            .saturating_sub(self.0.state.lock().items.len())
     }
 }
 

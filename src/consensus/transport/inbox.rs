@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use raft::eraftpb::Message;
 use thiserror::Error;
@@ -19,9 +18,6 @@ pub(in crate::consensus) const MAX_MESSAGES: usize = 4096;
 /// And the bytes of their entries: a few dozen full appends. A drive loop that
 /// has not come round to them is behind, more would not help it.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-
-/// How long a report that must not be lost waits for room.
-const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// The message was not taken: too many wait already, or the loop has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -117,9 +113,8 @@ impl PeerInbox {
     /// Each `MsgSnapshot` must be answered by this, or raft sends that peer
     /// nothing more.
     pub fn snapshot_sent(&self, id: u64, ok: bool) {
-        // Worth a wait when the loop is behind. It fails when that has ended.
-        let sent = DriveEvent::SnapshotSent { id, ok };
-        let _ = self.events.send_timeout(sent, MAX_WAIT);
+        // There is one report per snapshot. It fails only when the loop has ended.
+        let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
     }
 
     /// The others say that this member has been removed.
