@@ -296,9 +296,16 @@ impl Consensus {
             return Ok(());
         }
         self.send(DriveEvent::TransferLeadership(to))?;
-        let leads = self.inner.shared.standing.leads(to);
+        let standing = &self.inner.shared.standing;
+        let leads = standing.wait_for_leader(|leader| leader == to);
         let leads = tokio::time::timeout(self.inner.request_timeout, leads);
         leads.await.map_err(|_| ProposeError::LeaderTransferTimeout)
+    }
+
+    /// Resolves when the leader known here is not `from`; 0 means no leader.
+    pub async fn leader_changed(&self, from: u64) {
+        let standing = &self.inner.shared.standing;
+        standing.wait_for_leader(|leader| leader != from).await;
     }
 
     /// How far another member is now, as the leader knows; `None` elsewhere and

@@ -72,15 +72,18 @@ pub struct Settings {
     pub min_ping_interval: Duration,
 }
 
+/// The least time that a member gets to answer a ping, as etcd's `--raft-read-timeout`.
+/// On a thin link a ping waits for seconds behind the entries already in the socket.
+const MIN_PEER_PING_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl Settings {
-    /// For the port between members: pings are not limited, and a member that
-    /// has gone silent is noticed after about two election timeouts.
+    /// For the port between members: pings are not limited.
     pub fn for_peers(election_timeout: Duration) -> Settings {
         Settings {
             from: "peer",
             max_concurrent_streams: PEER_STREAMS,
             ping_interval: Some(election_timeout),
-            ping_timeout: election_timeout,
+            ping_timeout: election_timeout.max(MIN_PEER_PING_TIMEOUT),
             min_ping_interval: Duration::ZERO,
         }
     }

@@ -138,6 +138,8 @@ impl LeaseTimes {
                     Ok(Err(status)) => return Err(status),
                     Ok(Ok(None)) | Err(_) => {}
                 },
+                // A call to a leader that has gone silent would hang for seconds.
+                () = self.consensus.leader_changed(consensus.leader) => {}
                 () = self.consensus.stopped() => return Err(status::STOPPED.into()),
             }
             if Instant::now() + RETRY >= deadline {

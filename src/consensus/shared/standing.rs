@@ -142,11 +142,11 @@ impl Standing {
         self.leading_term.load(Ordering::SeqCst)
     }
 
-    /// Resolves when `leader` leads, as far as known here. It may never.
-    pub(in crate::consensus) async fn leads(&self, leader: u64) {
+    /// Resolves when the leader known here, or 0 for none, `is_wanted`. It may never.
+    pub(in crate::consensus) async fn wait_for_leader(&self, is_wanted: impl Fn(u64) -> bool) {
         let mut receiver = self.leader_signal.subscribe();
         // The sender lives as long as `self`.
-        let _ = receiver.wait_for(|current| *current == leader).await;
+        let _ = receiver.wait_for(|current| is_wanted(*current)).await;
     }
 
     fn millis(&self, at: Instant) -> u64 {

@@ -3,8 +3,8 @@
 //! A call goes over the connection that raft's messages use, so it costs no
 //! handshake and fails at once when that peer is out of reach. Statuses of the
 //! peer come back as it gave them. Bounding how long a call may take is left
-//! to the caller; a peer that falls silent ends its calls about an election
-//! timeout later.
+//! to the caller; a peer that falls silent ends its calls only when a ping times
+//! out, after five seconds or more.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -30,6 +30,10 @@ use crate::proto::peer::{MembersRequest, VersionRequest, VersionResponse};
 
 /// How long one URL may take to answer a member that wants to join.
 const JOIN_LIMIT: Duration = Duration::from_secs(5);
+
+/// The largest response of a peer: as much as gRPC lets a client receive, since
+/// the keys of a lease are passed on to one.
+const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
 /// The other members. Cheap to clone.
 #[derive(Clone)]
@@ -115,7 +119,10 @@ impl Peers {
     }
 
     fn client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
-        self.group.remote(id).ok_or_else(|| no_member(id))?.client()
+        let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
+        Ok(remote
+            .client()?
+            .max_decoding_message_size(MAX_RESPONSE_BYTES))
     }
 }
 

@@ -47,9 +47,9 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::http::Url;
 use crate::http::dial::{self, Dialer};
 use crate::http::tls::ClientTls;
+use crate::http::{Url, listener};
 pub use calls::{Peers, members_of};
 pub(super) use inbox::Received;
 pub use inbox::{Full, PeerInbox};
@@ -137,7 +137,8 @@ impl PeerTransport {
             local_address: settings.local_address,
             connect_limit: settings.election_timeout,
             ping_interval: settings.election_timeout / 2,
-            ping_timeout: settings.election_timeout,
+            // Both ends of a connection wait equally long.
+            ping_timeout: listener::Settings::for_peers(settings.election_timeout).ping_timeout,
         });
         let local = Local {
             settings,

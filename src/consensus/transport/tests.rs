@@ -53,6 +53,8 @@ impl PeerCalls for Calls {
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         Ok(LeaseTimeToLiveResponse {
             id: request.id,
+            // More than tonic takes by default.
+            keys: vec![vec![b'k'; 1 << 20].into(); 5],
             ..LeaseTimeToLiveResponse::default()
         })
     }
@@ -540,7 +542,7 @@ async fn a_heartbeat_overtakes_appends() {
 }
 
 #[tokio::test]
-async fn a_silent_partition_is_noticed() {
+async fn a_silent_partition_is_noticed_but_not_too_early() {
     let (mut one, two) = (setup(1), setup(2).start());
     one.settings.election_timeout = Duration::from_millis(400);
     let mut one = one.start();
@@ -550,10 +552,10 @@ async fn a_silent_partition_is_noticed() {
     let began = Instant::now();
     proxy.is_stalled.store(true, Ordering::Relaxed);
     one.lost_connection(2).await;
+    // Not after one election timeout: on a thin link a ping takes longer than that.
     assert!(
-        began.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        began.elapsed()
+        began.elapsed() > Duration::from_secs(2),
+        "given up too early"
     );
     one.told_unreachable(2).await;
     proxy.is_stalled.store(false, Ordering::Relaxed);
