@@ -196,6 +196,10 @@ struct Followers {
 
 impl Followers {
     fn tell(&self, effects: &Effects) {
+        // First, or a watcher could catch up on an installed state that denies it.
+        if effects.permissions_changed {
+            rpc::end_denied(&self.hub, &self.published.permissions());
+        }
         if let Some(reloaded) = &effects.reloaded {
             let leases = reloaded.leases.iter().copied();
             self.lessor.reset(leases, Instant::now());
@@ -213,9 +217,6 @@ impl Followers {
             }
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
-        if effects.permissions_changed {
-            rpc::end_denied(&self.hub, &self.published.permissions());
-        }
         if !effects.events.is_empty() {
             self.hub.publish(&effects.events);
         }
