@@ -14,6 +14,8 @@
 //! | STELE_CRASH_FAILPOINT_ROUNDS | rounds for each failpoint | 2 |
 //! | STELE_CRASH_DELETIONS | rounds of killing during a large deletion ([`deletion`]) | 3 |
 //! | STELE_CRASH_DELETED_KEYS, STELE_CRASH_DELETED_BYTES | what such a deletion takes away, and the length of each value | 40000, 100 |
+//! | STELE_CRASH_FORCED_ROUNDS | rounds of killing after `--force-new-cluster` ([`members`]) | 2 |
+//! | STELE_CRASH_TRANSFER_ROUNDS | rounds of killing a member that receives a state | 5 |
 //! | STELE_CRASH_SEED | to choose the same requests and moments again (the threads' order is not repeatable) | by the clock |
 //! | STELE_CRASH_SUBJECT | `etcd`: run against real etcd, which tests the test | `stele` |
 
@@ -23,6 +25,7 @@
 mod deletion;
 mod history;
 mod load;
+mod members;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -97,6 +100,18 @@ async fn nothing_is_lost_between_log_and_reply() {
         }
     }
     trial.end(round);
+}
+
+/// Not a crash, but made with the same failpoints.
+#[cfg(feature = "failpoints")]
+#[tokio::test]
+async fn a_slow_disk_is_named_in_the_log() {
+    let delays = "raft_before_save=1*sleep(1100)";
+    let mut server =
+        Server::start(Settings::new(Program::Stele).variable("FAILPOINTS", delays)).await;
+    server.terminate().await;
+    let log = server.log_tail();
+    assert!(log.contains("slow fdatasync"), "{log}");
 }
 
 fn subject() -> Program {

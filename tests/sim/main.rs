@@ -8,7 +8,7 @@
 //! second run they do so as users whose rights change all the time. What
 //! clients were answered is checked against the one order of revisions
 //! ([`oracle`]). That the checks find something is tested by planting faults
-//! ([`Fault`]).
+//! ([`Fault`]). [`cases`] plays single sequences of events.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -24,6 +24,7 @@
 #![allow(unreachable_pub)]
 
 mod accounts;
+mod cases;
 mod clients;
 mod clock;
 mod disk;
@@ -67,12 +68,16 @@ pub enum Fault {
     SkipPermission,
 }
 
-/// Runs a seed. The time driver is never turned: real time ends nothing.
-fn run_seed(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_current_thread()
+/// A runtime whose time driver is never turned: real time ends nothing.
+fn idle_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
-        .unwrap();
+        .unwrap()
+}
+
+fn run_seed(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
+    let runtime = idle_runtime();
     let _entered = runtime.enter();
     run(seed, fault, is_traced)
 }

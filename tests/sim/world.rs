@@ -102,7 +102,8 @@ pub struct Outcome {
 
 /// Runs a seed to its end.
 pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
-    let mut world = World::new(seed, fault, is_traced);
+    let mut world = World::new(seed, None, fault, is_traced);
+    world.plan_clients_and_troubles();
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
@@ -118,7 +119,31 @@ pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, fault: Option<Fault>, is_traced: bool) -> World {
+    /// Members without clients or troubles, for a test that directs them itself.
+    pub fn calm(seed: u64, members: u64) -> World {
+        let mut world = World::new(seed, Some(members), None, false);
+        world.is_healed = true;
+        world
+    }
+
+    /// Handles events until `is_done`, for at most `limit` microseconds. Returns
+    /// whether it was done in time.
+    pub fn run_until(&mut self, limit: u64, mut is_done: impl FnMut(&World) -> bool) -> bool {
+        let deadline = self.now() + limit;
+        while !is_done(self) {
+            if self.now() > deadline {
+                return false;
+            }
+            let ((at, _), event) = self.events.pop_first().expect("clocks keep ticking");
+            self.around.clock.set(at);
+            self.handle(event);
+            assert_eq!(self.around.oracle.lock().violation, None);
+        }
+        true
+    }
+
+    /// Without a `count` of members the seed decides it.
+    fn new(seed: u64, count: Option<u64>, fault: Option<Fault>, is_traced: bool) -> World {
         let mut rng = StdRng::seed_from_u64(seed);
         let shm = std::path::Path::new("/dev/shm");
         let parent = if shm.is_dir() {
@@ -140,7 +165,7 @@ impl World {
             transfer_count: Arc::default(),
             fault,
         };
-        let count = [1, 3, 3, 3, 3, 3, 5, 5][rng.random_range(0..8)];
+        let count = count.unwrap_or_else(|| [1, 3, 3, 3, 3, 3, 5, 5][rng.random_range(0..8)]);
         let mut traffic = Traffic {
             has_compactions: rng.random(),
             has_many_leases: rng.random(),
@@ -185,27 +210,30 @@ impl World {
         for id in 1..=count {
             world.add_host(id, &members, members::Start::NewCluster);
         }
-        let host_count = world.hosts.len();
+        world
+    }
+
+    fn plan_clients_and_troubles(&mut self) {
+        let host_count = self.hosts.len();
         for client in 0..4 {
-            let host = world.rng.random_range(0..host_count);
+            let host = self.rng.random_range(0..host_count);
             let user = [ROOT, USERS[0], USERS[1], USERS[0]][client as usize];
-            world.clients.push(Client::new(client + 1, host, user));
-            world.plan(SECOND, Event::Client(client as usize));
+            self.clients.push(Client::new(client + 1, host, user));
+            self.plan(SECOND, Event::Client(client as usize));
         }
-        if world.traffic.has_accounts {
-            let number = world.clients.len();
-            world.clients.push(Client::new(number as u64 + 1, 0, ROOT));
-            world.administrator = Some(number);
-            world.plan(SECOND, Event::Client(number));
+        if self.traffic.has_accounts {
+            let number = self.clients.len();
+            self.clients.push(Client::new(number as u64 + 1, 0, ROOT));
+            self.administrator = Some(number);
+            self.plan(SECOND, Event::Client(number));
         }
         for watch in 0..2 {
-            let host = world.rng.random_range(0..host_count);
-            world.watches.push(Watch::new(host, watch == 0));
-            world.plan(SECOND, Event::Watch(watch));
+            let host = self.rng.random_range(0..host_count);
+            self.watches.push(Watch::new(host, watch == 0));
+            self.plan(SECOND, Event::Watch(watch));
         }
-        world.plan(2 * SECOND, Event::Trouble(Trouble::Next));
-        world.plan(TROUBLED, Event::Heal);
-        world
+        self.plan(2 * SECOND, Event::Trouble(Trouble::Next));
+        self.plan(TROUBLED, Event::Heal);
     }
 
     /// A new member; it may know more than itself.

@@ -1,0 +1,159 @@
+//! Sequences of events that random runs rarely produce, played step by step.
+//!
+//! The seed still decides who leads and how long each message and sync takes.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use stele::consensus::ProposeError;
+use stele::machine::command::{MemberChange, MemberChangeKind, Origin, Request};
+use stele::proto::etcdserverpb::PutRequest;
+
+use super::clock::{MILLISECOND, SECOND};
+use super::host::Life;
+use super::idle_runtime;
+use super::world::{World, member};
+
+const SEEDS: u64 = 4;
+
+/// Simulated time that is enough for several elections.
+const PATIENCE: u64 = 10 * SECOND;
+
+/// etcd issue 22652: the leader of two removes itself and sees a single voter,
+/// for which raft confirms a read without asking anybody.
+#[test]
+fn a_leader_that_removed_itself_answers_no_stale_read() {
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    for seed in 0..SEEDS {
+        let (mut world, old) = led(seed, 2);
+        let new = 1 - old;
+        let (old_id, new_id) = (world.hosts[old].id, world.hosts[new].id);
+        // In half of the runs it applies its removal only while the read waits.
+        let applies_late = seed % 2 == 1;
+        life(&mut world, old).is_apply_planned = applies_late;
+        // With a slow clock it does not notice that its quorum is gone.
+        world.hosts[old].tick *= 10;
+        let removal = MemberChange {
+            kind: MemberChangeKind::Remove.into(),
+            member: Some(member(old_id)),
+            ..MemberChange::default()
+        };
+        let _removing = Call::propose(&mut world, old, removal);
+        let published = life(&mut world, new).stepped.machine().published();
+        assert!(world.run_until(PATIENCE, |_| published.is_removed(old_id)));
+        world.network.block(old_id, new_id);
+        world.network.block(new_id, old_id);
+        assert!(world.run_until(PATIENCE, |world| world.leader() == Some(new)));
+        let mut write = Call::put(&mut world, new);
+        assert_eq!(write.wait(&mut world), Some(Ok(())));
+
+        let consensus = life(&mut world, old).consensus.clone();
+        assert_eq!(consensus.status().is_leader, applies_late, "seed {seed}");
+        let mut read = Call::begin(
+            &mut world,
+            old,
+            async move { consensus.read_barrier().await },
+        );
+        life(&mut world, old).is_apply_planned = false;
+        world.settle(old);
+        assert_ne!(read.wait(&mut world), Some(Ok(())), "seed {seed}");
+        assert!(life(&mut world, old).stepped.is_removed());
+    }
+}
+
+/// Expired leases are revoked by the leader's own commands, too.
+#[test]
+fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
+    const MAX_SYNC: u64 = 300 * MILLISECOND;
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    for seed in 0..SEEDS {
+        let (mut world, leader) = led(seed, 3);
+        world.hosts[leader].max_sync = MAX_SYNC;
+        let forward = |world: &mut World| {
+            let mut write = Call::put(world, (leader + 1) % 3);
+            assert_eq!(write.wait(world), Some(Ok(())));
+        };
+        forward(&mut world);
+        let mut own = Call::put(&mut world, leader);
+        // The running sync, the one queued behind it, and its own.
+        let deadline = world.now() + 3 * MAX_SYNC + 50 * MILLISECOND;
+        while own.poll().is_none() && world.now() < deadline {
+            forward(&mut world);
+        }
+        assert_eq!(own.poll(), Some(Ok(())), "seed {seed}");
+    }
+}
+
+/// An idle cluster, and the position of its leader.
+fn led(seed: u64, members: u64) -> (World, usize) {
+    let mut world = World::calm(seed, members);
+    assert!(world.run_until(PATIENCE, |world| world.leader().is_some()));
+    world.run_until(SECOND, |_| false);
+    // A removed member keeps running, so that it can be asked.
+    for at in 0..world.hosts.len() {
+        life(&mut world, at).is_leaving = true;
+    }
+    let leader = world.leader().expect("nothing disturbs it");
+    (world, leader)
+}
+
+fn life(world: &mut World, at: usize) -> &mut Life {
+    world.hosts[at].life.as_mut().expect("the member runs")
+}
+
+type Response = Result<(), ProposeError>;
+
+/// A request to one member.
+struct Call {
+    future: Pin<Box<dyn Future<Output = Response>>>,
+    response: Option<Response>,
+}
+
+impl Call {
+    fn begin(
+        world: &mut World,
+        at: usize,
+        future: impl Future<Output = Response> + 'static,
+    ) -> Call {
+        let mut call = Call {
+            future: Box::pin(future),
+            response: None,
+        };
+        call.poll();
+        world.settle(at);
+        call
+    }
+
+    fn propose(world: &mut World, at: usize, request: impl Request + 'static) -> Call {
+        let consensus = life(world, at).consensus.clone();
+        let future = async move { consensus.propose(Origin::Member, request).await.map(drop) };
+        Call::begin(world, at, future)
+    }
+
+    fn put(world: &mut World, at: usize) -> Call {
+        let request = PutRequest {
+            key: "key".into(),
+            // The oracle tells writes apart by their values.
+            value: format!("{at}-{}", world.now()).into(),
+            ..PutRequest::default()
+        };
+        Call::propose(world, at, request)
+    }
+
+    fn poll(&mut self) -> Option<Response> {
+        let mut context = Context::from_waker(Waker::noop());
+        if self.response.is_none()
+            && let Poll::Ready(response) = self.future.as_mut().poll(&mut context)
+        {
+            self.response = Some(response);
+        }
+        self.response
+    }
+
+    fn wait(&mut self, world: &mut World) -> Option<Response> {
+        world.run_until(PATIENCE, |_| self.poll().is_some());
+        self.response
+    }
+}
