@@ -63,7 +63,7 @@ prerequisites: ## install missing compilers and build RocksDB, once
 
 .PHONY: test
 test: prerequisites ## every Rust test: no network, no etcd
-	STELE_ROBUSTNESS=short $(cargo) test $(cargo_flags) $(test_features)
+	$(cargo) test $(cargo_flags) $(test_features)
 
 .PHONY: reference
 reference: ## etcdctl and grpcurl, in reference/ of the target directory; installs Go if needed
@@ -113,8 +113,13 @@ etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, 
 
 .PHONY: robustness
 robustness: prerequisites ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
-	STELE_ROBUSTNESS=1 STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
-	    $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --nocapture --test-threads 1
+	STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
+	    $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --ignored --nocapture --test-threads 1
+
+.PHONY: robustness-short
+robustness-short: prerequisites ## six of those trials, in about two minutes
+	STELE_ROBUSTNESS=short $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --ignored --test-threads 1 \
+	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
 
 .PHONY: bench
 bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes

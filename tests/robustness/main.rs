@@ -6,13 +6,16 @@
 //! event is compared with one order of all revisions ([`check`]).
 //! [`scenarios`] are etcd's known faults, by their issue numbers.
 //!
+//! Trials take minutes, so `cargo test` ignores them and runs only the tests of the
+//! checks. `make robustness` runs them.
+//!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_ROBUSTNESS | run at all; `short`: less than a minute, without the scenarios, changes of membership and jumps of clocks | unset: only the tests of the checks |
+//! | STELE_ROBUSTNESS | `short`: fewer random faults, and no changes of membership or jumps of clocks among them | unset |
 //! | STELE_ROBUSTNESS_ROUNDS | faults drawn at random | 8, short: 5 |
 //! | STELE_ROBUSTNESS_SEED | to draw the same again (the processes' timing is not repeatable) | by the clock |
 //! | STELE_ROBUSTNESS_FAULT | draw only this one, by its name in [`fault::Fault`] | all |
-//! | STELE_ROBUSTNESS_LOSSES | how often the leader is killed, paused and cut off in turn, with 64 clients and an election timeout of a second unless the last rows say otherwise | 0 |
+//! | STELE_ROBUSTNESS_LOSSES | how often the leader is killed, paused and cut off in turn, with 64 clients and an election timeout of a second unless the last rows say otherwise | 4 |
 //! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), which tests the test | `stele` |
 //! | STELE_ROBUSTNESS_MEMBERS | members of a cluster | 3 |
 //! | STELE_ROBUSTNESS_CLIENTS | clients at a time | 8 |
@@ -45,13 +48,13 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 
 use self::cluster::Layout;
 use self::fault::Fault;
 use self::load::Orders;
 use self::support::process::Program;
-use self::support::settings::{is_set, random, seed, setting};
+use self::support::settings::{random, seed, setting};
 use self::trial::{Plan, Recovery, Trial};
 
 /// After so many faults a new cluster is begun, so that a check stays short
@@ -62,10 +65,9 @@ const ROUNDS_PER_CLUSTER: u64 = 8;
 static TURN: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn random_faults() {
-    let Some(_turn) = begin().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let rounds: u64 = setting("STELE_ROBUSTNESS_ROUNDS", if is_short() { 5 } else { 8 });
     let first = seed("STELE_ROBUSTNESS_SEED");
     let mut recoveries = Vec::new();
@@ -81,6 +83,7 @@ async fn random_faults() {
 /// What is promised of a cluster that loses its leader again and again: nothing
 /// acknowledged is lost, no read is stale. How long it takes is printed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn losses_of_the_leader() {
     const KINDS: [Fault; 4] = [
         Fault::KillLeader,
@@ -88,14 +91,8 @@ async fn losses_of_the_leader() {
         Fault::LoseLeader,
         Fault::CutLeader,
     ];
-    let losses: usize = setting("STELE_ROBUSTNESS_LOSSES", 0);
-    if losses == 0 {
-        eprintln!("skipped: STELE_ROBUSTNESS_LOSSES is not set");
-        return;
-    }
-    let Some(_turn) = begin().await else {
-        return;
-    };
+    let losses = setting("STELE_ROBUSTNESS_LOSSES", KINDS.len());
+    let _turn = TURN.lock().await;
     let seeds = seed("STELE_ROBUSTNESS_SEED")..;
     let kinds: Vec<Fault> = KINDS.into_iter().cycle().take(losses).collect();
     let mut recoveries = Vec::new();
@@ -122,15 +119,12 @@ async fn losses_of_the_leader() {
 
 /// The whole trial itself: reads without a round of ReadIndex are found out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn stale_reads_are_found() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = plan(seed("STELE_ROBUSTNESS_SEED"));
-    if plan.layout.members < 3 {
-        eprintln!("skipped: nobody is left behind in so small a cluster");
-        return;
-    }
+    // In a smaller cluster no member is left behind.
+    plan.layout.members = plan.layout.members.max(3);
     plan.orders.reads = 0.6;
     plan.orders.is_sabotaged = true;
     let mut trial = Trial::start(plan).await;
@@ -139,27 +133,9 @@ async fn stale_reads_are_found() {
     assert!(reason.contains("had been seen before"), "{reason}");
 }
 
-/// Whether the run is to take less than a minute.
+/// Whether the random faults are to take less than a minute.
 fn is_short() -> bool {
     setting("STELE_ROBUSTNESS", String::new()) == "short"
-}
-
-/// Waits for its turn, if processes are to be started at all.
-async fn begin() -> Option<MutexGuard<'static, ()>> {
-    if !is_set("STELE_ROBUSTNESS") {
-        eprintln!("skipped: STELE_ROBUSTNESS is not set (run `make robustness`)");
-        return None;
-    }
-    Some(TURN.lock().await)
-}
-
-/// The same for what a short run leaves out.
-async fn begin_scenario() -> Option<MutexGuard<'static, ()>> {
-    if is_short() {
-        eprintln!("skipped: STELE_ROBUSTNESS=short is without scenarios");
-        return None;
-    }
-    begin().await
 }
 
 /// A trial whose plan and faults follow from its seed.

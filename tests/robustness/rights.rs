@@ -34,7 +34,7 @@ use crate::proxy::Mode;
 use crate::support::client::channel;
 use crate::support::read_back;
 use crate::support::settings::{random, seed};
-use crate::{begin_scenario, plan};
+use crate::{TURN, plan};
 
 const ROOT: &str = "root";
 const USERS: [&str; 3] = ["ann", "ben", "cid"];
@@ -50,10 +50,9 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn rights_hold_from_their_acknowledgement_on() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let seed = seed("STELE_ROBUSTNESS_SEED");
     println!("rights: STELE_ROBUSTNESS_SEED={seed}");
     let mut random = random(seed);

@@ -28,7 +28,7 @@ use crate::support::process::Program;
 use crate::support::read_back;
 use crate::support::settings::{random, seed};
 use crate::trial::{Plan, Trial};
-use crate::{begin_scenario, plan};
+use crate::{TURN, plan};
 
 /// Snapshots after so many entries, and entries that stay: a member that was
 /// away for a moment gets a snapshot.
@@ -54,10 +54,9 @@ fn drawn_plan(name: &str) -> Plan {
 /// revisions and keys differed from the others' ever after. Shown by members
 /// that disagree at the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_13766_members_agree_after_crashes_under_load() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("13766");
     plan.orders.pause = Duration::from_millis(4);
     plan.orders.reads = 0.1;
@@ -67,10 +66,9 @@ async fn issue_13766_members_agree_after_crashes_under_load() {
 /// A cluster of one answered before its log was synced, so that a crash lost
 /// what it had acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_14370_a_single_member_keeps_what_it_acknowledged() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("14370");
     plan.layout.members = 1;
     plan.orders.pause = Duration::from_millis(4);
@@ -81,10 +79,9 @@ async fn issue_14370_a_single_member_keeps_what_it_acknowledged() {
 /// it, so it named a revision whose events came later. Shown by many requests
 /// for progress while events flow and watchers fall behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15220_progress_is_never_ahead_of_events() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("15220");
     plan.watchers = 18;
     plan.progress_requests = Duration::from_millis(7);
@@ -96,10 +93,9 @@ async fn issue_15220_progress_is_never_ahead_of_events() {
 /// were sent once more what they had been sent before. Shown by watchers that
 /// stay with a member which is cut off for longer than its log reaches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15271_watches_do_not_travel_back_in_time() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("15271");
     plan.layout.snapshot = TINY_SNAPSHOTS;
     let faults = [
@@ -114,10 +110,9 @@ async fn issue_15271_watches_do_not_travel_back_in_time() {
 /// A cache of read transactions was used by a member that had just saved a
 /// snapshot or had just joined, and events were sent twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_17247_no_event_comes_twice_around_snapshots() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("17247");
     plan.layout.snapshot = TINY_SNAPSHOTS;
     let faults = [
@@ -132,10 +127,9 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
 /// a watch may begin there; it got everything but the deletion (18089), or
 /// missed it when it began while the compaction ran (19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let plan = drawn_plan("18089");
     let mut cluster = Cluster::start(plan.layout).await;
     for round in 0..4 {
@@ -165,10 +159,9 @@ async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
 /// was gone and the store began again below it, so that revisions were used a
 /// second time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_17780_the_revision_never_falls() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let plan = drawn_plan("17780");
     let mut random = random(plan.orders.seed);
     let mut cluster = Cluster::start(plan.layout).await;
@@ -199,10 +192,9 @@ async fn issue_17780_the_revision_never_falls() {
 /// when it got a snapshot, or when progress was asked for, the watch was told
 /// of revisions below the first it had asked for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("20221");
     plan.layout.snapshot = TINY_SNAPSHOTS;
     let mut trial = Trial::start(plan).await;
@@ -225,10 +217,9 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
 /// after a pause, a late answer to the old round passed for one to the new, and
 /// a linearizable read showed the past.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20418_pauses_make_no_read_stale() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("20418");
     plan.orders.reads = 0.7;
     let faults = [
@@ -245,10 +236,9 @@ async fn issue_20418_pauses_make_no_read_stale() {
 /// A read index that was taken before a change of leader was answered after
 /// it, so that a read showed what the old leader had known.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("21375");
     plan.orders.reads = 0.7;
     let faults = [
@@ -266,10 +256,9 @@ async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
 /// leader when it went on, and revoked leases that clients had renewed at the
 /// new leader meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15247_an_old_leader_ends_no_lease() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("15247");
     plan.orders.leases = 0.6;
     let mut trial = Trial::start(plan).await;
@@ -290,10 +279,9 @@ async fn issue_15247_an_old_leader_ends_no_lease() {
 /// A renewal that had found its lease waited, and succeeded after the lease
 /// had been revoked. Shown by renewals right after revokes, at any member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20615_nobody_renews_a_revoked_lease() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("20615");
     plan.orders.reads = 0.0;
     plan.orders.leases = 0.95;
@@ -312,15 +300,12 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
 /// once was the same member of another cluster of the same name. It is named by
 /// an alarm, and does not start if it is to compare first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a cluster under faults takes long: make robustness"]
 async fn a_member_with_other_data_is_found_out() {
-    let Some(_turn) = begin_scenario().await else {
-        return;
-    };
+    let _turn = TURN.lock().await;
     let mut plan = drawn_plan("other data");
-    if plan.layout.members < 3 {
-        eprintln!("skipped: there is no majority to compare with");
-        return;
-    }
+    // The others must be a majority.
+    plan.layout.members = plan.layout.members.max(3);
     let check = "--corrupt-check-time=1s".to_owned();
     plan.layout.arguments.push(check);
     let mut cluster = Cluster::start(plan.layout).await;
