@@ -104,8 +104,9 @@ impl Passwords {
         self.run(move || {
             // Not text, or no hash: nobody's password.
             let hash = std::str::from_utf8(&hash).unwrap_or_default();
-            let is_same = Passwords::check_length(&password).is_ok()
-                && bcrypt::verify(password.as_bytes(), hash).unwrap_or(false);
+            // Older etcd hashed the first 72 bytes of a longer password, and etcd
+            // still accepts such a login. `bcrypt::verify` ignores the rest too.
+            let is_same = bcrypt::verify(password.as_bytes(), hash).unwrap_or(false);
             is_same && is_real
         })
         .await
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_password_is_refused() {
+    async fn a_long_password_can_log_in_but_cannot_be_set() {
         let passwords = Passwords::new(4);
         let longest = "x".repeat(MAX_PASSWORD_BYTES);
         let hash = passwords.hash(text(&longest)).await.unwrap().into_bytes();
@@ -172,7 +173,9 @@ mod tests {
                 .unwrap()
         );
         let longer = longest + "x";
-        assert!(!passwords.verify(text(&longer), Some(hash)).await.unwrap());
+        let wrong = text(&format!("{}yx", &longer[2..]));
+        assert!(!passwords.verify(wrong, Some(hash.clone())).await.unwrap());
+        assert!(passwords.verify(text(&longer), Some(hash)).await.unwrap());
         assert_eq!(
             passwords.hash(text(&longer)).await,
             Err(PasswordError::TooLong)
