@@ -111,17 +111,13 @@ impl<Decode: Message + Name + Default> tonic::codec::Decoder for Decoder<Decode>
     }
 }
 
-/// What prost says of a field that comes as it is not declared.
-const MISFIT: &str = "invalid wire type";
-
+/// prost's errors have no public kind, so every failure gets a second try without the
+/// fields of a wrong wire type.
 fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
     let error = match M::decode(encoded.clone()) {
         Ok(message) => return Ok(message),
         Err(error) => error,
     };
-    if !error.to_string().contains(MISFIT) {
-        return Err(error);
-    }
     let Some(fitting) = misfits::without(&M::full_name(), &encoded) else {
         return Err(error);
     };

@@ -22,7 +22,7 @@ use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::Stream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::audit::MethodAuditor;
 use super::caller::{Call, Caller};
@@ -171,10 +171,6 @@ async fn next_request(
 
 /// The status that ends the stream when no request can be read any more.
 fn receive_failure(error: Status) -> Status {
-    if error.code() == Code::Cancelled {
-        tracing::debug!(%error, "watch stream was cancelled by its client");
-        return status::WATCH_CANCELED.into();
-    }
     tracing::debug!(%error, "failed to receive a watch request");
     metrics::NETWORK_SERVER_STREAM_FAILURES_TOTAL
         .with_label_values(&["receive", "watch"])
