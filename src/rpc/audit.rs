@@ -6,14 +6,17 @@
 //! to [`crate::logging`]. A method that is not logged costs a look at an option.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use tonic::{Code, Status};
 
 use super::authorizer::Authorizer;
 use super::caller::Caller;
+use super::contenders;
 use super::status::code_name;
 use crate::logging::{AuditClass, AuditLog, timestamp};
 use crate::proto::authpb::Permission;
@@ -93,8 +96,7 @@ impl MethodAuditor {
         let mut subject = Subject::default();
         describe(message, &mut subject);
         let log = &self.auditor.log;
-        let is_chosen =
-            |(_, key, range_end): &(&str, &[u8], &[u8])| log.has_keys_in(key, range_end);
+        let is_chosen = |(_, key, range_end): &KeyUse<'_>| log.has_keys_in(key, range_end);
         if log.asks_for_keys() && !subject.keys.is_empty() && !subject.keys.iter().any(is_chosen) {
             return None;
         }
@@ -191,12 +193,12 @@ struct KeyRange {
     range_end: String,
 }
 
-impl From<(&'static str, &[u8], &[u8])> for KeyRange {
-    fn from((access, key, range_end): (&'static str, &[u8], &[u8])) -> KeyRange {
+impl From<KeyUse<'_>> for KeyRange {
+    fn from((access, key, range_end): KeyUse<'_>) -> KeyRange {
         KeyRange {
             access,
-            key: text(key),
-            range_end: text(range_end),
+            key: text(&key),
+            range_end: text(&range_end),
         }
     }
 }
@@ -213,23 +215,36 @@ fn text(key: &[u8]) -> String {
     text
 }
 
+/// The access as the log names it, the key and the range end.
+type KeyUse<'a> = (&'static str, Cow<'a, [u8]>, Cow<'a, [u8]>);
+
 /// What may be told of a request.
 #[derive(Default)]
 struct Subject<'a> {
-    /// What happens to them, or is granted: in the words of the log.
-    keys: Vec<(&'static str, &'a [u8], &'a [u8])>,
+    keys: Vec<KeyUse<'a>>,
     account: Option<&'a str>,
     role: Option<&'a str>,
     id: Option<u64>,
 }
 
 impl<'a> Subject<'a> {
+    fn uses(&mut self, access: &'static str, key: &'a [u8], range_end: &'a [u8]) {
+        self.keys.push((access, key.into(), range_end.into()));
+    }
+
+    /// The keys of a lock or an election begin with `name/`.
+    fn uses_keys_below(&mut self, access: &'static str, name: &Bytes) {
+        let (key, range_end) = contenders::range(name);
+        self.keys
+            .push((access, Cow::Owned(key.into()), Cow::Owned(range_end.into())));
+    }
+
     fn reads(&mut self, key: &'a [u8], range_end: &'a [u8]) {
-        self.keys.push(("read", key, range_end));
+        self.uses("read", key, range_end);
     }
 
     fn writes(&mut self, key: &'a [u8], range_end: &'a [u8]) {
-        self.keys.push(("write", key, range_end));
+        self.uses("write", key, range_end);
     }
 
     fn grants(&mut self, permission: &'a Permission) {
@@ -239,8 +254,7 @@ impl<'a> Subject<'a> {
             Ok(PermissionType::Readwrite) => "readwrite",
             Err(_) => "unknown",
         };
-        self.keys
-            .push((access, &permission.key, &permission.range_end));
+        self.uses(access, &permission.key, &permission.range_end);
     }
 
     fn txn(&mut self, txn: &'a TxnRequest) {
@@ -276,11 +290,10 @@ fn describe<'a>(message: &'a dyn Any, subject: &mut Subject<'a>) {
         DeleteRangeRequest(range) => subject.writes(&range.key, &range.range_end);
         TxnRequest(txn) => subject.txn(txn);
         WatchCreateRequest(watch) => subject.reads(&watch.key, &watch.range_end);
-        // Their own keys are below the name.
-        LockRequest(lock) => subject.writes(&lock.name, b"");
+        LockRequest(lock) => subject.uses_keys_below("write", &lock.name);
         UnlockRequest(unlock) => subject.writes(&unlock.key, b"");
-        CampaignRequest(campaign) => subject.writes(&campaign.name, b"");
-        LeaderRequest(election) => subject.reads(&election.name, b"");
+        CampaignRequest(campaign) => subject.uses_keys_below("write", &campaign.name);
+        LeaderRequest(election) => subject.uses_keys_below("read", &election.name);
         ProclaimRequest(proclaim) => if let Some(leader) = &proclaim.leader {
             subject.writes(&leader.key, b"");
         };
@@ -316,7 +329,7 @@ fn describe<'a>(message: &'a dyn Any, subject: &mut Subject<'a>) {
         };
         AuthRoleRevokePermissionRequest(revoke) => {
             subject.role = Some(&revoke.role);
-            subject.keys.push(("none", &revoke.key, &revoke.range_end));
+            subject.uses("none", &revoke.key, &revoke.range_end);
         };
     }
 }

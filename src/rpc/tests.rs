@@ -563,7 +563,7 @@ async fn calls_are_logged_without_values_and_passwords() {
             compresses: false,
         },
         classes: vec![AuditClass::Write, AuditClass::Read, AuditClass::Auth],
-        prefixes: vec![b"a".to_vec()],
+        prefixes: vec![b"a".to_vec(), b"locks/db/".to_vec()],
     });
     let fixture = Fixture::with_audit_log(&[member(1, false)], Some(Arc::new(log.unwrap())));
     let secret = "hidden";
@@ -608,6 +608,12 @@ async fn calls_are_logged_without_values_and_passwords() {
     };
     auth.authenticate(login).await.unwrap_err();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap_err();
+    let request = LockRequest {
+        name: "locks/db".into(),
+        lease: 0,
+    };
+    let mut locks = LockClient::new(fixture.services.clone());
+    locks.lock(request).await.unwrap();
     // The calls' records go before their answers, the lines follow.
     let expected = [
         r#""user":null,"method":"etcdserverpb.KV/Put","keys":[{"access":"write","key":"a"}],"revision":2,"code":"OK"}"#,
@@ -617,9 +623,11 @@ async fn calls_are_logged_without_values_and_passwords() {
         r#""user":null,"method":"etcdserverpb.Auth/RoleGrantPermission","keys":[{"access":"readwrite","key":"a","range_end":"\u0000"}],"role":"reader","code":"FailedPrecondition"}"#,
         r#""user":null,"method":"etcdserverpb.Auth/Authenticate","account":"ann","code":"FailedPrecondition"}"#,
         r#""user":null,"method":"etcdserverpb.Auth/AuthEnable","code":"FailedPrecondition"}"#,
+        r#""user":null,"method":"v3lockpb.Lock/Lock","keys":[{"access":"write","key":"locks/db/","range_end":"locks/db0"}],"revision":4,"code":"OK"}"#,
     ];
     let mut text = String::new();
-    while text.lines().count() < expected.len() {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while text.lines().count() < expected.len() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
         text = std::fs::read_to_string(&path).unwrap();
     }
