@@ -1,9 +1,10 @@
 //! `Maintenance.Snapshot`: the store as etcd's database, piece by piece (MNT-24).
 //!
-//! One snapshot is made at a time; whoever asks meanwhile waits for its turn. All of
-//! it is of one revision, and writes go on. It ends with its client, with the
-//! server, and when the client takes nothing for a while, since others may wait.
+//! A few snapshots are made at a time; further callers wait for a turn. Each is of one
+//! revision, and writes go on. It ends with its client, with the server, and when the
+//! client is too slow (see [`Patience`]).
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,6 +29,15 @@ const PIECES_AHEAD: usize = 16;
 /// How long a client may take nothing at all.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
+/// Time that a client earns with each piece. This makes the lowest pace 1 MiB/s.
+const TIME_PER_PIECE: Duration = Duration::from_millis(31);
+
+const TOO_SLOW: &str = "stele: the snapshot was read too slowly; try again, without pauses \
+                        of 60 s and at 1 MiB/s or more";
+
+/// Snapshots at a time. Each takes a thread and tens of megabytes.
+const TURNS: usize = 3;
+
 /// Makes snapshots.
 pub(super) struct Snapshots {
     store: Store,
@@ -45,7 +55,7 @@ impl Snapshots {
     pub(super) fn new(store: Store, shutdown: CancellationToken) -> Snapshots {
         Snapshots {
             store,
-            turn: Arc::new(Semaphore::new(1)),
+            turn: Arc::new(Semaphore::new(TURNS)),
             shutdown,
         }
     }
@@ -57,9 +67,14 @@ impl Snapshots {
             () = self.shutdown.cancelled() => return Err(status::STOPPED.into()),
         };
         let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
-        let (answers, stream) = mpsc::channel(PIECES_AHEAD);
+        let (answers, stream) = mpsc::channel(PIECES_AHEAD + 1);
+        // Reserved, or a stream that fails with a full queue would end with OK.
+        let failure = answers.clone().try_reserve_owned();
+        let failure = failure.expect("the queue is empty");
         let client = Client {
             answers,
+            patience: Patience::new(),
+            turn: Arc::clone(&self.turn),
             shutdown: self.shutdown.clone(),
             runtime: Handle::current(),
         };
@@ -67,7 +82,9 @@ impl Snapshots {
         // A thread of its own, which the runtime does not wait for when it stops.
         let work = move || {
             let _turn = turn;
-            send(&store, &client);
+            if let Err(status) = send(&store, &client) {
+                failure.send(Err(status));
+            }
         };
         let thread = thread::Builder::new().name("stele-snapshot".into());
         match thread.spawn(work) {
@@ -80,7 +97,7 @@ impl Snapshots {
     }
 }
 
-fn send(store: &Store, client: &Client) {
+fn send(store: &Store, client: &Client) -> Result<(), Status> {
     let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
     let mut pace = Pace::new();
     let go_on = || {
@@ -96,14 +113,20 @@ fn send(store: &Store, client: &Client) {
     };
     let seconds = timer.stop_and_record();
     match sent {
-        Ok(()) => info!(seconds, "the snapshot is sent"),
+        Ok(()) => {
+            info!(seconds, "the snapshot is sent");
+            Ok(())
+        }
         Err(SaveError::GivenUp) => {
             info!(seconds, "the snapshot was given up");
-            client.fail(status::STOPPED.into());
+            Err(match client.is_gone() {
+                true => status::STOPPED.into(),
+                false => Status::unavailable(TOO_SLOW),
+            })
         }
         Err(error) => {
             warn!(%error, "the snapshot has failed");
-            client.fail(Status::internal(error.to_string()));
+            Err(Status::internal(error.to_string()))
         }
     }
 }
@@ -111,6 +134,8 @@ fn send(store: &Store, client: &Client) {
 /// Who gets a snapshot, from the thread that makes it.
 struct Client {
     answers: mpsc::Sender<Answer>,
+    patience: Patience,
+    turn: Arc<Semaphore>,
     shutdown: CancellationToken,
     runtime: Handle,
 }
@@ -128,25 +153,42 @@ impl Client {
             blob: piece.bytes,
             version: STORAGE_VERSION.to_owned(),
         };
-        let answer = match self.answers.try_send(Ok(answer)) {
-            Ok(()) => return true,
-            Err(mpsc::error::TrySendError::Closed(_)) => return false,
-            Err(mpsc::error::TrySendError::Full(answer)) => answer,
+        let (began, limit) = (Instant::now(), self.patience.left.get());
+        let is_sent = match self.answers.try_send(Ok(answer)) {
+            Ok(()) => true,
+            Err(mpsc::error::TrySendError::Closed(_)) => false,
+            Err(mpsc::error::TrySendError::Full(answer)) => self.runtime.block_on(async {
+                tokio::select! {
+                    sent = self.answers.send_timeout(answer, limit) => sent.is_ok(),
+                    () = self.shutdown.cancelled() => false,
+                }
+            }),
         };
-        self.runtime.block_on(async {
-            tokio::select! {
-                sent = self.answers.send_timeout(answer, STALL_LIMIT) => sent.is_ok(),
-                () = self.shutdown.cancelled() => false,
-            }
-        })
+        let has_free_turn = self.turn.available_permits() > 0;
+        self.patience.count_piece(began.elapsed(), has_free_turn);
+        is_sent
+    }
+}
+
+/// How long a client may take for the next piece. While a turn is free, that is
+/// [`STALL_LIMIT`]. Otherwise it shrinks as the client falls behind the lowest pace.
+struct Patience {
+    left: Cell<Duration>,
+}
+
+impl Patience {
+    fn new() -> Patience {
+        Patience {
+            left: Cell::new(STALL_LIMIT),
+        }
     }
 
-    /// Ends the stream with an error, if there is still somebody to hear of it.
-    fn fail(&self, status: Status) {
-        /// Some room comes free within this, or the client has stalled.
-        const LIMIT: Duration = Duration::from_secs(1);
-        let sending = self.answers.send_timeout(Err(status), LIMIT);
-        let _ = self.runtime.block_on(sending);
+    fn count_piece(&self, waited: Duration, has_free_turn: bool) {
+        let left = self.left.get().saturating_sub(waited) + TIME_PER_PIECE;
+        self.left.set(match has_free_turn {
+            true => STALL_LIMIT,
+            false => left.min(STALL_LIMIT),
+        });
     }
 }
 
@@ -173,5 +215,44 @@ impl Pace {
             thread::sleep(worked / 2);
             self.working_since = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_stream::StreamExt as _;
+
+    use super::*;
+    use crate::rpc::tests::filled_store;
+
+    #[test]
+    fn a_slow_client_runs_out_of_time_only_while_all_turns_are_taken() {
+        let lasts = |waited: Duration, has_free_turn| {
+            let patience = Patience::new();
+            (0..10_000).all(|_| {
+                patience.count_piece(waited, has_free_turn);
+                patience.left.get() >= waited
+            })
+        };
+        assert!(lasts(STALL_LIMIT / 2, true));
+        assert!(lasts(TIME_PER_PIECE, false));
+        assert!(!lasts(2 * TIME_PER_PIECE, false));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_snapshot_that_is_cut_short_with_a_full_queue_ends_with_an_error() {
+        let (_dir, store) = filled_store(10, 100_000);
+        let shutdown = CancellationToken::new();
+        let snapshots = Snapshots::new(store, shutdown.clone());
+        let answers = snapshots.begin().await.unwrap().into_inner();
+        while !answers.is_closed() {
+            if answers.capacity() == 0 {
+                shutdown.cancel();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let mut answers: Vec<Answer> = Answers::new(answers).collect().await;
+        let failure = answers.pop().unwrap().unwrap_err();
+        assert_eq!(failure.message(), status::STOPPED.text);
     }
 }
