@@ -178,7 +178,7 @@ impl Principal {
 
     /// Whether what was allowed still is, as far as users and roles have not
     /// changed. To be asked before anything that was read goes out (GEN-25).
-    pub fn confirm(&self) -> Result<(), Refusal> {
+    pub(super) fn confirm(&self) -> Result<(), Denied> {
         let Some(Known {
             identity: Some(identity),
             published,
@@ -190,7 +190,7 @@ impl Principal {
         if identity.auth_revision == published.permissions().revision() {
             Ok(())
         } else {
-            Err(status::AUTH_OLD_REVISION)
+            Err(Denied::OldRevision)
         }
     }
 }

@@ -12,16 +12,15 @@ use tonic::Status;
 
 use super::authorizer::{Authorizer, Principal};
 use super::caller::{Call, Caller};
+use super::guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 use super::header::HeaderSource;
 use super::late::Listed;
 use super::pages::{End, Page, Pages};
 use super::quota::{self, Quota};
 use super::reader::Reader;
 use super::room::{Held, Room};
-use super::status::{self, Refusal};
 use super::timing::{RequestKind, Timer};
-use super::{steps, validate};
-use crate::auth::Access;
+use super::{status, steps, validate};
 use crate::consensus::Consensus;
 use crate::machine::txn;
 use crate::mvcc::Store;
@@ -75,14 +74,8 @@ impl KvService {
         }
         validate::range(&message)?;
         let timer = Timer::request(RequestKind::Range);
-        if !message.serializable {
-            self.consensus.read_barrier().await?;
-            steps::done("leader confirmed");
-        }
-        let principal = self.admit_range(&caller, &message).await?;
-        let read = self.reader.range(message).await;
-        steps::done("read");
-        principal.confirm()?;
+        let read = |request| self.reader.range(request);
+        let (read, _) = self.guarded(&caller, message, read).await?;
         let reply = read?;
         timer.succeed();
         Ok(reply)
@@ -94,11 +87,8 @@ impl KvService {
     ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Status> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
-        if !message.serializable {
-            self.consensus.read_barrier().await?;
-            steps::done("leader confirmed");
-        }
-        let principal = self.admit_range(&caller, &message).await?;
+        // The stream reads later, and confirms the principal for each chunk.
+        let (message, principal) = self.guarded(&caller, message, std::future::ready).await?;
         let target_bytes = self.limits.max_request_bytes;
         // One chunk waits while the next is read.
         let (sender, receiver) = mpsc::channel(1);
@@ -168,15 +158,8 @@ impl KvService {
         validate::txn(&message, self.limits.max_txn_ops)?;
         let mut reply = if txn::is_read_only(&message) {
             let timer = Timer::request(RequestKind::ReadonlyTxn);
-            if !txn::is_serializable(&message) {
-                self.consensus.read_barrier().await?;
-                steps::done("leader confirmed");
-            }
-            let principal = self.authorizer.recognise(&caller).await?;
-            principal.check(|check| check.txn(&message))?;
-            let read = self.reader.txn(message).await;
-            steps::done("read");
-            principal.confirm()?;
+            let read = |request| self.reader.txn(request);
+            let (read, _) = self.guarded(&caller, message, read).await?;
             let reply = read?;
             timer.succeed();
             reply
@@ -211,14 +194,13 @@ impl KvService {
         Ok(reply)
     }
 
-    async fn admit_range(
+    fn guarded<R: ReadRequest, Reading: Future>(
         &self,
         caller: &Caller,
-        request: &RangeRequest,
-    ) -> Result<Principal, Refusal> {
-        let principal = self.authorizer.recognise(caller).await?;
-        principal.check(|check| check.keys(Access::Read, &request.key, &request.range_end))?;
-        Ok(principal)
+        request: R,
+        read: impl FnOnce(R) -> Reading,
+    ) -> impl Future<Output = Result<(Reading::Output, Principal), ReadRefusal>> {
+        guarded_read(&self.consensus, &self.authorizer, caller, request, read)
     }
 }
 

@@ -1,12 +1,12 @@
 //! How a member answers a client.
 //!
 //! Stands for the services of `rpc`, and does what they do with the same handles:
-//! who asks and may (the real [`Authorizer`]), propose, read barrier, store, lessor.
+//! the real [`Authorizer`], consensus, store, lessor. Reads go through
+//! the real [`guarded_read`].
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stele::auth::{Access, Denied};
 use stele::consensus::{Consensus, ProposeError};
 use stele::lease::{Lessor, Renewal};
 use stele::machine::command::{AuthChange, Login, Origin};
@@ -16,7 +16,7 @@ use stele::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
 };
-use stele::rpc::{Authorizer, Caller};
+use stele::rpc::{Authorizer, Caller, ReadRefusal, guarded_read};
 
 use super::Fault;
 use super::clients::{Answer, Asking, Op};
@@ -46,9 +46,13 @@ impl From<ProposeError> for Failure {
     }
 }
 
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Failure {
-        Failure::Propose(ProposeError::Rejected(denied.into()))
+impl From<ReadRefusal> for Failure {
+    fn from(refusal: ReadRefusal) -> Failure {
+        match refusal {
+            ReadRefusal::Barrier(error) => error.into(),
+            ReadRefusal::Token(_) => Failure::UnknownToken,
+            ReadRefusal::Denied(denied) => ProposeError::Rejected(denied.into()).into(),
+        }
     }
 }
 
@@ -59,17 +63,16 @@ impl Edge {
         Ok(self.consensus.propose(origin, request).await?)
     }
 
-    /// As `rpc` reads a range: permissions are looked at after the barrier, and
-    /// must still be the same when the answer is there.
-    async fn get(&self, request: &RangeRequest, is_barred: bool) -> Result<Answer, Failure> {
-        if is_barred {
-            self.consensus.read_barrier().await?;
-        }
-        let principal = self.authorizer.recognise(&self.caller).await;
-        let principal = principal.map_err(|_| Failure::UnknownToken)?;
-        principal.check(|check| check.keys(Access::Read, &request.key, b""))?;
-        let read = self.store.range(request);
-        principal.confirm().map_err(|_| Denied::OldRevision)?;
+    async fn get(&self, request: RangeRequest) -> Result<Answer, Failure> {
+        let read = |request| std::future::ready(self.store.range(&request));
+        let (read, _) = guarded_read(
+            &self.consensus,
+            &self.authorizer,
+            &self.caller,
+            request,
+            read,
+        )
+        .await?;
         Ok(match read {
             Ok(found) => Answer::Read(found.revision, found.kvs.into_iter().next()),
             Err(ReadError::Storage(error)) => panic!("{error}"),
@@ -178,8 +181,11 @@ impl Op {
             } => {
                 let is_trusting =
                     edge.fault == Some(Fault::ReadWithoutIndex) && consensus.status().is_leader;
-                let is_barred = !is_serializable && !is_trusting;
-                edge.get(&range(key, revision), is_barred).await
+                let request = RangeRequest {
+                    serializable: is_serializable || is_trusting,
+                    ..range(key, revision)
+                };
+                edge.get(request).await
             }
             Op::Grant { id, ttl } => {
                 let reply = edge.propose(LeaseGrantRequest { ttl, id }).await?;

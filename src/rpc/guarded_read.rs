@@ -1,0 +1,98 @@
+//! The steps around every read of keys, in their order (GEN-25): read barrier,
+//! permission check, read, confirmation.
+//!
+//! The KV service and the simulation both call [`guarded_read`], so the simulation
+//! tests the order that clients get. The caller supplies the read itself.
+
+use tonic::Status;
+
+use super::authorizer::{Authorizer, Principal};
+use super::caller::Caller;
+use super::status::Refusal;
+use super::steps;
+use crate::auth::{Access, Check, Denied};
+use crate::consensus::{Consensus, ProposeError};
+use crate::machine::txn;
+use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
+
+/// Runs `read` on a state that is recent enough, if the caller has the permission.
+/// Also returns the principal, which a stream confirms again for each message.
+pub async fn guarded_read<R: ReadRequest, Reading: Future>(
+    consensus: &Consensus,
+    authorizer: &Authorizer,
+    caller: &Caller,
+    request: R,
+    read: impl FnOnce(R) -> Reading,
+) -> Result<(Reading::Output, Principal), ReadRefusal> {
+    if !request.is_serializable() {
+        consensus
+            .read_barrier()
+            .await
+            .map_err(ReadRefusal::Barrier)?;
+        steps::done("leader confirmed");
+    }
+    // After the barrier, so that every acknowledged change of permissions counts.
+    let principal = authorizer
+        .recognise(caller)
+        .await
+        .map_err(ReadRefusal::Token)?;
+    principal.check(|check| request.check(check))?;
+    let outcome = read(request).await;
+    steps::done("read");
+    // The read may have seen a value that was written after the permission was revoked.
+    principal.confirm()?;
+    Ok((outcome, principal))
+}
+
+/// A request that only reads keys.
+pub trait ReadRequest {
+    /// Whether the read skips the barrier.
+    fn is_serializable(&self) -> bool;
+
+    /// Requires the permission for every key that it may read.
+    fn check(&self, check: &Check<'_>) -> Result<(), Denied>;
+}
+
+impl ReadRequest for RangeRequest {
+    fn is_serializable(&self) -> bool {
+        self.serializable
+    }
+
+    fn check(&self, check: &Check<'_>) -> Result<(), Denied> {
+        check.keys(Access::Read, &self.key, &self.range_end)
+    }
+}
+
+impl ReadRequest for TxnRequest {
+    fn is_serializable(&self) -> bool {
+        txn::is_serializable(self)
+    }
+
+    fn check(&self, check: &Check<'_>) -> Result<(), Denied> {
+        check.txn(self)
+    }
+}
+
+/// The step of [`guarded_read`] that failed.
+#[derive(Debug)]
+pub enum ReadRefusal {
+    Barrier(ProposeError),
+    Token(Refusal),
+    Denied(Denied),
+}
+
+impl From<Denied> for ReadRefusal {
+    fn from(denied: Denied) -> ReadRefusal {
+        ReadRefusal::Denied(denied)
+    }
+}
+
+impl From<ReadRefusal> for Status {
+    fn from(refusal: ReadRefusal) -> Status {
+        match refusal {
+            ReadRefusal::Barrier(error) => error.into(),
+            ReadRefusal::Token(refusal) => refusal.into(),
+            ReadRefusal::Denied(denied) => denied.into(),
+        }
+    }
+}
