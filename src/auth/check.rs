@@ -8,6 +8,7 @@
 //! callers: the machine asks when it applies, the edge when it reads.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -96,11 +97,32 @@ impl Check<'_> {
 
     /// What hangs on a lease; nothing if there is none (AUT-41, AUT-42).
     pub fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
+        self.key_set(access, |from| {
+            let keys = (self.leases)(id);
+            Ok(keys.and_then(|keys| keys.range::<[u8], _>((Included(from), Unbounded)).next()))
+        })
+    }
+
+    /// Requires access to every key of a sorted set. `seek` returns the first key of
+    /// the set at or after the given one. It is called once for each of the user's
+    /// ranges that contains a key, and once more, however large the set is.
+    pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
+        &self,
+        access: Access,
+        mut seek: impl FnMut(&[u8]) -> Result<Option<K>, E>,
+    ) -> Result<(), E> {
         if self.root().is_ok() {
             return Ok(());
         }
-        let mut keys = (self.leases)(id).into_iter().flatten();
-        keys.try_for_each(|key| self.keys(access, key, b""))
+        let user = self.user.and_then(|name| self.permissions.user(name));
+        let mut next: Option<&[u8]> = Some(b"");
+        while let Some(from) = next
+            && let Some(key) = seek(from)?
+        {
+            self.keys(access, key.as_ref(), b"")?;
+            next = user.and_then(|user| user.next_forbidden(access, key.as_ref()));
+        }
+        Ok(())
     }
 
     /// With a lease, the keys that would end together with this one must be the
@@ -145,6 +167,53 @@ impl Check<'_> {
             Some(Op::RequestTxn(nested)) => self.txn(nested),
             // Does nothing, and is refused as malformed.
             None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::auth::permission::UserPermissions;
+    use crate::proto::authpb::{Permission, Role};
+
+    proptest! {
+        /// An end of one zero byte is open, and an empty end means a single key.
+        #[test]
+        fn a_set_is_judged_like_its_keys_with_one_seek_for_each_range(
+            ranges in vec((vec(0..3_u8, 1..3), vec(0..4_u8, 0..3)), 0..5),
+            keys in btree_set(vec(0..3_u8, 1..4), 0..8),
+        ) {
+            let mut role = Role::default();
+            for (key, end) in ranges {
+                if end.is_empty() || end == [0] || key < end {
+                    let (key, range_end) = (key.into(), end.into());
+                    role.key_permission.push(Permission { key, range_end, perm_type: 0 });
+                }
+            }
+            let user = UserPermissions::unite(&["reader".to_owned()], |_| Some(&role));
+            let permissions = Permissions {
+                is_enabled: true,
+                revision: 1,
+                users: [("ann".into(), user.into())].into(),
+            };
+            let check = Check {
+                permissions: &permissions,
+                user: Some("ann"),
+                auth_revision: 1,
+                leases: no_leases(),
+            };
+            let mut seeks = 0;
+            let verdict = check.key_set(Access::Read, |from| {
+                seeks += 1;
+                Ok(keys.range(from.to_vec()..).next())
+            });
+            let expected = keys.iter().try_for_each(|key| check.keys(Access::Read, key, b""));
+            prop_assert_eq!(verdict, expected);
+            prop_assert!(seeks <= role.key_permission.len() + 1);
         }
     }
 }

@@ -112,11 +112,22 @@ impl UserPermissions {
     /// Whether all of the range may be accessed. `range_end` is as on the wire:
     /// empty for the one key, a single zero byte for all keys from `key` on.
     pub fn permits(&self, access: Access, key: &[u8], range_end: &[u8]) -> bool {
-        let ranges = match access {
+        self.is_root() || self.ranges(access).cover(key, range_end)
+    }
+
+    /// For a permitted `key`, the next key that is not permitted. `None`: there is none.
+    pub(super) fn next_forbidden(&self, access: Access, key: &[u8]) -> Option<&[u8]> {
+        match &self.ranges(access).last_starting_by(key)?.end {
+            End::Before(end) if !self.is_root() => Some(end),
+            End::Before(_) | End::Open => None,
+        }
+    }
+
+    fn ranges(&self, access: Access) -> &Ranges {
+        match access {
             Access::Read => &self.reads,
             Access::Write => &self.writes,
-        };
-        self.is_root() || ranges.cover(key, range_end)
+        }
     }
 }
 
@@ -172,11 +183,16 @@ impl Ranges {
         Ranges(united)
     }
 
+    /// The only range that can contain `key`.
+    fn last_starting_by(&self, key: &[u8]) -> Option<&Range> {
+        let after = self.0.partition_point(|range| *range.start <= *key);
+        self.0[..after].last()
+    }
+
     /// Whether all of a range lies in one of these. A range that ends before it
     /// begins is empty, and is taken for its first key, as etcd does.
     fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let after = self.0.partition_point(|range| *range.start <= *key);
-        let Some(range) = self.0[..after].last() else {
+        let Some(range) = self.last_starting_by(key) else {
             return false;
         };
         let End::Before(end) = &range.end else {

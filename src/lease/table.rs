@@ -19,7 +19,7 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::storage::{Column, Engine, Lookup, MetaRows, StorageError, keys};
+use crate::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
 
 /// LEA-2: the longest TTL that can be granted, about 285 years.
 pub const MAX_TTL_SECONDS: i64 = 9_000_000_000;
@@ -270,6 +270,20 @@ pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageErro
         .collect())
 }
 
+/// The first of the [`attached_keys`] at or after `from`.
+pub fn next_attached_key(
+    engine: &Engine,
+    id: i64,
+    from: &[u8],
+) -> Result<Option<Vec<u8>>, StorageError> {
+    let prefix = attach_row(id, b"");
+    let end = keys::prefix_end(&prefix).expect("it begins with letters");
+    let generation = engine.generation();
+    let mut rows = generation.rows(Column::Meta, Bounds::until(end));
+    rows.seek(&attach_row(id, from));
+    Ok(rows.row()?.map(|(row, _)| row[prefix.len()..].to_vec()))
+}
+
 fn lease_row(id: i64) -> Vec<u8> {
     [LEASE_PREFIX, &id.to_be_bytes()].concat()
 }
@@ -387,6 +401,9 @@ mod tests {
         assert_eq!(listed.keys(-5), Some(&BTreeSet::new()));
         let expected = [key("\u{0}/\u{ff}"), key("a"), key("b")];
         assert_eq!(attached_keys(&engine, -5).unwrap(), expected);
+        let next = |id, from| next_attached_key(&engine, id, from).unwrap();
+        assert_eq!(next(-5, b"a"), Some(b"a".to_vec()));
+        assert_eq!((next(-5, b"c"), next(1, b"a")), (None, None));
         assert_eq!(attached_keys(&engine, 1).unwrap(), Vec::<Bytes>::new());
         let mut rows = Rows::default();
         for key in &expected {

@@ -159,11 +159,16 @@ impl Principal {
         })
     }
 
+    /// Whether the caller is root, or authentication is off.
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.require(Right::Root).is_ok()
+    }
+
     /// Refuses what the caller may not.
-    pub fn check(
+    pub(super) fn check<E>(
         &self,
-        check: impl FnOnce(&Check<'_>) -> Result<(), Denied>,
-    ) -> Result<(), Denied> {
+        check: impl FnOnce(&Check<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let Some(known) = &self.0 else {
             return Ok(());
         };
@@ -174,6 +179,20 @@ impl Principal {
             auth_revision: identity.map_or(0, |identity| identity.auth_revision),
             leases: no_leases(),
         })
+    }
+
+    /// Fails if users or roles have changed during the call. Unlike
+    /// [`Principal::confirm`] it accepts a JWT from before the last change, as etcd
+    /// does for leases (`checkLeaseRenew` in etcdserver/v3_server.go).
+    pub(super) fn confirm_unchanged(&self) -> Result<(), Denied> {
+        match &self.0 {
+            Some(known)
+                if known.permissions.revision() != known.published.permissions().revision() =>
+            {
+                Err(Denied::OldRevision)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether what was allowed still is, as far as users and roles have not

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::blocking::in_turn;
 use super::header::HeaderSource;
-use super::{run_blocking, status};
 use crate::metrics;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::HashKvResponse;
@@ -64,52 +64,5 @@ impl Hashing {
     ) -> Result<T, Status> {
         let store = self.store.clone();
         in_turn(&self.turn, move || work(&store)).await
-    }
-}
-
-/// The turn lasts until the work has ended, also when nobody waits for it any more.
-async fn in_turn<T: Send + 'static>(
-    turn: &Arc<Semaphore>,
-    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    let turn = turn.clone().acquire_owned().await;
-    let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
-    run_blocking(move || {
-        let _turn = turn;
-        work()
-    })
-    .await
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::sync_channel;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn who_asks_waits_for_the_work_of_those_who_are_gone() {
-        let turn = Arc::new(Semaphore::new(1));
-        let (end, has_ended) = sync_channel::<()>(1);
-        let long = in_turn(&turn, move || {
-            // Until the other side is dropped.
-            let _ = has_ended.recv();
-            Ok(())
-        });
-        // Its caller waits no longer than for the beginning.
-        assert!(poll_once(long).await.is_none());
-        let mut next = Box::pin(in_turn(&turn, || Ok(7)));
-        assert!(poll_once(&mut next).await.is_none());
-        assert_eq!(turn.available_permits(), 0);
-        drop(end);
-        assert_eq!(next.await.unwrap(), 7);
-    }
-
-    async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            output = future => Some(output),
-            () = std::future::ready(()) => None,
-        }
     }
 }

@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
 use super::authorizer::{Authorizer, Principal, Right};
+use super::blocking::{in_turn, run_blocking};
 use super::caller::{Call, Caller};
 use super::header::HeaderSource;
 use super::lease_time::LeaseTimes;
 use super::quota::{self, Quota};
-use super::run_blocking;
 use super::timing::{RequestKind, Timer};
 use crate::auth::Access;
 use crate::consensus::Consensus;
@@ -34,6 +35,9 @@ pub(super) struct LeaseService {
     pub(super) header: HeaderSource,
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
+    /// For `LeaseLeases`, whose work grows with the number of leases. Renewals never
+    /// wait for these.
+    pub(super) list_turns: Arc<Semaphore>,
 }
 
 impl LeaseService {
@@ -94,9 +98,7 @@ impl LeaseService {
     ) -> Result<LeaseKeepAliveResponse, Status> {
         // Before the renewal (LEA-20).
         let header = self.header.header(self.store.revision());
-        let principal = self.authorizer.recognise(caller).await?;
-        self.check_keys(&principal, Access::Write, vec![id]).await?;
-        principal.confirm()?;
+        self.check_lease(caller, Access::Write, id).await?;
         let ttl = self.times.renew(id).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl })
     }
@@ -106,13 +108,14 @@ impl LeaseService {
         call: Call<LeaseTimeToLiveRequest>,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let Call { caller, message } = call;
-        let principal = self.authorizer.recognise(&caller).await?;
-        if message.keys {
-            let id = vec![message.id];
-            self.check_keys(&principal, Access::Read, id).await?;
-        }
+        let principal = match message.keys {
+            true => Some(self.check_lease(&caller, Access::Read, message.id).await?),
+            false => None,
+        };
         let answer = self.times.time_to_live(message).await;
-        principal.confirm()?;
+        if let Some(principal) = principal {
+            principal.confirm_unchanged()?;
+        }
         let mut response = answer?;
         self.fill(&mut response.header);
         Ok(response)
@@ -122,11 +125,16 @@ impl LeaseService {
         &self,
         call: Call<LeaseLeasesRequest>,
     ) -> Result<LeaseLeasesResponse, Status> {
-        let ids = self.lessor.list();
-        let principal = self.authorizer.recognise(&call.caller).await?;
-        self.check_keys(&principal, Access::Read, ids.clone())
-            .await?;
-        principal.confirm()?;
+        let principal = self.recognise(&call.caller).await?;
+        let (lessor, engine) = (self.lessor.clone(), self.engine.clone());
+        let listing = in_turn(&self.list_turns, move || {
+            let ids = lessor.list();
+            if !principal.is_unrestricted() {
+                check_keys(&engine, &principal, Access::Read, &ids)?;
+            }
+            Ok(ids)
+        });
+        let ids = listing.await?;
         let mut response = LeaseLeasesResponse {
             header: None,
             leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
@@ -135,34 +143,52 @@ impl LeaseService {
         Ok(response)
     }
 
-    /// Refuses who may not use everything that hangs on these leases (AUT-41,
-    /// AUT-42).
-    async fn check_keys(
+    /// Requires access to every key attached to a lease.
+    async fn check_lease(
         &self,
-        principal: &Principal,
+        caller: &Caller,
         access: Access,
-        leases: Vec<i64>,
-    ) -> Result<(), Status> {
-        principal.require(Right::User)?;
-        if principal.require(Right::Root).is_ok() {
-            return Ok(());
+        id: i64,
+    ) -> Result<Principal, Status> {
+        let principal = self.recognise(caller).await?;
+        if principal.is_unrestricted() {
+            return Ok(principal);
         }
-        // A key may just have been attached through another member.
-        self.consensus.read_barrier().await?;
         let engine = self.engine.clone();
-        let keys = run_blocking(move || {
-            let keys = leases.iter().map(|&id| table::attached_keys(&engine, id));
-            Ok(keys.collect::<Result<Vec<_>, _>>()?)
-        });
-        let keys = keys.await?;
-        principal.check(|check| {
-            let mut keys = keys.iter().flatten();
-            keys.try_for_each(|key| check.keys(access, key, b""))
-        })?;
-        Ok(())
+        run_blocking(move || check_keys(&engine, &principal, access, &[id]).map(|()| principal))
+            .await
+    }
+
+    /// Requires a login. If keys must be checked for this user, passes a read barrier:
+    /// a key may just have been attached through another member.
+    async fn recognise(&self, caller: &Caller) -> Result<Principal, Status> {
+        let principal = self.authorizer.recognise(caller).await?;
+        principal.require(Right::User)?;
+        if principal.is_unrestricted() {
+            return Ok(principal);
+        }
+        self.consensus.read_barrier().await?;
+        if self.authorizer.has_changed_since(&principal) {
+            return Ok(self.authorizer.recognise(caller).await?);
+        }
+        Ok(principal)
     }
 
     fn fill(&self, header: &mut Option<ResponseHeader>) {
         self.header.fill(header, self.store.revision());
     }
+}
+
+/// Requires access to every key attached to these leases (AUT-41, AUT-42).
+fn check_keys(
+    engine: &Engine,
+    principal: &Principal,
+    access: Access,
+    leases: &[i64],
+) -> Result<(), Status> {
+    for &id in leases {
+        let seek = |from: &[u8]| table::next_attached_key(engine, id, from).map_err(Status::from);
+        principal.check(|check| check.key_set(access, seek))?;
+    }
+    Ok(principal.confirm_unchanged()?)
 }

@@ -22,10 +22,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::{run_blocking, status};
+use super::blocking::in_turn;
+use super::room::max_readers;
+use super::status;
 use crate::consensus::{Consensus, Peers, ProposeError};
 use crate::lease::lessor::Renewal;
 use crate::lease::{Lessor, table};
@@ -42,6 +45,8 @@ pub(super) struct LeaseTimes {
     engine: Arc<Engine>,
     peers: Peers,
     request_timeout: Duration,
+    /// For reading all keys of a lease.
+    key_turns: Arc<Semaphore>,
 }
 
 /// This member does not lead, or does so no more.
@@ -68,6 +73,7 @@ impl LeaseTimes {
             engine,
             peers,
             request_timeout,
+            key_turns: Arc::new(Semaphore::new(max_readers())),
         }
     }
 
@@ -129,8 +135,15 @@ impl LeaseTimes {
                 if consensus.leader == 0 {
                     return Ok(None);
                 }
-                // A leader out of reach, or one that is no leader any more.
-                Ok(there(consensus.leader).await.ok())
+                match there(consensus.leader).await {
+                    Ok(answer) => Ok(Some(answer)),
+                    Err(status) if is_too_large(&status) => Err(status),
+                    Err(status) => {
+                        // It is out of reach, or does not lead any more.
+                        tracing::debug!(%status, "the leader did not answer a lease request");
+                        Ok(None)
+                    }
+                }
             };
             tokio::select! {
                 answer = tokio::time::timeout_at(deadline, attempt) => match answer {
@@ -228,7 +241,9 @@ impl LeaseTimes {
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {
                 let engine = self.engine.clone();
-                let keys = run_blocking(move || Ok(table::attached_keys(&engine, id)?));
+                let keys = in_turn(&self.key_turns, move || {
+                    Ok(table::attached_keys(&engine, id)?)
+                });
                 response.keys = keys.await?;
             }
         }
@@ -256,4 +271,10 @@ impl LeaseTimes {
             Err(NotLeading)
         }
     }
+}
+
+/// Whether the response exceeds the receiver's or the sender's limit. A retry would
+/// only make the leader read it again.
+fn is_too_large(status: &Status) -> bool {
+    matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
 }

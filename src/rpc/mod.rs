@@ -13,6 +13,7 @@ mod api;
 mod audit;
 mod auth;
 mod authorizer;
+mod blocking;
 mod caller;
 mod cluster;
 mod contenders;
@@ -47,8 +48,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 use crate::auth::{Passwords, Tokens};
 use crate::consensus::{Consensus, Peers};
@@ -285,6 +286,7 @@ impl Shared {
             header: self.header.clone(),
             quota: self.quota.clone(),
             authorizer: self.authorizer.clone(),
+            list_turns: Arc::new(Semaphore::new(max_readers())),
         });
         let contenders = Arc::new(Contenders {
             kv: kv.clone(),
@@ -345,23 +347,5 @@ impl Shared {
             published: self.handles.published,
             header: self.header,
         })
-    }
-}
-
-/// Runs a long read off the runtime's own threads.
-async fn run_blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    run_blocking_on(&Handle::current(), read).await
-}
-
-async fn run_blocking_on<T: Send + 'static>(
-    runtime: &Handle,
-    read: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    match runtime.spawn_blocking(read).await {
-        Ok(result) => result,
-        // It panicked, or the runtime is going away.
-        Err(_) => Err(status::STOPPED.into()),
     }
 }

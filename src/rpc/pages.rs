@@ -9,8 +9,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 
+use super::blocking::run_blocking;
 use super::room::Room;
-use super::{run_blocking, status};
+use super::status;
 use crate::mvcc::{RangeResult, ReadError, Reads as _, Store, View};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::blocking::run_blocking;
 use super::header::HeaderSource;
 use super::late::Listed;
 use super::room::{Held, Reserved, Room};
+use super::status;
 use super::timing::Timer;
-use super::{run_blocking, status};
 use crate::machine::txn;
 use crate::mvcc::{Progress, RangeResult, ReadError, Store, Unread};
 use crate::proto::codec::MAX_MESSAGE_BYTES;

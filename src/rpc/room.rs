@@ -15,8 +15,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tonic::{Response, Status};
 
+use super::blocking::run_blocking_on;
 use super::pieces::{Listing, Pieces};
-use super::{run_blocking_on, status};
+use super::status;
 use crate::http::Share;
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 
