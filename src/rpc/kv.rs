@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::authorizer::{Authorizer, Principal};
+use super::blocking::run_blocking;
 use super::caller::{Call, Caller};
 use super::guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 use super::header::HeaderSource;
@@ -18,7 +19,7 @@ use super::late::Listed;
 use super::pages::{End, Page, Pages};
 use super::quota::{self, Quota};
 use super::reader::Reader;
-use super::room::{Held, Room};
+use super::room::{Held, Measured, Room};
 use super::timing::{RequestKind, Timer};
 use super::{status, steps, validate};
 use crate::consensus::Consensus;
@@ -84,7 +85,7 @@ impl KvService {
     pub(super) async fn range_stream(
         &self,
         call: Call<RangeRequest>,
-    ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Status> {
+    ) -> Result<Held<ReceiverStream<Result<RangeStreamResponse, Status>>>, Status> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
         // The stream reads later, and confirms the principal for each chunk.
@@ -99,25 +100,15 @@ impl KvService {
             room: Arc::clone(&self.reader.room),
             sender,
         };
-        let share = if message.sort_target() == SortTarget::Key {
-            let pages = Pages::open(self.store.clone(), message)?;
-            let (pages, first) = pages.read_first(FIRST_CHUNK_KEYS).await?;
-            let held_bytes = target_bytes.saturating_mul(HELD_CHUNKS);
-            let share = match first.end {
-                Some(_) => None,
-                None => Some(self.reader.room.share(held_bytes).await?),
-            };
-            tokio::spawn(stream.send_all(pages, first));
-            share
+        let held = if message.sort_target() == SortTarget::Key {
+            let begin = || StreamStart::read(self.store.clone(), message.clone(), target_bytes);
+            let start = self.reader.room.hold_or_repeat(begin).await?;
+            start.map(|start| tokio::spawn(stream.send_all(start.pages, start.first)))
         } else {
             let whole = self.reader.range(message).await?.whole().await?;
-            tokio::spawn(stream.send_sorted(whole));
-            None
+            whole.map(|whole| tokio::spawn(stream.send_sorted(whole)))
         };
-        Ok(ReceiverStream::new(receiver).map(move |chunk| {
-            let _until_it_ends = &share;
-            chunk
-        }))
+        Ok(held.map(|_sending| ReceiverStream::new(receiver)))
     }
 
     pub(super) async fn put(&self, call: Call<PutRequest>) -> Result<PutResponse, Status> {
@@ -146,10 +137,11 @@ impl KvService {
         timer.succeed();
         let mut reply = deletion.response;
         self.header.fill(&mut reply.header, self.store.revision());
-        Ok(Held::free(match deletion.previous {
-            Some(previous) => Listed::new(reply, previous, &self.reader.room)?,
-            None => reply.into(),
-        }))
+        let Some(previous) = deletion.previous else {
+            return Ok(self.reader.room.hold_anyway(reply.into()));
+        };
+        let room = Arc::clone(&self.reader.room);
+        run_blocking(move || Ok(room.hold_anyway(Listed::new(reply, previous, &room)?))).await
     }
 
     pub(super) async fn txn(&self, call: Call<TxnRequest>) -> Result<Held<TxnResponse>, Status> {
@@ -169,7 +161,7 @@ impl KvService {
             let reply = self.consensus.propose(origin, message).await?;
             steps::done("ordered and applied");
             timer.succeed();
-            Held::free(reply)
+            self.reader.room.hold_anyway(reply)
         };
         let header = &mut reply.message.header;
         self.header.fill(header, self.store.revision());
@@ -213,6 +205,45 @@ async fn removal(consensus: &Consensus, store: &Store, revision: i64) -> Result<
         tokio::time::sleep(COMPACTION_POLL).await;
     }
     Ok(())
+}
+
+/// A RangeStream whose first page is read.
+struct StreamStart {
+    pages: Pages,
+    first: Page,
+    target_bytes: usize,
+}
+
+impl StreamStart {
+    async fn read(
+        store: Store,
+        request: RangeRequest,
+        target_bytes: usize,
+    ) -> Result<StreamStart, Status> {
+        // The first chunk has ten keys even if they are all of the largest size (RST-5).
+        let max_page_bytes = target_bytes.saturating_mul(FIRST_CHUNK_KEYS as usize);
+        let pages = Pages::open(store, request, max_page_bytes)?;
+        let (pages, first) = pages.read_first(FIRST_CHUNK_KEYS).await?;
+        Ok(StreamStart {
+            pages,
+            first,
+            target_bytes,
+        })
+    }
+}
+
+/// An estimate of what the stream holds at a time.
+impl Measured for StreamStart {
+    fn bytes(&self) -> usize {
+        let first_bytes = self.first.kvs.iter().map(Bytes::len).sum();
+        match self.first.end {
+            Some(_) => first_bytes,
+            None => self
+                .target_bytes
+                .max(first_bytes)
+                .saturating_mul(HELD_CHUNKS),
+        }
+    }
 }
 
 /// The sending side of one RangeStream.
@@ -262,10 +293,8 @@ impl ChunkStream {
         }
     }
 
-    /// Cuts into chunks what had to be read at once to be sorted (RST-4), and keeps its
-    /// share of the room until the last has left.
-    async fn send_sorted(self, mut whole: Held<RangeResponse>) {
-        let mut end = std::mem::take(&mut whole.message);
+    /// Cuts into chunks what had to be read at once to be sorted (RST-4).
+    async fn send_sorted(self, mut end: RangeResponse) {
         let mut records = std::mem::take(&mut end.kvs).into_iter();
         let mut max_keys = FIRST_CHUNK_KEYS;
         loop {

@@ -41,7 +41,8 @@ struct Late {
 }
 
 impl<M: OneList> Listed<M> {
-    /// `response` without its list, and what belongs there.
+    /// `response` without its list, and what belongs there. Visits every record, so it is
+    /// blocking work.
     ///
     /// # Errors
     /// If no message can hold it.
@@ -96,16 +97,16 @@ impl<M: OneList> Held<Listed<M>> {
 impl<M: OneList + Send + 'static> Answer for Held<Listed<M>> {
     type Message = M;
 
-    async fn into_response(mut self, is_compressed: bool) -> Result<Response<M>, Status> {
-        match self.message.late.take_if(|_| !is_compressed) {
+    fn into_response(mut self) -> Response<M> {
+        match self.message.late.take() {
             Some(late) => {
                 let mut held = self.map(|listed| listed.response);
                 let bytes = late.bytes;
                 let pieces =
                     Pieces::with_parts(&mut held.message, bytes, late.begin(M::FIELD, PATIENCE));
-                Ok(held.respond(Some(pieces)))
+                held.respond(Some(pieces))
             }
-            None => self.whole().await?.into_response(is_compressed).await,
+            None => self.map(|listed| listed.response).into_response(),
         }
     }
 }
@@ -137,7 +138,7 @@ impl Late {
                 // The client is gone.
                 Ok(Err(_)) => return Ok(()),
                 Err(_) => {
-                    while !self.unread.is_empty() {
+                    while !self.unread.is_empty() && !sender.is_closed() {
                         (self, part) = self.encode(field, part).await?;
                     }
                     drop(self);
@@ -254,7 +255,7 @@ mod tests {
                 check_len(listed.bytes(), bytes - 1).unwrap_err().message(),
                 status::too_large(bytes).message()
             );
-            let response = Held::free(listed).into_response(false).await.unwrap();
+            let response = Held::free(listed).into_response();
             let mut sent = http::Response::new(Body::empty());
             *sent.extensions_mut() = response.into_parts().2;
             let sent = pieces::send(sent)
@@ -265,8 +266,8 @@ mod tests {
                 .to_bytes();
             assert!(sent[5..] == whole.encode_to_vec());
             let (listed, _) = self::listed(&store);
-            let response = Held::free(listed).into_response(true).await.unwrap();
-            assert!(*response.get_ref() == whole);
+            let held = Held::free(listed).whole().await.unwrap();
+            assert!(held.message == whole);
         }
     }
 

@@ -14,6 +14,7 @@ use super::caller::{Call, Caller};
 use super::header::HeaderSource;
 use super::lease_time::LeaseTimes;
 use super::quota::{self, Quota};
+use super::room::{Held, Room};
 use super::timing::{RequestKind, Timer};
 use crate::auth::Access;
 use crate::consensus::Consensus;
@@ -35,6 +36,7 @@ pub(super) struct LeaseService {
     pub(super) header: HeaderSource,
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
+    pub(super) room: Arc<Room>,
     /// For `LeaseLeases`, whose work grows with the number of leases. Renewals never
     /// wait for these.
     pub(super) list_turns: Arc<Semaphore>,
@@ -106,18 +108,19 @@ impl LeaseService {
     pub(super) async fn lease_time_to_live(
         &self,
         call: Call<LeaseTimeToLiveRequest>,
-    ) -> Result<LeaseTimeToLiveResponse, Status> {
+    ) -> Result<Held<LeaseTimeToLiveResponse>, Status> {
         let Call { caller, message } = call;
         let principal = match message.keys {
             true => Some(self.check_lease(&caller, Access::Read, message.id).await?),
             false => None,
         };
-        let answer = self.times.time_to_live(message).await;
+        let ask = || self.times.time_to_live(message);
+        let answer = self.room.hold_or_repeat(ask).await;
         if let Some(principal) = principal {
             principal.confirm_unchanged()?;
         }
         let mut response = answer?;
-        self.fill(&mut response.header);
+        self.fill(&mut response.message.header);
         Ok(response)
     }
 

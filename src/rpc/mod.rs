@@ -28,6 +28,7 @@ mod lease;
 mod lease_time;
 mod lock;
 mod maintenance;
+mod metered;
 mod pages;
 mod peer_calls;
 mod pieces;
@@ -286,6 +287,7 @@ impl Shared {
             header: self.header.clone(),
             quota: self.quota.clone(),
             authorizer: self.authorizer.clone(),
+            room: kv.reader.room.clone(),
             list_turns: Arc::new(Semaphore::new(max_readers())),
         });
         let contenders = Arc::new(Contenders {

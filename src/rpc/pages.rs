@@ -5,6 +5,8 @@
 //! cuts a range in key order into pages, each read as blocking work; between
 //! two of them the caller may be dropped.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
@@ -12,7 +14,7 @@ use tonic::Status;
 use super::blocking::run_blocking;
 use super::room::Room;
 use super::status;
-use crate::mvcc::{RangeResult, ReadError, Reads as _, Store, View};
+use crate::mvcc::{Progress, RangeResult, ReadError, Reads as _, Store, View};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 
@@ -31,6 +33,9 @@ pub(super) struct Pages {
     /// Keys that may still come; `None`: as many as there are.
     left: Option<i64>,
     sent: i64,
+    /// A page ends with the record that exceeds this. Its number of keys is no bound:
+    /// large values may follow thousands of small ones.
+    max_page_bytes: usize,
 }
 
 pub(super) struct Page {
@@ -51,7 +56,11 @@ pub(super) struct End {
 impl Pages {
     /// Pins the revision. `request` must neither sort nor filter; a sort
     /// target is ignored.
-    pub(super) fn open(store: Store, mut request: RangeRequest) -> Result<Pages, ReadError> {
+    pub(super) fn open(
+        store: Store,
+        mut request: RangeRequest,
+        max_page_bytes: usize,
+    ) -> Result<Pages, ReadError> {
         let view = store.view()?;
         let store_revision = view.revision();
         let revision = if request.revision > 0 {
@@ -69,6 +78,7 @@ impl Pages {
             revision,
             store_revision,
             sent: 0,
+            max_page_bytes,
         })
     }
 
@@ -108,10 +118,7 @@ impl Pages {
         self.next.limit = limit;
         let RangeResult {
             kvs, more, count, ..
-        } = match &self.view {
-            Some(view) => view.range(&self.next)?,
-            None => self.store.range(&self.next)?,
-        };
+        } = self.read_bounded()?;
         let before = self.sent;
         let read = kvs.len() as i64;
         self.sent += read;
@@ -127,6 +134,28 @@ impl Pages {
             count: before + count,
         });
         Ok((self, Page { kvs, end }))
+    }
+
+    /// Reads the next page, and again with fewer keys if it is too large.
+    fn read_bounded(&mut self) -> Result<RangeResult, ReadError> {
+        loop {
+            let mut records = 0;
+            let on_progress = &mut |so_far: Progress| {
+                records = so_far.records;
+                match so_far.bytes > self.max_page_bytes {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
+                }
+            };
+            let result = match &self.view {
+                Some(view) => view.range_while(&self.next, on_progress)?,
+                None => self.store.range_while(&self.next, on_progress)?,
+            };
+            if !result.is_cut {
+                return Ok(result);
+            }
+            self.next.limit = records as i64;
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! given up when it has left. They travel beside the message, as an extension of the
 //! response, and [`send`] puts them where the library has put what was left of it.
 //!
-//! Answers to clients that want them compressed are left to the library.
+//! Pieces are never compressed; gRPC leaves that to the sender of each message.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,7 +25,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::proto::etcdserverpb::response_op::Response as Answered;
-use crate::proto::etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse};
+use crate::proto::etcdserverpb::{
+    DeleteRangeResponse, LeaseTimeToLiveResponse, RangeResponse, TxnResponse,
+};
 
 /// What leaves at a time: a few frames of HTTP/2.
 const SLICE_BYTES: usize = 64 << 10;
@@ -83,6 +85,14 @@ impl Listing for DeleteRangeResponse {
         let records = std::mem::take(&mut self.prev_kvs);
         pieces.push(self);
         pieces.push_records(DeleteRangeResponse::FIELD, records);
+    }
+}
+
+impl Listing for LeaseTimeToLiveResponse {
+    fn take_apart(&mut self, pieces: &mut Pieces) {
+        let keys = std::mem::take(&mut self.keys);
+        pieces.push(self);
+        pieces.push_records(5, keys);
     }
 }
 
@@ -342,6 +352,13 @@ mod tests {
         for sizes in [&[][..], &[0], &[5, 0, 7], &edges, &sizes] {
             check(range(sizes));
             check(deletion(sizes));
+            check(LeaseTimeToLiveResponse {
+                header: header(),
+                id: 1,
+                ttl: 2,
+                granted_ttl: 3,
+                keys: records(sizes),
+            });
             let put = PutResponse {
                 header: header(),
                 prev_kv: Bytes::from_static(b"abc"),

@@ -13,19 +13,26 @@ use tonic::Status;
 use super::blocking::run_blocking;
 use super::header::HeaderSource;
 use super::late::Listed;
+use super::metered::{Usage, read_txn};
 use super::room::{Held, Reserved, Room};
 use super::status;
 use super::timing::Timer;
-use crate::machine::txn;
 use crate::mvcc::{Progress, RangeResult, ReadError, Store, Unread};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 
 /// Ranges that return at most this many keys are read where they arrive: a
 /// millisecond at worst when cached. Larger ones go to the pool for blocking
 /// work, whose detour costs some ten microseconds.
 const SHORT_RANGE_KEYS: i64 = 1000;
+
+/// A single key is read in place up to this many revisions back. Each of them may cost
+/// a look-up of some microseconds.
+const SHORT_HISTORY_REVISIONS: i64 = 200;
+
+/// The size of a transaction's range is estimated from this many records.
+const SAMPLE_RECORDS: usize = 64;
 
 /// How much of an answer is read at once.
 struct Most {
@@ -72,7 +79,7 @@ impl Reader {
             count: result.count,
         };
         let mut first = First::Part(0);
-        if is_short(&request) {
+        if is_short(&request, || self.store.revision()) {
             first = read_first(&self.store, &self.room, &request, IN_PLACE)?;
         }
         if matches!(first, First::Part(bytes) if bytes <= IN_POOL.bytes) {
@@ -91,7 +98,8 @@ impl Reader {
                     let store = self.store.clone();
                     let (result, unread) =
                         read_long(&self.room, store, request, MAX_MESSAGE_BYTES).await?;
-                    Listed::new(respond(result), unread, &self.room)
+                    let (response, room) = (respond(result), Arc::clone(&self.room));
+                    run_blocking(move || Listed::new(response, unread, &room)).await
                 };
                 // Boxed, so that short reads need not carry what it keeps.
                 Box::pin(self.room.hold(expected_bytes, reading)).await?
@@ -103,30 +111,63 @@ impl Reader {
 
     /// A transaction that writes nothing.
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<Held<TxnResponse>, Status> {
-        let held = if is_short_txn(&request) {
-            let reply = txn::read_only(&self.store.view()?, &request)?;
-            self.room.try_hold(reply, None)
+        let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
+        let first = if is_short_txn(&request) {
+            read_txn(&self.store, &request, is_too_much)?
         } else {
-            // What it comes to is known when it is read.
-            Err(0)
+            let (store, request) = (self.store.clone(), request.clone());
+            run_blocking(move || read_txn(&store, &request, is_too_much)).await?
         };
-        match held {
-            Ok(reply) => Ok(reply),
-            Err(expected_bytes) => {
-                let store = self.store.clone();
-                let reading = run_blocking(move || Ok(txn::read_only(&store.view()?, &request)?));
-                Box::pin(self.room.hold(expected_bytes, reading)).await
+        let expected_bytes = match first.map(|reply| self.room.try_hold(reply, None)) {
+            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Err(bytes)) => bytes,
+            Err(_) => {
+                let (store, request) = (self.store.clone(), request.clone());
+                run_blocking(move || Ok(expected_txn_bytes(&store, &request)?)).await?
             }
-        }
+        };
+        Box::pin(self.long_txn(request, expected_bytes)).await
+    }
+
+    /// Waits for room, then reads. Stops when the caller gives up or no message can
+    /// hold the result.
+    async fn long_txn(
+        &self,
+        request: TxnRequest,
+        expected_bytes: usize,
+    ) -> Result<Held<TxnResponse>, Status> {
+        let given_up = CancellationToken::new();
+        let _guard = given_up.clone().drop_guard();
+        let store = self.store.clone();
+        let read = move || {
+            let is_too_much =
+                |usage: Usage| usage.held_bytes > MAX_MESSAGE_BYTES || given_up.is_cancelled();
+            let outcome = read_txn(&store, &request, is_too_much)?;
+            outcome.map_err(|usage| status::too_large(usage.held_bytes))
+        };
+        let reading = async {
+            match expected_bytes <= IN_POOL.bytes {
+                true => run_blocking(read).await,
+                false => self.room.read_long(read).await,
+            }
+        };
+        self.room.hold(expected_bytes, reading).await
     }
 }
 
 /// Whether a range touches few keys, as far as the request tells. At an old
 /// revision even the count of a short range may take reading the whole range.
-fn is_short(request: &RangeRequest) -> bool {
+fn is_short(request: &RangeRequest, store_revision: impl FnOnce() -> i64) -> bool {
+    if request.revision > 0 {
+        let is_recent = store_revision() - request.revision <= SHORT_HISTORY_REVISIONS;
+        return is_recent && request.range_end.is_empty();
+    }
+    has_few_keys(request)
+}
+
+fn has_few_keys(request: &RangeRequest) -> bool {
     let is_bounded = (1..=SHORT_RANGE_KEYS).contains(&request.limit) && is_in_key_order(request);
-    let is_now = request.revision <= 0;
-    request.range_end.is_empty() || (is_now && (is_bounded || request.count_only))
+    request.range_end.is_empty() || is_bounded || request.count_only
 }
 
 /// Whether the answer is a stretch of the keys as they lie: neither sorted nor
@@ -140,11 +181,43 @@ fn is_in_key_order(request: &RangeRequest) -> bool {
         && request.max_create_revision == 0
 }
 
+/// No old revision is short here, since there may be many ranges.
 fn is_short_txn(request: &TxnRequest) -> bool {
     let mut compares = request.compare.iter();
-    let mut ops = request.success.iter().chain(&request.failure);
+    let mut ranges = ranges(&request.success).chain(ranges(&request.failure));
     compares.all(|compare| compare.range_end.is_empty())
-        && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if is_short(range)))
+        && ranges.all(|range| range.revision <= 0 && has_few_keys(range))
+}
+
+fn ranges(ops: &[RequestOp]) -> impl Iterator<Item = &RangeRequest> {
+    ops.iter().filter_map(|op| match &op.request {
+        Some(Op::RequestRange(range)) => Some(range),
+        _ => None,
+    })
+}
+
+/// Estimates the larger branch from the first records of each range, as they are now.
+fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, ReadError> {
+    let of_range = |range: &RangeRequest| {
+        let range = RangeRequest {
+            revision: 0,
+            ..range.clone()
+        };
+        let mut sample = None;
+        let (_, unread) = store.view()?.range_unread(&range, &mut |so_far| {
+            if so_far.records < SAMPLE_RECORDS && so_far.bytes < IN_POOL.free_bytes {
+                return ControlFlow::Continue(());
+            }
+            sample = Some(so_far);
+            ControlFlow::Break(())
+        })?;
+        match sample {
+            Some(sample) => expected_bytes(store, &range, sample),
+            None => Ok(unread.lens().sum()),
+        }
+    };
+    let of_branch = |ops| ranges(ops).map(of_range).sum::<Result<usize, _>>();
+    Ok(of_branch(&request.success)?.max(of_branch(&request.failure)?))
 }
 
 fn read_first(
@@ -301,6 +374,7 @@ mod tests {
             sort_target,
             ..RangeRequest::default()
         };
+        let is_short = |request: &RangeRequest| is_short(request, || 10);
         assert!(is_short(&range("", 0, 4)));
         assert!(is_short(&range("b", 500, 0)));
         let mut count = range("b", 0, 0);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio_stream::Stream;
 use tonic::{Response, Status};
 
 use super::blocking::run_blocking_on;
@@ -30,8 +31,12 @@ const FREE_BYTES: usize = 64 << 10;
 const SHORT_BYTES: usize = 1 << 20;
 const SHORT_SHARE: usize = 4;
 
-/// An answer that is to be compressed is there as it was read and as it is sent, until
-/// the first is encoded. Of the others ([`Pieces`]) as much is given back at once.
+/// Larger answers are sent uncompressed. gzip takes about 2 ms for this much, on a
+/// thread that serves calls.
+const MAX_COMPRESSED_BYTES: usize = 64 << 10;
+
+/// The gateway holds an answer twice for a moment, as a message and as text. The room
+/// for the second copy is released when the first byte is sent.
 const COPIES: usize = 2;
 
 /// The room is counted in these.
@@ -151,10 +156,38 @@ impl Room {
         run_blocking_on(&self.long_reads, read).await
     }
 
-    /// Waits for room for what of an endless answer is there at a time.
-    pub(super) async fn share(&self, bytes: usize) -> Result<Share, Status> {
-        let Reserved(units) = self.take(bytes).await?;
-        Ok(Share::new(None, units))
+    /// For an answer whose size is unknown until it is read. If there is no room, the
+    /// answer is dropped and read again later: a caller that waits holds no memory.
+    pub(super) async fn hold_or_repeat<M: Measured, Reading>(
+        &self,
+        read: impl Fn() -> Reading,
+    ) -> Result<Held<M>, Status>
+    where
+        Reading: Future<Output = Result<M, Status>>,
+    {
+        let bytes = match self.try_hold(read().await?, None) {
+            Ok(held) => return Ok(held),
+            Err(bytes) => bytes,
+        };
+        Box::pin(self.hold(bytes, read())).await
+    }
+
+    /// For the answer to a write, which can be neither refused nor repeated. If it
+    /// does not fit, it takes the room that is left.
+    pub(super) fn hold_anyway<M: Measured>(&self, message: M) -> Held<M> {
+        let bytes = message.bytes();
+        if bytes < FREE_BYTES {
+            return Held::free(message);
+        }
+        let pool = self.pool(bytes);
+        let mut wanted = pool.units_for(bytes);
+        loop {
+            match Arc::clone(&pool.units).try_acquire_many_owned(wanted) {
+                Ok(units) => return Held::new(message, units),
+                // Asking for no units always succeeds.
+                Err(_) => wanted = (wanted - 1).min(pool.units.available_permits() as u32),
+            }
+        }
     }
 
     async fn take(&self, bytes: usize) -> Result<Reserved, Status> {
@@ -246,28 +279,51 @@ impl<M> Held<M> {
 pub(super) trait Answer {
     type Message: Message + Send + 'static;
 
-    /// `is_compressed`: gRPC's library will compress it.
-    fn into_response(
-        self,
-        is_compressed: bool,
-    ) -> impl Future<Output = Result<Response<Self::Message>, Status>> + Send;
+    fn into_response(self) -> Response<Self::Message>;
 }
 
 impl<M: Message + Send + 'static> Answer for M {
     type Message = M;
 
-    async fn into_response(self, _: bool) -> Result<Response<M>, Status> {
-        Ok(Response::new(self))
+    fn into_response(self) -> Response<M> {
+        let mut response = Response::new(self);
+        if response.get_ref().encoded_len() > MAX_COMPRESSED_BYTES {
+            response.disable_compression();
+        }
+        response
     }
 }
 
 impl<M: Listing + Send + 'static> Answer for Held<M> {
     type Message = M;
 
-    async fn into_response(mut self, is_compressed: bool) -> Result<Response<M>, Status> {
+    fn into_response(mut self) -> Response<M> {
         let is_large = (FREE_BYTES..=MAX_MESSAGE_BYTES).contains(&self.message.encoded_len());
-        let pieces = (is_large && !is_compressed).then(|| Pieces::of(&mut self.message));
-        Ok(self.respond(pieces))
+        let pieces = is_large.then(|| Pieces::of(&mut self.message));
+        self.respond(pieces)
+    }
+}
+
+/// What a method with many answers may return.
+pub(super) trait StreamAnswer {
+    type Stream;
+
+    fn into_response(self) -> Response<Self::Stream>;
+}
+
+impl<S: Stream> StreamAnswer for S {
+    type Stream = S;
+
+    fn into_response(self) -> Response<S> {
+        Response::new(self)
+    }
+}
+
+impl<S: Stream> StreamAnswer for Held<S> {
+    type Stream = S;
+
+    fn into_response(self) -> Response<S> {
+        self.respond(None)
     }
 }
 
@@ -382,16 +438,24 @@ mod tests {
         room.try_hold(answer(4 * MIB), None).unwrap();
     }
 
+    #[tokio::test]
+    async fn the_answer_to_a_write_is_counted_but_never_refused() {
+        let room = room();
+        let held = [0; 3].map(|_| room.hold_anyway(answer(4 * MIB)));
+        assert!(held.iter().all(|held| held.share.is_some()));
+        assert_eq!(room.long.units.available_permits(), 0);
+    }
+
     /// An answer's share goes with the response.
     #[tokio::test]
     async fn the_response_has_the_share() {
         let room = room();
         let held = read(&room, 5 * MIB).await.unwrap();
-        let response = held.into_response(false).await;
+        let response = held.into_response();
         assert!(read(&room, 2 * MIB).await.is_err());
         drop(response);
         assert!(read(&room, 2 * MIB).await.is_ok());
-        let small = Held::free(answer(1)).into_response(false).await;
-        assert!(small.unwrap().extensions().get::<Share>().is_none());
+        let small = Held::free(answer(1)).into_response();
+        assert!(small.extensions().get::<Share>().is_none());
     }
 }

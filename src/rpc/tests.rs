@@ -2,6 +2,7 @@
 //! learning, without a leader, about to grow. Called in process, with
 //! everything around the calls; the other members are never there.
 
+mod large_calls;
 mod raw;
 
 use std::sync::Arc;

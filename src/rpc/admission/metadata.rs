@@ -10,7 +10,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderValue};
 use prometheus::IntCounter;
-use tonic::metadata::MetadataMap;
 
 use super::methods::Method;
 use super::wording::quoted;
@@ -223,7 +222,7 @@ fn base64_fault(value: &[u8]) -> Option<usize> {
     }
 }
 
-/// Makes the answer compressed if and only if the request may be, as Go's
+/// Allows a compressed answer only if the request may be compressed, as Go's
 /// library does. tonic would compress for every client that merely could read
 /// it, at the price of most of the call's CPU time.
 pub(super) fn settle_encoding(headers: &mut HeaderMap, is_gzip: bool) {
@@ -233,11 +232,6 @@ pub(super) fn settle_encoding(headers: &mut HeaderMap, is_gzip: bool) {
         headers.remove(ACCEPT_ENCODING);
         headers.remove(ENCODING);
     }
-}
-
-/// What [`settle_encoding`] has settled.
-pub(super) fn is_compressed(metadata: &MetadataMap) -> bool {
-    metadata.contains_key(ACCEPT_ENCODING)
 }
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Status, Streaming};
 use tower::{Service, service_fn};
 
-use super::metadata;
 use super::methods::{self, Method};
 use super::request_body::RequestBody;
 use crate::proto::codec::Codec;
@@ -29,7 +28,7 @@ use crate::rpc::audit::{Auditor, MethodAuditor};
 use crate::rpc::authorizer::{Authorizer, Right};
 use crate::rpc::caller::{Call, Caller};
 use crate::rpc::pieces;
-use crate::rpc::room::Answer;
+use crate::rpc::room::{Answer, StreamAnswer};
 
 /// What a service is to answer with.
 pub(super) type ServiceFuture =
@@ -67,6 +66,9 @@ struct Door {
     right: Right,
     authorizer: Arc<Authorizer>,
     auditor: Option<MethodAuditor>,
+    /// Whether responses may be compressed. Not in streams: tonic would compress every
+    /// message, however large, on a thread that serves calls.
+    may_compress: bool,
     max_message_bytes: usize,
 }
 
@@ -76,34 +78,35 @@ impl Door {
         Out: Message + Send + 'static,
         In: Message + Name + Default + Send + 'static,
     {
-        Grpc::new(Codec::default())
+        let grpc = Grpc::new(Codec::default())
             .max_decoding_message_size(self.max_message_bytes)
-            .accept_compressed(CompressionEncoding::Gzip)
-            .send_compressed(CompressionEncoding::Gzip)
+            .accept_compressed(CompressionEncoding::Gzip);
+        match self.may_compress {
+            true => grpc.send_compressed(CompressionEncoding::Gzip),
+            false => grpc,
+        }
     }
 
     /// Has `method` answer one message, or one stream of them; `wrap` makes a
-    /// response of the answer, and is told whether that will be compressed.
-    async fn pass<In, Out, Reply, Answering, Wrapping>(
+    /// response of the answer.
+    async fn pass<In, Out, Reply, Answering>(
         &self,
         caller: Caller,
         message: In,
-        is_compressed: bool,
         method: impl FnOnce(Call<In>) -> Answering,
-        wrap: impl FnOnce(Reply, bool) -> Wrapping,
+        wrap: impl FnOnce(Reply) -> tonic::Response<Out>,
     ) -> Result<tonic::Response<Out>, Status>
     where
         In: 'static,
         Out: 'static,
         Answering: Future<Output = Result<Reply, Status>>,
-        Wrapping: Future<Output = Result<tonic::Response<Out>, Status>>,
     {
         let auditor = self.auditor.as_ref();
         let record = auditor.and_then(|auditor| auditor.begin(&caller, &message));
         let answering = async {
             self.authorizer.require(self.right, &caller).await?;
             let reply = method(Call { caller, message }).await?;
-            wrap(reply, is_compressed).await
+            Ok(wrap(reply))
         };
         let outcome = answering.await;
         if let Some(record) = record {
@@ -123,23 +126,14 @@ macro_rules! endpoint {
             Box::pin(async move {
                 let (door, method) = (&door, &method);
                 let service = service_fn(move |message: tonic::Request<_>| {
-                    let is_compressed = metadata::is_compressed(message.metadata());
                     let caller = std::mem::take(&mut caller);
-                    door.pass(caller, message.into_inner(), is_compressed, method, $wrap)
+                    door.pass(caller, message.into_inner(), method, $wrap)
                 });
                 Ok(pieces::send(door.grpc().$answer(service, request).await))
             })
         };
         Box::new(endpoint)
     }};
-}
-
-/// Messages of a stream are small enough to be encoded one by one.
-async fn in_a_stream<Replies>(
-    replies: Replies,
-    _is_compressed: bool,
-) -> Result<tonic::Response<Replies>, Status> {
-    Ok(tonic::Response::new(replies))
 }
 
 impl Routes {
@@ -181,7 +175,10 @@ impl Routes {
         Reply: Answer + 'static,
         Answering: Future<Output = Result<Reply, Status>> + Send + 'static,
     {
-        let door = self.door(path, right);
+        let door = Door {
+            may_compress: true,
+            ..self.door(path, right)
+        };
         self.add(path, endpoint!(door, method, unary, Reply::into_response));
     }
 
@@ -194,11 +191,14 @@ impl Routes {
     ) where
         In: Message + Name + Default + Send + 'static,
         Out: Message + Send + 'static,
-        Replies: Stream<Item = Result<Out, Status>> + Send + 'static,
+        Replies: StreamAnswer<Stream: Stream<Item = Result<Out, Status>> + Send> + 'static,
         Answer: Future<Output = Result<Replies, Status>> + Send + 'static,
     {
         let door = self.door(path, right);
-        self.add(path, endpoint!(door, method, server_streaming, in_a_stream));
+        self.add(
+            path,
+            endpoint!(door, method, server_streaming, Replies::into_response),
+        );
     }
 
     /// A method with many messages in each direction. Its messages are logged, if at
@@ -218,7 +218,10 @@ impl Routes {
             auditor: None,
             ..self.door(path, right)
         };
-        self.add(path, endpoint!(door, method, streaming, in_a_stream));
+        self.add(
+            path,
+            endpoint!(door, method, streaming, tonic::Response::new),
+        );
     }
 
     /// All methods of a generated service, which anybody may call.
@@ -258,6 +261,7 @@ impl Routes {
             right,
             authorizer: Arc::clone(&self.authorizer),
             auditor: auditor.and_then(|auditor| auditor.of_method(path)),
+            may_compress: false,
             max_message_bytes: self.max_message_bytes,
         }
     }

@@ -313,3 +313,21 @@ async fn health_is_of_the_whole_server_only() {
         }
     }
 }
+
+/// Unlike etcd's: compressing them would stop the thread that serves other calls.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_answers_are_not_compressed() {
+    let fixture = Fixture::new(&[member(1, false)]);
+    fixture.fill("a", 1, 100_000).await;
+    let get = &[0x0a, 2, b'a', b'0'][..];
+    let put_with_prev_kv = &[get, &[0x20, 1]].concat()[..];
+    for (path, request) in [(RANGE, get), (RANGE_STREAM, get), (PUT, put_with_prev_kv)] {
+        let body = message(1, &gzip(request));
+        let answered = fixture
+            .send(path, &[("grpc-encoding", "gzip")], &body)
+            .await;
+        assert_eq!(answered.status.code(), Code::Ok, "{path}");
+        assert_eq!(answered.body[0], 0, "{path}");
+        assert!(answered.body.len() > 100_000, "{path}");
+    }
+}

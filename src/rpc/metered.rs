@@ -1,0 +1,118 @@
+//! Read-only transactions that stop when they have read too much.
+//!
+//! A request does not tell the size of its values, so the reads are counted while they
+//! run. [`super::reader`] sets the limits and decides where to try again.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use tonic::Status;
+
+use crate::machine::txn;
+use crate::mvcc::{RangeResult, ReadError, Reads, Store, View};
+use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use crate::proto::mvccpb::KeyValue;
+
+/// Finding a record takes about as long as copying this many bytes.
+const RECORD_COST_BYTES: usize = 256;
+
+/// What a transaction has read so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// The records of its ranges, which stay in memory.
+    pub(super) held_bytes: usize,
+    /// A measure of time: includes compared values and a fixed cost for each record.
+    pub(super) work_bytes: usize,
+}
+
+impl Usage {
+    fn plus(self, records: usize, bytes: usize) -> Usage {
+        Usage {
+            held_bytes: self.held_bytes + bytes,
+            work_bytes: self.work_bytes + bytes + records * RECORD_COST_BYTES,
+        }
+    }
+}
+
+/// Answers `request`, or returns the usage at which `is_too_much` stopped it.
+pub(super) fn read_txn(
+    store: &Store,
+    request: &TxnRequest,
+    is_too_much: impl Fn(Usage) -> bool,
+) -> Result<Result<TxnResponse, Usage>, Status> {
+    let view = MeteredView {
+        view: store.view()?,
+        is_too_much,
+        usage: Cell::default(),
+        stopped_at: Cell::default(),
+    };
+    let outcome = txn::read_only(&view, request);
+    Ok(match view.stopped_at.get() {
+        // The outcome is void, even an error: it may come from the wrong branch.
+        Some(usage) => Err(usage),
+        None => Ok(outcome?),
+    })
+}
+
+/// Once stopped, it finds no keys.
+struct MeteredView<F> {
+    view: View,
+    is_too_much: F,
+    usage: Cell<Usage>,
+    stopped_at: Cell<Option<Usage>>,
+}
+
+impl<F: Fn(Usage) -> bool> MeteredView<F> {
+    fn check(&self, usage: Usage) -> ControlFlow<()> {
+        if self.stopped_at.get().is_none() {
+            if !(self.is_too_much)(usage) {
+                return ControlFlow::Continue(());
+            }
+            self.stopped_at.set(Some(usage));
+        }
+        ControlFlow::Break(())
+    }
+}
+
+impl<F: Fn(Usage) -> bool> Reads for MeteredView<F> {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
+        let before = self.usage.get();
+        if self.check(before).is_break() {
+            return Ok(RangeResult::default());
+        }
+        let result = self.view.range_while(request, &mut |so_far| {
+            self.check(before.plus(so_far.records, so_far.bytes))
+        })?;
+        let bytes = result.kvs.iter().map(Bytes::len).sum();
+        self.usage.set(before.plus(result.kvs.len(), bytes));
+        Ok(result)
+    }
+
+    fn scan(
+        &self,
+        key: &[u8],
+        range_end: &[u8],
+        needs_values: bool,
+        visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        if self.check(self.usage.get()).is_break() {
+            return Ok(());
+        }
+        self.view.scan(key, range_end, needs_values, &mut |kv| {
+            let mut usage = self.usage.get();
+            self.check(usage)?;
+            usage.work_bytes += RECORD_COST_BYTES + kv.value.len();
+            self.usage.set(usage);
+            visit(kv)
+        })
+    }
+
+    fn revision(&self) -> i64 {
+        self.view.revision()
+    }
+
+    fn compacted_revision(&self) -> i64 {
+        self.view.compacted_revision()
+    }
+}
