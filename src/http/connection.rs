@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::authority::AnyAuthority;
+use super::expiry::{ExpiringExecutor, until_expired};
 use super::gather::{Gathered, Shared};
 use super::listener::{DRAIN_LIMIT, Settings};
 use super::pings::Guarded;
@@ -122,7 +123,7 @@ pub struct Connection {
 
 /// How the connections of a listener are served.
 pub(super) struct Protocol {
-    builder: auto::Builder<TokioExecutor>,
+    builder: auto::Builder<ExpiringExecutor>,
     min_ping_interval: Duration,
 }
 
@@ -130,7 +131,7 @@ impl Protocol {
     /// As etcd's, answers over HTTP/2 name their date unless all connections are plain:
     /// then they answer calls, whose clients have no use for it.
     pub(super) fn new(settings: &Settings, is_plain: bool) -> Protocol {
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = auto::Builder::new(ExpiringExecutor);
         builder
             .http1()
             .timer(TokioTimer::new())
@@ -183,10 +184,14 @@ impl Protocol {
             self.builder
                 .serve_connection_with_upgrades(TokioIo::new(io), service),
         );
+        let serving = poll_fn(|cx| poll_and_settle(connection.as_mut(), &settling, cx));
         let result = tokio::select! {
             // What the client has sent already is read before it is told to go.
             biased;
-            result = poll_fn(|cx| poll_and_settle(connection.as_mut(), &settling, cx)) => result,
+            result = until_expired(serving) => match result {
+                Some(result) => result,
+                None => return,
+            },
             () = ended => {
                 connection.as_mut().graceful_shutdown();
                 let drained = poll_fn(|cx| poll_and_settle(connection.as_mut(), &settling, cx));

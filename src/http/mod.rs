@@ -26,6 +26,7 @@ mod connection;
 pub mod dial;
 mod dispatch;
 pub mod dns;
+mod expiry;
 mod frames;
 mod gateway;
 mod gather;

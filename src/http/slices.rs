@@ -7,19 +7,30 @@
 //! `max_send_buf_size` limits how much of it is queued at once.
 //!
 //! So it is known here when a client has taken an answer, which then gives back its
-//! [`Share`] of the memory for large ones.
+//! [`Share`] of the memory for large ones. If the client stops reading, a timer
+//! releases the share ([`expiry`]).
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::expiry;
 
 /// What an answer sends before the others of its connection have their turn. The library
 /// makes frames of it; to ask it for each of them would take a fifth more time.
 const SLICE_BYTES: usize = 64 << 10;
+
+/// How long a client may take for one slice of an answer that has a share.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// What hyper queues of one answer at most: 16 slices, over HTTP/1.
+const QUEUED_BYTES: usize = 16 * SLICE_BYTES;
 
 /// Memory that was set aside for an answer, until the last clone is dropped. Given as an
 /// extension of a response, it lasts until the client has taken that.
@@ -27,34 +38,33 @@ const SLICE_BYTES: usize = 64 << 10;
 pub struct Share {
     /// For what was read, which is gone once the answer is encoded.
     source: Option<Arc<OwnedSemaphorePermit>>,
-    answer: Arc<OwnedSemaphorePermit>,
+    _answer: Arc<OwnedSemaphorePermit>,
+    stall_limit: Duration,
+    deadline: Option<Instant>,
 }
 
 impl Share {
     pub fn new(source: Option<OwnedSemaphorePermit>, answer: OwnedSemaphorePermit) -> Share {
         Share {
             source: source.map(Arc::new),
-            answer: Arc::new(answer),
+            _answer: Arc::new(answer),
+            stall_limit: STALL_LIMIT,
+            deadline: None,
         }
     }
 
-    /// The same data, which keep the share as long as any part of them is there.
-    fn cover(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(Covered {
-            data,
-            _share: Arc::clone(&self.answer),
-        })
+    /// The answer is dropped if it still waits for its client at `deadline`.
+    pub fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = Some(deadline);
     }
-}
 
-struct Covered {
-    data: Bytes,
-    _share: Arc<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for Covered {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
+    /// Starts the client's time for the next slice.
+    fn start_timer(&self) {
+        let stalled = Instant::now() + self.stall_limit;
+        expiry::set(Some(
+            self.deadline
+                .map_or(stalled, |deadline| deadline.min(stalled)),
+        ));
     }
 }
 
@@ -80,19 +90,31 @@ impl<B> Sliced<B> {
 
     /// In the pieces it comes in.
     pub(super) fn whole(body: B) -> Sliced<B> {
-        Sliced {
-            slice_bytes: usize::MAX,
-            ..Sliced::new(body)
-        }
+        let mut sliced = Sliced::new(body);
+        sliced.slice_bytes = usize::MAX;
+        sliced
     }
 
     /// In slices whatever the connection speaks: what it was given at once, it would
     /// keep until the client has all of it.
     pub(super) fn with_share(body: B, share: Share) -> Sliced<B> {
-        Sliced {
-            share: Some(share),
-            ..Sliced::new(body)
+        share.start_timer();
+        let mut sliced = Sliced::new(body);
+        sliced.share = Some(share);
+        sliced
+    }
+
+    fn stop_timer(&self) {
+        if self.share.is_some() {
+            expiry::set(None);
         }
+    }
+}
+
+/// A connection of HTTP/1 goes on with the next request.
+impl<B> Drop for Sliced<B> {
+    fn drop(&mut self) {
+        self.stop_timer();
     }
 }
 
@@ -104,27 +126,34 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sliced<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        if let Some(share) = &self.share {
+            share.start_timer();
+        }
         if self.rest.is_empty() {
-            let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                Some(Ok(frame)) => frame,
-                other => return Poll::Ready(other),
+            let frame = match Pin::new(&mut self.body).poll_frame(cx) {
+                Poll::Ready(Some(Ok(frame))) => frame,
+                other => {
+                    // The client is not to blame for this wait.
+                    self.stop_timer();
+                    return other;
+                }
             };
             if let Some(share) = &mut self.share {
                 share.source = None;
             }
             match frame.into_data() {
-                Ok(data) if data.len() > self.slice_bytes => {
-                    self.rest = match &self.share {
-                        Some(share) => share.cover(data),
-                        None => data,
-                    };
-                }
+                Ok(data) if data.len() > self.slice_bytes => self.rest = data,
                 Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
         let len = self.rest.len().min(self.slice_bytes);
-        let slice = self.rest.split_to(len);
+        let mut slice = self.rest.split_to(len);
+        if self.share.is_some() && self.rest.len() < QUEUED_BYTES && self.body.is_end_stream() {
+            // The last slices may stay in hyper's queue after the share and its timer
+            // are gone. Copied, they do not keep the whole answer in memory.
+            slice = Bytes::copy_from_slice(&slice);
+        }
         Poll::Ready(Some(Ok(Frame::data(slice))))
     }
 
@@ -179,21 +208,43 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_share_lasts_as_long_as_any_part_of_the_answer() {
-        let room = Arc::new(Semaphore::new(3));
+    /// A body with a share of three units, whose client may not pause at all.
+    fn impatient(data: Bytes, room: &Arc<Semaphore>) -> Sliced<Full<Bytes>> {
         let [source, answer] = [2, 1].map(|units| {
-            let units = Arc::clone(&room).try_acquire_many_owned(units);
+            let units = Arc::clone(room).try_acquire_many_owned(units);
             units.unwrap()
         });
-        let share = Share::new(Some(source), answer);
-        let whole = Full::new(Bytes::from(vec![1; 2 * SLICE_BYTES]));
-        let mut body = Sliced::with_share(whole, share);
-        let first = body.frame().await.unwrap().unwrap();
-        let last = body.frame().await.unwrap().unwrap();
-        drop((body, first));
-        assert_eq!(room.available_permits(), 2);
-        drop(last);
+        let mut share = Share::new(Some(source), answer);
+        share.stall_limit = Duration::ZERO;
+        Sliced::with_share(Full::new(data), share)
+    }
+
+    #[tokio::test]
+    async fn a_client_that_stops_reading_loses_its_share() {
+        let room = Arc::new(Semaphore::new(3));
+        let sending = expiry::until_expired(async {
+            let mut body = impatient(vec![1; 2 * SLICE_BYTES].into(), &room);
+            body.frame().await.unwrap().unwrap();
+            assert_eq!(room.available_permits(), 2);
+            tokio::time::sleep(Duration::from_secs(60)).await;
+        });
+        assert_eq!(sending.await, None);
+        assert_eq!(room.available_permits(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_sent_answer_leaves_no_timer_and_no_memory() {
+        let room = Arc::new(Semaphore::new(3));
+        let data = Bytes::from(vec![1; 2 * SLICE_BYTES]);
+        let sending = expiry::until_expired(async {
+            let mut body = impatient(data.clone(), &room);
+            let queued = [body.frame().await, body.frame().await];
+            drop(body);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            queued
+        });
+        let _queued = sending.await.unwrap();
+        assert!(data.is_unique());
         assert_eq!(room.available_permits(), 3);
     }
 

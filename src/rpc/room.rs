@@ -2,9 +2,9 @@
 //!
 //! Whoever is to get such an answer waits for a turn to read it, and then for as much room
 //! as it will probably take. Its share of the room goes with it to the connection, which
-//! gives it back with the last byte. So however many clients list everything, and however
-//! slowly they take it, the member holds little more than the room. The order matters: who
-//! has room only reads and sends, and never waits for somebody who waits for room.
+//! gives it back with the last byte, or when the client stops reading. So however many
+//! clients list everything, the member holds little more than the room. A task that holds
+//! room never waits for more, so there is no deadlock.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //! through the gateway. The server must hold no more for them than it was told to,
 //! refuse the rest, and serve everybody else.
 
+use std::time::Duration;
+
 use http::uri::PathAndQuery;
 use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use stele::proto::client::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
@@ -25,38 +27,27 @@ const ROOM_BYTES: usize = 64 << 20;
 /// Far more than the room and what is beside it, far less than all answers.
 const MAX_GROWTH_BYTES: usize = 500 << 20;
 
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+
+/// A timeout that no test reaches.
+const NEVER: Duration = Duration::from_secs(3600);
+
 const REFUSAL: &str = "etcdserver: too many requests";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_readers_hold_no_more_than_their_room() {
-    let kind = Kind {
-        program: crate::child(),
-        role: Role::Alone,
-    };
-    let flags = [
-        format!("--stele-max-inflight-bytes={ROOM_BYTES}"),
-        "--heartbeat-interval=10".to_owned(),
-        "--election-timeout=100".to_owned(),
-    ];
-    let server = Server::start(&kind, flags.to_vec()).await.unwrap();
+    let server = filled_server(ROOM_BYTES).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
-    let put = |number: usize| PutRequest {
-        key: format!("k{number}").into(),
-        value: vec![b'v'; VALUE_BYTES].into(),
-        ..PutRequest::default()
-    };
-    for number in 0..KEYS {
-        kv.put(put(number)).await.unwrap();
-    }
     let before = resident_bytes(&server).await;
 
     let mut asking = JoinSet::new();
     for number in 0..CLIENTS {
         if number % 2 == 0 {
-            let call = by_grpc(&server);
+            let call = by_grpc(&server, RANGE, NEVER);
             asking.spawn(async move { call.await.map(Answer::Grpc) });
         } else {
-            let call = by_gateway(&server);
+            let call = by_gateway(&server, NEVER);
             asking.spawn(async move { call.await.map(Answer::Gateway) });
         }
     }
@@ -77,6 +68,58 @@ async fn slow_readers_hold_no_more_than_their_room() {
     assert_eq!(listed.kvs.len(), KEYS);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unread_answer_releases_its_room_at_the_deadline() {
+    // Each answer takes all of this room.
+    let server = filled_server(1 << 20).await;
+    let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
+    for path in [Some(RANGE), Some(RANGE_STREAM), None] {
+        let mut timeout = Duration::from_millis(500);
+        // On a busy machine the deadline may pass before the answer begins.
+        let _unread = loop {
+            let answer = match path {
+                Some(path) => by_grpc(&server, path, timeout).await.map(Answer::Grpc),
+                None => by_gateway(&server, timeout).await.map(Answer::Gateway),
+            };
+            match answer {
+                Ok(answer) => break answer,
+                Err(error) => assert!(timeout.as_secs() < 30, "{path:?}: {error}"),
+            }
+            timeout *= 2;
+        };
+        tokio::time::sleep(timeout).await;
+        let listed = kv.range(everything()).await;
+        let listed = listed.unwrap_or_else(|error| panic!("beside {path:?}: {error}"));
+        assert_eq!(listed.into_inner().kvs.len(), KEYS);
+    }
+}
+
+async fn filled_server(room_bytes: usize) -> Server {
+    let kind = Kind {
+        program: crate::child(),
+        role: Role::Alone,
+    };
+    let flags = [
+        format!("--stele-max-inflight-bytes={room_bytes}"),
+        "--heartbeat-interval=10".to_owned(),
+        "--election-timeout=100".to_owned(),
+    ];
+    let server = Server::start(&kind, flags.to_vec()).await.unwrap();
+    let mut kv = KvClient::new(server.channel());
+    for number in 0..KEYS {
+        kv.put(put(number)).await.unwrap();
+    }
+    server
+}
+
+fn put(number: usize) -> PutRequest {
+    PutRequest {
+        key: format!("k{number}").into(),
+        value: vec![b'v'; VALUE_BYTES].into(),
+        ..PutRequest::default()
+    }
+}
+
 /// What has begun to come, and is not read.
 #[allow(dead_code, reason = "it is only held")]
 enum Answer {
@@ -95,26 +138,35 @@ fn everything() -> RangeRequest {
 /// Asks as if there were several answers, so that the first is not waited for.
 fn by_grpc(
     server: &Server,
+    path: &'static str,
+    timeout: Duration,
 ) -> impl Future<Output = Result<tonic::Streaming<RangeResponse>, String>> + use<> {
     let mut client = Grpc::new(server.channel());
     async move {
         client.ready().await.map_err(|error| error.to_string())?;
-        let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
+        let path = PathAndQuery::from_static(path);
         let codec = ProstCodec::<RangeRequest, RangeResponse>::default();
-        let answer = client.server_streaming(Request::new(everything()), path, codec);
+        let mut request = Request::new(everything());
+        request.set_timeout(timeout);
+        let answer = client.server_streaming(request, path, codec);
         let refused = |status: Status| status.message().to_owned();
         Ok(answer.await.map_err(refused)?.into_inner())
     }
 }
 
-fn by_gateway(server: &Server) -> impl Future<Output = Result<Lines, String>> + use<> {
+fn by_gateway(
+    server: &Server,
+    timeout: Duration,
+) -> impl Future<Output = Result<Lines, String>> + use<> {
     let address = server.address();
     async move {
         let body = r#"{"key":"aw==","range_end":"bA=="}"#;
         let mut web = Web::connect(&address)
             .await
             .map_err(|error| error.to_string())?;
-        let answer = web.send("POST", "/v3/kv/range", &[], body).await;
+        let timeout = format!("{}m", timeout.as_millis());
+        let headers = [("grpc-timeout".to_owned(), timeout)];
+        let answer = web.send("POST", "/v3/kv/range", &headers, body).await;
         let answer = answer.map_err(|error| error.to_string())?;
         let is_answered = answer.status().is_success();
         let mut lines = Lines::new(answer.into_body());

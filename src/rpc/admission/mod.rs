@@ -28,12 +28,13 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Version, header};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tonic_web::{GrpcWebLayer, GrpcWebService};
 use tower::{Layer as _, Service};
 
-use crate::http::Connection;
+use crate::http::{Connection, Share};
 use crate::rpc::caller::Caller;
 use crate::rpc::status;
 use cut_off::CutOff;
@@ -173,6 +174,9 @@ impl Admission {
             connection: connection.cloned(),
             is_proxied: metadata.is_proxied,
         };
+        let deadline = metadata
+            .timeout
+            .and_then(|timeout| Instant::now().checked_add(timeout));
         let is_gzip = metadata.encoding == Encoding::Gzip;
         if metadata.names_encodings {
             metadata::settle_encoding(&mut head.headers, is_gzip);
@@ -188,6 +192,7 @@ impl Admission {
             observation,
             record: Some(record),
             cut_off,
+            deadline,
             answer_type,
         })
     }
@@ -225,6 +230,8 @@ pub struct AdmittedCall {
     /// Taken by the response's body, which sees the end of the call.
     record: Option<CallRecord>,
     cut_off: Option<CutOff>,
+    /// For a large answer. `cut_off` is not polled while the client reads nothing.
+    deadline: Option<Instant>,
     answer_type: Option<HeaderValue>,
 }
 
@@ -291,6 +298,11 @@ impl AdmittedCall {
         if let Some(code) = code {
             record.finish(code);
             return plain(response);
+        }
+        if let Some(deadline) = self.deadline
+            && let Some(share) = response.extensions_mut().get_mut::<Share>()
+        {
+            share.set_deadline(deadline);
         }
         let cut_off = self.cut_off.take().filter(|_| !record.is_unary());
         response.map(|body| ResponseBody::new(body, record, cut_off))
