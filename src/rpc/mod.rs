@@ -175,6 +175,7 @@ pub fn services(handles: Handles) -> (Services, Arc<PeerService>) {
         log,
         authorizer: authorizer.clone(),
     });
+    tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
     let mut routes = Routes::new(authorizer.clone(), auditor.clone(), max_message_bytes);
     let shared = Shared::new(handles, authorizer, auditor);
     shared.api().route(&mut routes);

@@ -4,13 +4,14 @@
 //! Everything that watches passes here, the streams of clients and the services
 //! that wait for keys themselves (Lock, Election). A watch needs what a range over
 //! the same keys would (AUT-29), an open end included (etcd's GHSA-xg4h-6gfc-h4m8),
-//! and ends when that is taken away ([`end_denied`]). Events that were queued before
-//! still arrive.
+//! and gets no new events once that is taken away ([`end_denied`]). Events that were
+//! queued before still arrive.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::authorizer::Authorizer;
 use super::caller::{Call, Caller};
@@ -20,6 +21,17 @@ use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
 use crate::watch::{Body, CreateRequest, End, Filters, Hub, Responses, StreamHandle};
+
+/// A watch waits so many ticks for a lost permission to return: long enough for a
+/// script to replace a role.
+const GRACE_TICKS: u32 = 3;
+const GRACE_TICK: Duration = Duration::from_secs(1);
+
+/// Clients reconnect on this code, log in, and resume after their last event.
+const LOGIN_REQUIRED: Refusal = Refusal {
+    code: Code::Unavailable,
+    text: "stele: authentication was enabled; log in and watch again",
+};
 
 /// The hub, for those who may.
 #[derive(Clone)]
@@ -87,11 +99,17 @@ impl Watching {
             &request.key[..]
         };
         principal.check(|check| check.keys(Access::Read, key, &request.range_end))?;
-        request.owner = principal.user();
+        // A certificate names its user even before authentication is on.
+        let certified = || self.caller.common_name().map(Arc::from);
+        request.owner = principal.user().or_else(certified);
         self.handle.create(request);
         // Was it taken away before the watcher was there to be ended?
         if self.authorizer.has_changed_since(&principal) {
-            end_denied(&self.hub, &self.authorizer.permissions());
+            // Loaded under the hub's lock: older permissions could resume a watcher
+            // that the apply thread has just suspended.
+            self.hub.review(&|user, key, range_end| {
+                may_watch(&self.authorizer.permissions(), user, key, range_end)
+            });
         }
         Ok(())
     }
@@ -103,19 +121,37 @@ fn reason(refusal: Refusal) -> Arc<str> {
     format!("rpc error: code = {code} desc = {}", refusal.text).into()
 }
 
-/// Ends the watches of those who may not read what they watch by these
-/// permissions.
+/// Stops the events of watches that these permissions forbid. Such a watch is cancelled
+/// some seconds later, unless another call permits it again. For the apply thread.
 pub fn end_denied(hub: &Hub, permissions: &Permissions) {
-    hub.end_denied(&|user, key, range_end| {
-        let check = Check {
-            permissions,
-            user,
-            auth_revision: permissions.revision(),
-            leases: no_leases(),
-        };
-        let may_read = check.keys(Access::Read, key, range_end);
-        may_read.map_err(|denied| reason(denied.into()))
-    });
+    hub.review(&|user, key, range_end| may_watch(permissions, user, key, range_end));
+}
+
+/// Cancels watches whose permission has not returned in time. Ends with the hub.
+pub(super) async fn cancel_suspended(hub: Weak<Hub>) {
+    loop {
+        tokio::time::sleep(GRACE_TICK).await;
+        match hub.upgrade() {
+            Some(hub) => hub.tick_suspended(GRACE_TICKS),
+            None => return,
+        }
+    }
+}
+
+fn may_watch(
+    permissions: &Permissions,
+    user: Option<&str>,
+    key: &[u8],
+    range_end: &[u8],
+) -> Result<(), Arc<str>> {
+    let check = Check {
+        permissions,
+        user,
+        auth_revision: permissions.revision(),
+        leases: no_leases(),
+    };
+    let may_read = check.keys(Access::Read, key, range_end);
+    may_read.map_err(|denied| reason(denied.into()))
 }
 
 /// The events of one range. Dropping it ends the watch.
@@ -132,7 +168,11 @@ impl RangeWatch {
     /// or the server stops.
     pub(super) async fn next(&mut self) -> Result<(i64, Vec<Event>), Status> {
         loop {
-            let response = self.responses.recv().await.map_err(end_status)?;
+            let response = self.responses.recv().await.map_err(|end| match end {
+                // No client resumes a call that waits for a lock or an election.
+                End::LoginRequired => status::PERMISSION_DENIED.into(),
+                end => end_status(end),
+            })?;
             match response.body {
                 Body::Events { events, .. } => {
                     let events = events.into_iter().map(Event::decode);
@@ -173,6 +213,7 @@ pub(super) fn end_status(end: End) -> Status {
     match end {
         End::Stopped => status::STOPPED.into(),
         End::HistoryFailed => status::HISTORY_FAILED.into(),
+        End::LoginRequired => LOGIN_REQUIRED.into(),
     }
 }
 

@@ -437,6 +437,8 @@ impl Member {
         if watcher.outbox.offer_or_park(response) {
             watcher.has_had_events = true;
             self.claim.next = self.last + 1;
+            // A suspension may end the claim at any time.
+            watcher.next = self.claim.next;
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(count);
         } else {
             state.park(&self.claim, self.first);

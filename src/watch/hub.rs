@@ -137,15 +137,27 @@ impl Hub {
         }
     }
 
-    /// Has `may_watch` look at every watcher, and ends those that it refuses.
+    /// Suspends the watchers that `may_watch` refuses, and resumes those that it allows.
     /// Called by the apply thread when permissions have changed, before the change
     /// is answered: after that nothing new reaches who may not see it.
-    pub fn end_denied(&self, may_watch: &MayWatch<'_>) {
+    pub fn review(&self, may_watch: &MayWatch<'_>) {
+        let mut from = Some(0);
+        while let Some(slot) = from {
+            let mut state = self.shared.state.lock();
+            from = state.review(slot, WATCHERS_PER_LOCK, may_watch);
+            if state.has_queued() {
+                self.shared.work.notify_one();
+            }
+        }
+    }
+
+    /// Cancels the watchers that have stayed suspended for more than `max_ticks` calls.
+    pub fn tick_suspended(&self, max_ticks: u32) {
         let mut from = Some(0);
         while let Some(slot) = from {
             let mut state = self.shared.state.lock();
             let current = self.shared.history.revision();
-            from = state.end_denied(slot, WATCHERS_PER_LOCK, current, may_watch);
+            from = state.tick_suspended(slot, WATCHERS_PER_LOCK, max_ticks, current);
         }
     }
 

@@ -31,6 +31,8 @@ pub enum End {
     Stopped,
     /// The history that a watcher needs could not be read.
     HistoryFailed,
+    /// Authentication was enabled after an anonymous watcher began.
+    LoginRequired,
 }
 
 pub(super) struct Outbox {

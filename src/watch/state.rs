@@ -57,6 +57,7 @@ pub(super) struct State {
     streams: HashMap<u64, Stream>,
     /// The queued watchers by their next revision.
     queued: BTreeSet<(i64, u32)>,
+    suspended: BTreeMap<u32, denials::Suspension>,
     next_stream: u64,
     next_serial: u64,
     /// Watchers that want previous values.
@@ -95,6 +96,7 @@ impl State {
             free: Vec::new(),
             streams: HashMap::new(),
             queued: BTreeSet::new(),
+            suspended: BTreeMap::new(),
             next_stream: 0,
             next_serial: 0,
             previous_wanted,
@@ -319,6 +321,7 @@ impl State {
             return;
         };
         self.free.push(slot);
+        self.suspended.remove(&slot);
         self.ranges.remove(&watcher.range, slot);
         metrics::DEBUGGING_MVCC_WATCHER_TOTAL.dec();
         if watcher.prev_kv {

@@ -132,6 +132,8 @@ pub(super) enum Phase {
     Reading,
     /// Waits for room in its stream's queue.
     Parked,
+    /// Gets nothing unless its owner's permission returns (`state/denials.rs`).
+    Suspended,
 }
 
 /// The hub's record of a watcher.

@@ -44,6 +44,7 @@ mod socket;
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
 mod statements;
 mod streams;
+mod watch_rights;
 mod web;
 mod words;
 

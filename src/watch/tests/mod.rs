@@ -1,6 +1,7 @@
 //! The hub against a scripted history: single behaviours here, random
 //! schedules beside, and the hub over a real store.
 
+mod denials;
 mod schedules;
 mod store;
 
@@ -696,45 +697,6 @@ fn a_gap_in_what_is_published_is_caught_up() {
             "0 Created @1",
             "1 Created @1",
             "0 events @7: 2/0/a/Put 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put 7/0/a/Put",
-        ],
-    );
-}
-
-/// Who may no longer read gets the reason and nothing after it; the others go on.
-#[test]
-fn watchers_end_when_their_owners_may_no_longer_watch() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
-    let owned = |owner: Option<&str>, request| CreateRequest {
-        owner: owner.map(Into::into),
-        ..request
-    };
-    handle.create(owned(Some("alice"), watch("a", 0)));
-    handle.create(owned(Some("bob"), watch("a", 0)));
-    handle.create(owned(None, watch_all(0)));
-    all(&mut responses);
-
-    let asked = Mutex::new(Vec::new());
-    hub.end_denied(&|owner, key, range_end| {
-        let request = (owner.map(str::to_owned), key.to_vec(), range_end.to_vec());
-        asked.lock().push(request);
-        match owner {
-            Some("alice") => Ok(()),
-            _ => Err("not any more".into()),
-        }
-    });
-    let asked = asked.into_inner();
-    assert_eq!(asked[1], (Some("bob".to_owned()), b"a".to_vec(), vec![]));
-    assert_eq!(asked[2], (None, vec![0], vec![0]));
-    script.commit(&[("a", EventKind::Put)]);
-    script.publish(&hub);
-    expect(
-        &mut responses,
-        &[
-            "1 Denied(\"not any more\") @1",
-            "2 Denied(\"not any more\") @1",
-            "0 events @2: 2/0/a/Put",
         ],
     );
 }
