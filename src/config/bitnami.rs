@@ -1,24 +1,31 @@
-//! The variables of Bitnami's image of etcd, put into etcd's own.
+//! Translates the variables of Bitnami's etcd image into etcd's own.
 //!
 //! Compose files and charts written for that image configure it by variables
 //! that etcd does not know: `ALLOW_NONE_AUTHENTICATION`, `ETCD_ROOT_PASSWORD`,
 //! `ETCD_CFG_...`, and `..._FILE` for secrets. There shell scripts act on them
 //! before etcd starts; here the server reads them itself, so nothing runs
-//! unprotected in between. Whoever sets none of them is not concerned.
+//! unprotected in between.
+//!
+//! They take effect only with [`SWITCH`], which stele's image sets. Elsewhere the same
+//! names may belong to a backup script, and etcd ignores them.
 //!
 //! Names, defaults and the text of the refusal are that image's
 //! (`libetcd.sh`, `etcd-env.sh`).
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::flags::{self, variable};
+use super::flags::{self, FLAGS, Flag, variable};
 use super::source::value_of;
 use super::value::Kind;
 use super::{ConfigError, Password, invalid};
 
-/// What only that image knows. Any of them says that its rules are meant.
+/// Set to `yes` in the image's environment, so it also applies to a replaced entry point.
+const SWITCH: &str = "STELE_BITNAMI_VARIABLES";
+
+/// Variables that only Bitnami's image has. Any of them selects its defaults and checks.
 const OWN: &[&str] = &[
     ALLOW_NONE,
     ROOT_PASSWORD,
@@ -59,9 +66,11 @@ const FROM_FILES: &[&str] = &[
     "ETCD_TRUSTED_CA_FILE",
 ];
 
-/// Flags and what they are where nobody gives them.
+const DATA_DIR: &str = "/bitnami/etcd/data";
+
+/// Bitnami's defaults, by flag.
 const DEFAULTS: &[(&str, &str)] = &[
-    ("data-dir", "/bitnami/etcd/data"),
+    ("data-dir", DATA_DIR),
     ("listen-client-urls", "http://0.0.0.0:2379"),
     ("advertise-client-urls", "http://127.0.0.1:2379"),
 ];
@@ -72,7 +81,7 @@ const DEFAULT_SNAPSHOTS_DIR: &str = "/init-snapshot";
 /// A configuration file that is mounted here is used.
 const MOUNTED_FILE: &str = "/opt/bitnami/etcd/conf/etcd.yaml";
 
-/// A variable for any flag, which counts more than etcd's own for it.
+/// Prefix that sets any flag and overrides etcd's own variable for it.
 const ANY_FLAG: &str = "ETCD_CFG_";
 
 /// What the variables ask for that no option of etcd does.
@@ -82,28 +91,25 @@ pub(super) struct Beyond {
     pub(super) initial_snapshot: Option<PathBuf>,
 }
 
-/// Takes the image's own variables out of `variables` and puts what they mean
-/// for etcd in. `is_given` says whether a flag is on the command line, where no
-/// default may meet it.
+/// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a
+/// flag is on the command line, where a default would conflict with it.
 ///
 /// # Errors
-/// If doing without a password is not allowed, or a variable asks for what the
-/// server does not do by itself.
+/// If a required password or snapshot is missing, or if ignoring the variables would
+/// hide existing data.
 pub(super) fn translate(
     variables: &mut Vec<(String, String)>,
     is_given: impl Fn(&str) -> bool,
     notices: &mut Vec<String>,
 ) -> Result<Beyond, ConfigError> {
-    let is_own = |name: &str| {
-        let name = name
-            .strip_suffix("_FILE")
-            .filter(|name| OWN.contains(name))
-            .unwrap_or(name);
-        OWN.contains(&name) || name.starts_with(ANY_FLAG)
-    };
     // An empty variable is as good as none.
     variables.retain(|(name, value)| !value.is_empty() || !is_own(name));
     if !variables.iter().any(|(name, _)| is_own(name)) {
+        return Ok(Beyond::default());
+    }
+    if !is_yes(variables, SWITCH) {
+        check_no_hidden_data(Path::new(DATA_DIR), variables, is_given)?;
+        ignore(variables, notices);
         return Ok(Beyond::default());
     }
     read_files(variables, notices);
@@ -130,6 +136,42 @@ pub(super) fn translate(
         variables.push((file, MOUNTED_FILE.to_owned()));
     }
     Ok(beyond)
+}
+
+fn is_own(name: &str) -> bool {
+    let is_from_file = name
+        .strip_suffix("_FILE")
+        .is_some_and(|name| OWN.contains(&name));
+    OWN.contains(&name) || is_from_file || flag_of(name).is_some()
+}
+
+/// Removes Bitnami's variables, with a notice that names them.
+fn ignore(variables: &mut Vec<(String, String)>, notices: &mut Vec<String>) {
+    let ignored = variables.extract_if(.., |(name, _)| is_own(name));
+    let names: Vec<String> = ignored.map(|(name, _)| name).collect();
+    notices.push(format!(
+        "variables of Bitnami's image are ignored: {}; set {SWITCH}=yes to use them",
+        names.join(", ")
+    ));
+}
+
+/// A member that ran with Bitnami's defaults has its data in `dir`. Without them it would
+/// serve an empty database from another directory.
+fn check_no_hidden_data(
+    dir: &Path,
+    variables: &[(String, String)],
+    is_given: impl Fn(&str) -> bool,
+) -> Result<(), ConfigError> {
+    let is_set = |flag| is_given(flag) || value_of(variables, &variable(flag)).is_some();
+    let dir = value_of(variables, "ETCD_CFG_DATA_DIR").map_or(dir, Path::new);
+    if is_set("data-dir") || is_set("config-file") || !dir.join("FORMAT").exists() {
+        return Ok(());
+    }
+    invalid(format!(
+        "{} contains data, but the variables of Bitnami's image are switched off; \
+         set {SWITCH}=yes, or choose a directory with --data-dir",
+        dir.display()
+    ))
 }
 
 fn is_yes(variables: &[(String, String)], name: &str) -> bool {
@@ -163,7 +205,7 @@ fn read_files(variables: &mut Vec<(String, String)>, notices: &mut Vec<String>) 
 fn check(variables: &[(String, String)], notices: &mut Vec<String>) -> Result<(), ConfigError> {
     let is_yes = |name| is_yes(variables, name);
     if value_of(variables, ROOT_PASSWORD).is_some() {
-        // Whoever calls needs one; that none is allowed does not matter.
+        // A password takes precedence over ALLOW_NONE.
     } else if is_yes(ALLOW_NONE) {
         let value = value_of(variables, ALLOW_NONE).unwrap_or_default();
         notices.push(format!(
@@ -174,7 +216,8 @@ fn check(variables: &[(String, String)], notices: &mut Vec<String>) -> Result<()
         return invalid(format!(
             "The {ROOT_PASSWORD} environment variable is empty or not set. Set the environment \
              variable {ALLOW_NONE}=yes to allow a blank password. This is only recommended for \
-             development environments."
+             development environments. To ignore the variables of Bitnami's image, as etcd itself \
+             does, set {SWITCH}=no."
         ));
     }
     if is_yes(DISASTER_RECOVERY) {
@@ -202,18 +245,33 @@ fn initial_snapshot(variables: &[(String, String)]) -> Result<Option<PathBuf>, C
     Ok(Some(file))
 }
 
-/// `ETCD_CFG_MAX_TXN_OPS` is `--max-txn-ops`. The image writes these into a
-/// configuration file, in which a duration is a number of nanoseconds.
+/// The flag that an `ETCD_CFG_` variable sets. Bitnami's image writes these variables into a
+/// configuration file, where `CLIENT_` and `PEER_` select a TLS section. So
+/// `ETCD_CFG_CLIENT_CERT_FILE` is `--cert-file`, not `--client-cert-file`.
+fn flag_of(name: &str) -> Option<&'static Flag> {
+    let key = name
+        .strip_prefix(ANY_FLAG)?
+        .to_lowercase()
+        .replace('_', "-");
+    let tls_key = key.replacen('-', "-transport-security/", 1);
+    let in_section = FLAGS.iter().find(|flag| flag.file_key == tls_key);
+    in_section.or_else(|| flags::find(&key))
+}
+
+/// Replaces each `ETCD_CFG_` variable with etcd's variable for its flag.
 fn take_any_flags(variables: &mut Vec<(String, String)>) {
-    let is_any = |(name, _): &mut (String, String)| name.starts_with(ANY_FLAG);
-    let taken: Vec<(String, String)> = variables.extract_if(.., is_any).collect();
+    let mut taken: Vec<_> = variables
+        .extract_if(.., |(name, _)| flag_of(name).is_some())
+        .collect();
+    // Of two names for one flag the shorter wins, so a certificate and its key stay a pair.
+    taken.sort_by_key(|(name, _)| Reverse(name.len()));
     for (name, mut value) in taken {
-        let flag = name[ANY_FLAG.len()..].to_lowercase().replace('_', "-");
-        let is_duration = flags::find(&flag).is_some_and(|flag| flag.kind == Kind::Duration);
-        if is_duration && value.bytes().all(|b| b.is_ascii_digit()) {
+        let flag = flag_of(&name).expect("only variables with a flag were taken");
+        // In a configuration file a duration is a number of nanoseconds.
+        if flag.kind == Kind::Duration && value.bytes().all(|b| b.is_ascii_digit()) {
             value.push_str("ns");
         }
-        let own = variable(&flag);
+        let own = flag.variable();
         variables.retain(|(other, _)| *other != own);
         variables.push((own, value));
     }
@@ -225,11 +283,19 @@ mod tests {
 
     type Outcome = Result<(Vec<(String, String)>, Vec<String>), ConfigError>;
 
+    fn owned(variables: &[(&str, &str)]) -> Vec<(String, String)> {
+        let pair = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+        variables.iter().map(pair).collect()
+    }
+
+    fn in_image(variables: &[(&str, &str)]) -> Vec<(String, String)> {
+        owned(&[variables, &[(SWITCH, "yes")]].concat())
+    }
+
     fn translated(variables: &[(&str, &str)], given: &[&str]) -> Outcome {
-        let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let mut variables: Vec<_> = variables.iter().map(owned).collect();
-        let mut notices = Vec::new();
+        let (mut variables, mut notices) = (in_image(variables), Vec::new());
         translate(&mut variables, |flag| given.contains(&flag), &mut notices)?;
+        variables.retain(|(name, _)| name != SWITCH);
         variables.sort();
         Ok((variables, notices))
     }
@@ -245,6 +311,67 @@ mod tests {
             translated(&[("ETCD_NAME", "a"), ("ETCD_CERT_FILE", "/cert")], &[]).unwrap();
         assert_eq!(texts(&variables), ["ETCD_CERT_FILE=/cert", "ETCD_NAME=a"]);
         assert!(notices.is_empty(), "{notices:?}");
+    }
+
+    #[test]
+    fn outside_the_image_each_variable_is_only_named_in_a_notice() {
+        for name in OWN
+            .iter()
+            .chain(&["ETCD_CFG_NAME", "ETCD_ROOT_PASSWORD_FILE"])
+        {
+            let (mut variables, mut notices) = (owned(&[(name, "true")]), Vec::new());
+            let beyond =
+                translate(&mut variables, |flag| flag == "data-dir", &mut notices).unwrap();
+            assert!(beyond.root_password.is_none(), "{name}");
+            assert_eq!(variables, []);
+            let advice = format!("{name}; set {SWITCH}=yes");
+            assert!(notices[0].contains(&advice), "{notices:?}");
+        }
+    }
+
+    #[test]
+    fn ignoring_the_variables_does_not_hide_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_str().unwrap();
+        let start = |given: &str| {
+            let mut variables = owned(&[("ETCD_CFG_DATA_DIR", path)]);
+            translate(&mut variables, |flag| flag == given, &mut Vec::new())
+        };
+        start("name").unwrap();
+        std::fs::write(dir.path().join("FORMAT"), "").unwrap();
+        let error = start("name").unwrap_err().to_string();
+        assert!(error.contains(path) && error.contains(SWITCH), "{error}");
+        start("data-dir").unwrap();
+        check_no_hidden_data(dir.path(), &[], |_| false).unwrap_err();
+    }
+
+    #[test]
+    fn variables_of_a_kubernetes_service_are_not_bitnamis() {
+        let service = [("ETCD_CFG_SERVICE_PORT", "80")];
+        assert_eq!(translated(&service, &[]).unwrap().0, owned(&service));
+    }
+
+    #[test]
+    fn client_and_peer_select_a_tls_section() {
+        for (name, flag) in [
+            ("ETCD_CFG_CLIENT_CERT_FILE", "cert-file"),
+            ("ETCD_CFG_CLIENT_KEY_FILE", "key-file"),
+            ("ETCD_CFG_CLIENT_TRUSTED_CA_FILE", "trusted-ca-file"),
+            ("ETCD_CFG_CLIENT_CERT_AUTH", "client-cert-auth"),
+            ("ETCD_CFG_CLIENT_CRL_FILE", "client-crl-file"),
+            ("ETCD_CFG_PEER_ALLOWED_CN", "peer-cert-allowed-cn"),
+            ("ETCD_CFG_PEER_CLIENT_CERT_FILE", "peer-client-cert-file"),
+        ] {
+            let mut variables = owned(&[(name, "x")]);
+            take_any_flags(&mut variables);
+            assert_eq!(variables, owned(&[(&variable(flag), "x")]));
+        }
+        let mut both = owned(&[
+            ("ETCD_CFG_KEY_FILE", "a"),
+            ("ETCD_CFG_CLIENT_KEY_FILE", "b"),
+        ]);
+        take_any_flags(&mut both);
+        assert_eq!(texts(&both), ["ETCD_KEY_FILE=a"]);
     }
 
     #[test]
@@ -272,9 +399,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "secret\n").unwrap();
         let path = file.path().to_str().unwrap();
-        let from_file = (format!("{ROOT_PASSWORD}_FILE"), path.to_owned());
-        for variable in [(ROOT_PASSWORD.to_owned(), "secret".to_owned()), from_file] {
-            let (mut variables, mut notices) = (vec![variable], Vec::new());
+        for variable in [(ROOT_PASSWORD, "secret"), ("ETCD_ROOT_PASSWORD_FILE", path)] {
+            let (mut variables, mut notices) = (in_image(&[variable]), Vec::new());
             let password = translate(&mut variables, |_| false, &mut notices);
             let password = password.unwrap().root_password.unwrap();
             assert_eq!(*password.0, "secret");
@@ -295,10 +421,7 @@ mod tests {
                 (SNAPSHOTS_DIR, dir),
                 (SNAPSHOT_FILENAME, name),
             ];
-            let mut variables = set
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .to_vec();
-            translate(&mut variables, |_| false, &mut Vec::new())
+            translate(&mut in_image(&set), |_| false, &mut Vec::new())
         };
         let refused = set("missing").unwrap_err().to_string();
         assert!(refused.contains("but no snapshot was found"), "{refused}");

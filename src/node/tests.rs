@@ -204,7 +204,10 @@ fn founder(data_dir: &Path, urls: &[String], number: usize, args: &[&str]) -> Co
         "--advertise-client-urls=http://127.0.0.1:2379",
         "--bcrypt-cost=4",
     ];
-    let password = [("ETCD_ROOT_PASSWORD", "secret")];
+    let password = [
+        ("STELE_BITNAMI_VARIABLES", "yes"),
+        ("ETCD_ROOT_PASSWORD", "secret"),
+    ];
     config_with(data_dir, &[&founding, args].concat(), &password)
 }
 
