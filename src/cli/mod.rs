@@ -8,6 +8,7 @@
 mod client;
 mod diagnosis;
 mod etcd_data;
+mod health;
 mod inspect;
 mod pages;
 mod print;

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use super::client::{RestoreRangeOptions, SaveOptions};
+use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
 use super::print::{Answer, Form};
 use super::restore::RestoreOptions;
@@ -85,6 +86,8 @@ enum Tool {
         #[arg(long)]
         data_dir: PathBuf,
     },
+    /// Checks the health of the member in this container
+    Healthcheck(HealthOptions),
     /// Prints the script that makes a shell complete commands and options
     Completion { shell: clap_complete::Shell },
     /// Prints the manual page
@@ -187,6 +190,7 @@ impl Tools {
             Tool::Inspect(options) => inspect::run(options, form?).map(|()| String::new()),
             Tool::RestoreRange(options) => options.run(),
             Tool::Defrag { data_dir } => defragment(&data_dir),
+            Tool::Healthcheck(options) => options.run(),
             Tool::Completion { shell } => Ok(pages::completion(shell)),
             Tool::Man { out_dir: None } => Ok(pages::manual()?),
             Tool::Man { out_dir: Some(dir) } => match pages::write_manuals(&dir) {

@@ -1,0 +1,140 @@
+//! Requests `/health` from a member on this machine, at a listener that its options name.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode, Uri};
+use http_body_util::Empty;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpStream, UnixStream};
+use tower::Service as _;
+
+use crate::config::Config;
+use crate::http::Url;
+use crate::http::dial::{self, DialError, Dialer};
+use crate::http::tls::{self, ClientTls, KeyPair, TlsError, Trust};
+
+/// Below the image's timeout of ten seconds, so that Docker records the reason.
+const TIME_LIMIT: Duration = Duration::from_secs(9);
+
+/// Returns a line that says why the member passes or fails.
+pub(super) fn check(config: &Config, key_pair: Option<KeyPair>) -> Result<String, String> {
+    let url = listener(config);
+    let request = async {
+        match config.tls.as_ref().filter(|_| url.scheme().is_tls()) {
+            Some(settings) => check_tls(url, settings, key_pair).await,
+            None => {
+                let host = config
+                    .access
+                    .hosts
+                    .first()
+                    .map_or("localhost", String::as_str);
+                let status = get_plain(url, host).await;
+                verdict(url, status.map_err(|error| format!("{url}: {error}"))?)
+            }
+        }
+    };
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| format!("cannot start the runtime: {error}"))?
+        .block_on(async { tokio::time::timeout(TIME_LIMIT, request).await })
+        .map_err(|_| format!("{url} does not respond within {TIME_LIMIT:?}"))?
+}
+
+/// A listener that serves `/health`, without TLS if there is one. Its URL can be dialed as
+/// it is: Linux connects the unspecified address to loopback.
+fn listener(config: &Config) -> &Url {
+    let listen = &config.listen;
+    let http = match listen.client_http.is_empty() {
+        true => &listen.client,
+        false => &listen.client_http,
+    };
+    let urls = http.iter().chain(&listen.metrics);
+    urls.min_by_key(|url| url.scheme().is_tls())
+        .expect("a member has a client URL")
+}
+
+fn verdict(url: &Url, status: StatusCode) -> Result<String, String> {
+    match status {
+        StatusCode::OK => Ok(format!("{url} is healthy")),
+        _ => Err(format!(
+            "{url} is unhealthy ({status}); see the member's log"
+        )),
+    }
+}
+
+/// Uses HTTP/1, because without TLS the member treats all HTTP/2 as gRPC.
+async fn get_plain(url: &Url, host: &str) -> io::Result<StatusCode> {
+    match url.host_and_port() {
+        Some(address) => get_over(TcpStream::connect(address).await?, host).await,
+        None => {
+            let path = url.socket_file().unwrap_or_default();
+            get_over(UnixStream::connect(path).await?, host).await
+        }
+    }
+}
+
+async fn get_over(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    host: &str,
+) -> io::Result<StatusCode> {
+    let request = format!("GET /health HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).await?;
+    let status = line.split(' ').nth(1).and_then(|code| code.parse().ok());
+    status.ok_or_else(|| io::Error::other(format!("not an HTTP response: {line:?}")))
+}
+
+async fn check_tls(
+    url: &Url,
+    settings: &tls::Settings,
+    key_pair: Option<KeyPair>,
+) -> Result<String, String> {
+    let uses_own = key_pair.is_none() && settings.client_auth.is_some();
+    let own = uses_own.then(|| KeyPair {
+        cert_file: settings.cert_file.clone(),
+        key_file: settings.key_file.clone(),
+    });
+    // The request contains no secret, and certificates rarely name the listen address.
+    match get_tls(url, ClientTls::new(key_pair.or(own), Trust::Anybody)).await {
+        Ok(status) => verdict(url, status),
+        // The member's certificate may be valid for servers only. That is no fault of the
+        // member, which starts handshakes only once it serves clients.
+        Err(
+            DialError::Http { .. }
+            | DialError::Tls {
+                source: TlsError::Io(_),
+                ..
+            },
+        ) if uses_own => Ok(format!(
+            "{url} is serving, but does not accept its own certificate from a client; \
+             set ETCDCTL_CERT and ETCDCTL_KEY for a full check"
+        )),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+async fn get_tls(url: &Url, tls: ClientTls) -> Result<StatusCode, DialError> {
+    let dialer = Dialer::new(dial::Settings {
+        tls: Some(tls),
+        local_address: None,
+        connect_limit: TIME_LIMIT,
+        ping_interval: TIME_LIMIT,
+        ping_timeout: TIME_LIMIT,
+    });
+    let (mut link, connection) = dialer.dial(url, HeaderMap::new()).await?;
+    // If the connection breaks, the request reports it.
+    tokio::spawn(connection);
+    let mut request = Request::new(Empty::<Bytes>::new());
+    *request.uri_mut() = Uri::from_static("/health");
+    match link.call(request).await {
+        Ok(response) => Ok(response.status()),
+        Err(source) => Err(DialError::Http {
+            url: url.clone(),
+            source,
+        }),
+    }
+}

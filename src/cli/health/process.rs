@@ -1,0 +1,129 @@
+//! Finds a running member in `/proc` and reads its options.
+
+use std::io::{self, ErrorKind};
+use std::{env, fs};
+
+use crate::config::{self, Config, Request};
+
+/// The names of the server's binary.
+const SERVERS: [&str; 2] = ["etcd", "stele"];
+
+/// The image's scripts that end by starting the server.
+const STARTERS: [&str; 2] = [
+    "/usr/local/bin/start-member",
+    "/opt/bitnami/scripts/etcd/run.sh",
+];
+
+pub(super) struct Process {
+    pid: u32,
+    /// The program, then its arguments.
+    command: Vec<String>,
+}
+
+impl Process {
+    pub(super) fn read(pid: u32) -> io::Result<Process> {
+        let command = read_list(&format!("/proc/{pid}/cmdline"))?;
+        Ok(Process { pid, command })
+    }
+
+    /// The processes in this control group. Those of other containers may be visible too.
+    pub(super) fn in_container() -> io::Result<Vec<Process>> {
+        let own_group = fs::read("/proc/self/cgroup")?;
+        // A process may exit while it is read. It is skipped then.
+        let processes = fs::read_dir("/proc")?.filter_map(|entry| {
+            let pid = entry.ok()?.file_name().to_str()?.parse().ok()?;
+            let group = fs::read(format!("/proc/{pid}/cgroup")).ok()?;
+            (group == own_group).then(|| Process::read(pid).ok())?
+        });
+        Ok(processes.collect())
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        serves(&self.command)
+    }
+
+    /// Whether this is a shell on its way to the server, as in `sh -c 'sleep 5; etcd'`.
+    pub(super) fn will_start_member(&self) -> bool {
+        let scripts = self.command.iter().skip(1);
+        let is_shell = self
+            .command
+            .first()
+            .is_some_and(|name| name.ends_with("sh"));
+        let mut commands = scripts.flat_map(|script| script.split([';', '&', '|', '\n']));
+        is_shell
+            && commands.any(|command| {
+                let is_prefix = |word: &&str| *word == "exec" || word.contains('=');
+                let words: Vec<&str> = command.split_whitespace().skip_while(is_prefix).collect();
+                serves(&words) || words.iter().any(|word| STARTERS.contains(word))
+            })
+    }
+
+    /// Changes to the member's working directory, for relative paths, and reads its options.
+    pub(super) fn enter(&self) -> Result<Config, String> {
+        let pid = self.pid;
+        let environment = env::set_current_dir(format!("/proc/{pid}/cwd"))
+            .and_then(|()| read_list(&format!("/proc/{pid}/environ")))
+            .or_else(|error| match error.kind() {
+                // The member runs as another user. Both got the container's environment.
+                ErrorKind::PermissionDenied => read_list("/proc/self/environ"),
+                _ => Err(error),
+            })
+            .map_err(|error| format!("process {pid}: {error}"))?;
+        let variables = environment
+            .iter()
+            .filter_map(|entry| entry.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let args = self
+            .command
+            .iter()
+            .skip(1)
+            .skip_while(|arg| *arg == "serve");
+        match config::read(args.cloned(), variables) {
+            Ok(Request::Serve(config)) => Ok(*config),
+            Ok(Request::Help | Request::Version) => Err(format!("process {pid} does not serve")),
+            Err(error) => Err(format!("options of process {pid}: {error}")),
+        }
+    }
+}
+
+/// Whether a command runs the server, and not one of its tools or another program.
+fn serves(command: &[impl AsRef<str>]) -> bool {
+    let mut words = command.iter().map(AsRef::as_ref);
+    let program = words.next().and_then(|path| path.rsplit('/').next());
+    program.is_some_and(|name| SERVERS.contains(&name))
+        && words
+            .next()
+            .is_none_or(|first| first == "serve" || first.starts_with('-'))
+}
+
+/// Reads a file of strings that each end with a zero byte.
+fn read_list(path: &str) -> io::Result<Vec<String>> {
+    let bytes = fs::read(path)?;
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(text.split_terminator('\0').map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_and_their_start_scripts_differ_from_other_commands() {
+        for (line, is_member, will_start) in [
+            ("etcd", true, false),
+            ("/opt/bitnami/etcd/bin/etcd,-name,a", true, false),
+            ("stele,serve", true, false),
+            ("stele,healthcheck", false, false),
+            ("etcdutl,--data-dir,a,defrag", false, false),
+            ("etcdctl,watch,etcd", false, false),
+            ("sh,-c,sleep 5 && A=b exec etcd --name a", false, true),
+            ("/bin/sh,/usr/local/bin/start-member", false, true),
+            ("bash,-c,chown etcd /bitnami/etcd; sleep 5", false, false),
+        ] {
+            let command = line.split(',').map(str::to_owned).collect();
+            let process = Process { pid: 1, command };
+            assert_eq!(process.is_member(), is_member, "{line}");
+            assert_eq!(process.will_start_member(), will_start, "{line}");
+        }
+    }
+}
