@@ -13,22 +13,31 @@ ARG GO_IMAGE=golang:1.26-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build
-# A binary inside the build context to be packed instead of compiling one.
+# A binary in the build context, such as prebuilt/stele, to use instead of compiling one.
+# Put the output of scripts/notices.py into NOTICES then.
 ARG PREBUILT=
 WORKDIR /src
 # Before the sources, so that a change of those does not install again.
 COPY scripts scripts
-RUN [ -n "$PREBUILT" ] || scripts/install-build.sh
+RUN [ -n "$PREBUILT" ] || { scripts/install-build.sh && \
+    bash -c 'command -v python3 || { source scripts/apt.sh && install_packages python3; }'; }
 COPY . .
+# The commit that `stele --version` prints.
+ARG STELE_GIT_SHA
 # Line tables are for a debugger; they are most of the binary's size.
-RUN mkdir /out && \
+RUN mkdir /out /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
     else \
         make server && \
-        strip --strip-debug -o /out/stele target/release/stele; \
+        strip --strip-debug -o /out/stele target/release/stele && \
+        scripts/notices.py >NOTICES; \
     fi && \
-    install -m 0755 docker/entry docker/healthcheck docker/etcdctl-login docker/members /out/ && \
+    cp LICENSE /licences/ && \
+    if [ -e NOTICES ]; then cp NOTICES /licences/; fi && \
+    install -m 0755 docker/entry docker/etcdctl-login docker/healthcheck docker/members \
+        docker/start-member /out/ && \
+    chmod -R 0755 docker/bitnami && \
     ln -s stele /out/etcd && \
     ln -s stele /out/etcdutl
 
@@ -45,26 +54,41 @@ RUN mkdir -p /out /licences && \
         cd tests/reference && \
         CGO_ENABLED=0 go build -mod=readonly -trimpath -ldflags '-s -w' \
             -o /out/etcdctl go.etcd.io/etcd/etcdctl/v3 && \
-        cp "$(go list -m -f '{{.Dir}}' go.etcd.io/etcd/etcdctl/v3)/LICENSE" /licences/etcdctl; \
+        go list -deps -f '{{with .Module}}{{.Dir}}{{end}}' go.etcd.io/etcd/etcdctl/v3 >/tmp/modules && \
+        find $(sort -u /tmp/modules) -maxdepth 1 -type f \( -iname 'licen[cs]e*' -o -iname 'notice*' \) \
+            -exec tail -v -n +1 {} + >/licences/etcdctl; \
     fi
 
 FROM ${RUNTIME_IMAGE}
 LABEL org.opencontainers.image.title="stele" \
     org.opencontainers.image.description="A drop-in replacement for etcd: its 3.7 API over RocksDB" \
+    org.opencontainers.image.source="https://github.com/stele-db/stele" \
     org.opencontainers.image.licenses="Apache-2.0"
+# Compose files written for etcd's Alpine images check health with wget. It must be BusyBox's:
+# GNU's --spider sends HEAD, which /health refuses.
+RUN if ! command -v wget && command -v apt-get; then \
+        apt-get update && apt-get install --yes --no-install-recommends busybox && \
+        ln -s "$(command -v busybox)" /usr/bin/wget && \
+        apt-get clean && rm -rf /var/lib/apt/lists/*; \
+    fi
 COPY --from=tools /out/ /usr/local/bin/
 COPY --from=tools /licences/ /usr/share/doc/stele/
 COPY --from=build /out/ /usr/local/bin/
-COPY --from=build /src/LICENSE /usr/share/doc/stele/
+COPY --from=build /licences/ /usr/share/doc/stele/
+COPY --from=build /src/docker/bitnami/ /opt/bitnami/scripts/
 # The user has the name and number that scanners and charts expect. A new named
 # volume takes the owner of the directory it is mounted over; these are where the
 # users of etcd's image and of Bitnami's mount theirs.
 RUN echo 'etcd:x:1001:' >>/etc/group && \
     echo 'etcd:x:1001:1001:etcd:/var/lib/etcd:/usr/sbin/nologin' >>/etc/passwd && \
     install -d -m 0700 -o 1001 -g 1001 /var/lib/etcd /etcd-data /bitnami/etcd /bitnami/etcd/data && \
-    install -d /opt/bitnami/scripts/etcd && \
+    install -d -m 0775 -o 1001 -g 0 /opt/bitnami/etcd/conf && \
+    ln -s /usr/local/bin /opt/bitnami/etcd/bin && \
+    ln -s /usr/local/bin/entry /opt/bitnami/scripts/etcd/entrypoint.sh && \
     ln -s /usr/local/bin/healthcheck /opt/bitnami/scripts/etcd/healthcheck.sh && \
     stele --version && etcdctl version
+# Lets the server read ALLOW_NONE_AUTHENTICATION, ETCD_ROOT_PASSWORD and the like.
+ENV STELE_BITNAMI_VARIABLES=yes
 # No USER, as in etcd's image: static pods and compose files mount directories and keys that
 # only root may read. `--user 1001` works as well.
 WORKDIR /var/lib/etcd
@@ -72,5 +96,8 @@ VOLUME /var/lib/etcd
 EXPOSE 2379 2380
 # Drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=10s --start-period=30s --retries=3 CMD ["healthcheck"]
+# The first check runs after one interval, and Docker before 25 has no --start-interval.
+# Thirty retries outlast an election.
+HEALTHCHECK --interval=1s --timeout=10s --start-period=30s --retries=30 \
+    CMD ["stele", "healthcheck", "--if-member"]
 ENTRYPOINT ["entry"]

@@ -3,8 +3,8 @@
 #   docker compose -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
 #
-# The options are etcd's, so a compose file of etcd works by exchanging the image. What is under
-# `environment` could stand in `command` as a flag and the other way round.
+# A `name:` here would give existing users new, empty volumes. For a new cluster, export
+# COMPOSE_PROJECT_NAME.
 #
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE name other base images than the Dockerfile's.
 x-member: &member
@@ -17,12 +17,6 @@ x-member: &member
       GO_IMAGE: ${GO_IMAGE:-golang:1.26-bookworm}
       RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
   user: "1001:1001"
-  healthcheck:
-    test: ["CMD", "healthcheck"]
-    interval: 5s
-    timeout: 5s
-    retries: 3
-    start_period: 30s
   restart: unless-stopped
   # Handing over leadership, draining and the last flush take well under a second; docker kills
   # after ten.
@@ -34,8 +28,8 @@ x-environment: &environment
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   # The same on all members: they compute the cluster's ids from it.
   ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
-  # `existing` for a member that is added later, or takes the place of one whose data are lost.
-  # Whoever has data ignores it.
+  # `existing` for a member that is added later or replaces a lost one. A member with data
+  # ignores it.
   ETCD_INITIAL_CLUSTER_STATE: ${ETCD_INITIAL_CLUSTER_STATE:-new}
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
 

@@ -2,6 +2,8 @@
 #
 #   docker compose -f docker/single.yaml up
 #
+# A `name:` here would give existing users a new, empty volume; ../compose.yaml has one.
+#
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE name other base images than the Dockerfile's.
 services:
   stele:
@@ -25,12 +27,6 @@ services:
       - "2379:2379"
     volumes:
       - data:/var/lib/etcd
-    healthcheck:
-      test: ["CMD", "healthcheck"]
-      interval: 5s
-      timeout: 5s
-      retries: 3
-      start_period: 10s
     restart: unless-stopped
     # Draining and the last flush are done in well under a second; docker kills after ten.
     stop_grace_period: 30s

@@ -29,7 +29,8 @@ run_python() {
     "$work/python/bin/python" "$here/python/main.py"
 }
 run_rust() {
-    CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --manifest-path "$here/rust/Cargo.toml"
+    CARGO_TARGET_DIR=$work/rust cargo run --quiet --locked --example client \
+        --manifest-path "$here/rust/Cargo.toml"
 }
 
 for language in "${languages[@]}"; do

@@ -170,7 +170,7 @@ type pods struct {
 func newPods(scratch, repository, server string) *pods {
 	programs := filepath.Join(scratch, "bin")
 	must(0, os.Mkdir(programs, 0o755))
-	for _, script := range []string{"entry", "members", "etcdctl-login", "healthcheck"} {
+	for _, script := range []string{"entry", "start-member", "members", "etcdctl-login", "healthcheck"} {
 		must(0, os.Symlink(filepath.Join(repository, "docker", script), filepath.Join(programs, script)))
 	}
 	must(0, os.Symlink(must(filepath.Abs(server)), filepath.Join(programs, "etcd")))
@@ -237,7 +237,8 @@ func (p *pods) writeSecret(path string, files map[string][]byte) {
 // A command in a container's environment, where host names are addresses and volumes are directories.
 func (p *pods) process(container corev1.Container, name string, number int, program string, arguments ...string) *exec.Cmd {
 	process := exec.Command(filepath.Join(p.scratch, "bin", program), arguments...)
-	process.Env = []string{"PATH=" + p.path, "MY_POD_NAME=" + name}
+	process.Env = []string{"PATH=" + p.path, "MY_POD_NAME=" + name, "STELE_BITNAMI_VARIABLES=yes",
+		"TMPDIR=" + must(os.MkdirTemp(p.scratch, "tmp"))}
 	host := regexp.MustCompile(`[a-z0-9-]+-(\d+)\.[a-z0-9-]+-headless\.[a-z0-9.-]+\.cluster\.local`)
 	for _, variable := range container.Env {
 		if variable.Name == "MY_POD_NAME" {
