@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# The ways in which etcd's image is run: no arguments, bare flags, variables, the binary's path.
+# shellcheck source=tests/image/common.sh
+source tests/image/common.sh
+
+run_briefly() {
+    start --publish 127.0.0.1:2379:2379 "${@:2}"
+    wait_until_healthy "$container"
+    expect "$1" OK "$(etcdctl put a b)"
+    remove "$container"
+}
+urls=(--listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://localhost:2379)
+run_briefly 'no arguments' "$STELE_IMAGE"
+run_briefly 'another user than root' --user 1001 "$STELE_IMAGE"
+run_briefly 'bare flags' "$STELE_IMAGE" "${urls[@]}"
+run_briefly "the binary's path" "$STELE_IMAGE" /usr/local/bin/etcd "${urls[@]}"
+run_briefly 'a volume at /etcd-data' --volume /etcd-data "$STELE_IMAGE" etcd --data-dir /etcd-data "${urls[@]}"
+run_briefly 'a root file system that cannot be written' --read-only "$STELE_IMAGE"
+run_briefly "Bitnami's variables" --env ALLOW_NONE_AUTHENTICATION=yes "$STELE_IMAGE"
+run_briefly variables --env ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
+    --env ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379 "$STELE_IMAGE"
+run_briefly ETCD_ON_K8S=no --env ALLOW_NONE_AUTHENTICATION=yes --env ETCD_ON_K8S=no "$STELE_IMAGE"
+run_briefly "Bitnami's variables and another entry point" --env ALLOW_NONE_AUTHENTICATION=yes \
+    --entrypoint /opt/bitnami/etcd/bin/etcd "$STELE_IMAGE"
+run_briefly "Bitnami's scripts" --env ALLOW_NONE_AUTHENTICATION=yes --user 1001 "$STELE_IMAGE" \
+    sh -ec 'cd /opt/bitnami/scripts/etcd; ./setup.sh; exec ./entrypoint.sh ./run.sh'
+run_briefly "Bitnami's variables switched off" --env ETCD_ROOT_PASSWORD=secret \
+    --env STELE_BITNAMI_VARIABLES=no "$STELE_IMAGE"
+
+expect "Bitnami's image without a password" 1 "$(docker run --rm --env ALLOW_NONE_AUTHENTICATION=no "$STELE_IMAGE" \
+    2>&1 | grep --count 'The ETCD_ROOT_PASSWORD environment variable is empty or not set')"
+
+docker run --rm "$STELE_IMAGE" grep --quiet jemalloc /usr/share/doc/stele/NOTICES
+echo 'ok licence notices'
