@@ -62,8 +62,8 @@ prerequisites: ## install missing compilers and build RocksDB, once
 	@$(cargo) --version
 
 .PHONY: test
-test: prerequisites ## every Rust test: no network, no etcd
-	$(cargo) test $(cargo_flags) $(test_features)
+test: prerequisites ## every Rust test: no network, no etcd; OPTIONS='--lib mvcc' for some
+	$(cargo) test $(cargo_flags) $(test_features) $(OPTIONS)
 
 .PHONY: reference
 reference: ## etcdctl and grpcurl, in reference/ of the target directory; installs Go if needed
