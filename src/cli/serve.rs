@@ -299,6 +299,6 @@ mod tests {
                 "stele Version"
             ]
         );
-        assert!(text.starts_with("etcd Version: 3.7.3\n"));
+        assert!(text.starts_with("etcd Version: 3.7.4\n"));
     }
 }

@@ -92,7 +92,7 @@ pub use watches::end_denied;
 
 /// The version of etcd whose behaviour this server shows. Clients parse it and
 /// decide by it what they may ask for (CLI-5, CLI-18).
-pub const SERVER_VERSION: &str = "3.7.3";
+pub const SERVER_VERSION: &str = "3.7.4";
 
 pub use crate::snapshot::STORAGE_VERSION;
 
