@@ -6,9 +6,8 @@
 //! connection, and frees the body along with hyper's buffers.
 
 use std::cell::Cell;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::{Poll, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::info;
@@ -25,25 +24,40 @@ pub(super) fn set(expiry: Option<Instant>) {
 
 /// Runs `task` until it ends or the time that it has [`set`] passes. A task that sets
 /// no time needs no timer.
-pub(super) async fn until_expired<F: Future>(task: F) -> Option<F::Output> {
-    let mut task = pin!(task);
-    let mut timer: Option<Pin<Box<Sleep>>> = None;
-    let running = poll_fn(|cx| {
-        if let Poll::Ready(output) = task.as_mut().poll(cx) {
+pub(super) fn until_expired<F: Future>(task: F) -> impl Future<Output = Option<F::Output>> {
+    EXPIRY.scope(Cell::new(None), Expiring { task, timer: None })
+}
+
+pin_project_lite::pin_project! {
+    /// An `async fn` would reserve room for the task twice, in every call.
+    struct Expiring<F> {
+        #[pin]
+        task: F,
+        timer: Option<Pin<Box<Sleep>>>,
+    }
+}
+
+impl<F: Future> Future for Expiring<F> {
+    type Output = Option<F::Output>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(output) = this.task.poll(cx) {
             return Poll::Ready(Some(output));
         }
         let Some(expiry) = EXPIRY.with(Cell::get) else {
             return Poll::Pending;
         };
-        let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(expiry)));
+        let timer = this
+            .timer
+            .get_or_insert_with(|| Box::pin(sleep_until(expiry)));
         if timer.deadline() != expiry {
             timer.as_mut().reset(expiry);
         }
         ready!(timer.as_mut().poll(cx));
         info!("dropped a large response that its client did not read in time");
         Poll::Ready(None)
-    });
-    EXPIRY.scope(Cell::new(None), running).await
+    }
 }
 
 /// Runs each stream of HTTP/2 under [`until_expired`].
