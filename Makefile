@@ -156,7 +156,7 @@ deny: ## licences, sources and duplicates of the dependencies
 	@scripts/cargo-deny.sh $(target)/tools check bans licenses sources
 
 .PHONY: docker-test
-docker-test: server ## the image and docker/single.yaml, on a base image made here
+docker-test: server etcd ## the image and tests/image, on a base image made here
 	CARGO_TARGET_DIR=$(target) scripts/docker-test.sh --local
 
 .PHONY: chart
