@@ -122,11 +122,11 @@ robustness-short: prerequisites ## six of those trials, in about two minutes
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
 
 .PHONY: bench
-bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under 40 minutes
+bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour
 	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: server etcd ## the same with small data and short rounds: under 5 minutes
+bench-quick: server etcd ## the same with small data and short rounds: under 10 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale

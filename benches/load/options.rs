@@ -13,7 +13,7 @@ use crate::target::Kind;
 pub const USAGE: &str = "\
 usage: make bench OPTIONS='...'
 
-  --quick            one short round with small data sets, under 5 minutes
+  --quick            one short round with small data sets, under 10 minutes
   --scale            only what needs 10 million keys (etcd and stele)
   --cluster          three members of etcd beside three of stele; goes with --quick
   --overload         puts while 2,000 clients list 1 GB each (stele alone, unless
