@@ -12,7 +12,7 @@ mod values;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{WireType, encode_key, encode_varint, key_len};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use thiserror::Error;
 
@@ -137,13 +137,21 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let string = self.string(first)?;
+        let start = self.encoded.len();
         self.scalar(field.number(), &kind, first.text, string.as_deref())
             .ok_or_else(|| {
                 let kind = scalar_name(&kind).unwrap_or("unsupported");
                 let (name, value) = (field.json_name(), shown(first));
                 let problem = format!("invalid value for {kind} field {name}: {value}");
                 ReadError::Field(self.position(first), problem)
-            })
+            })?;
+        // Go leaves out default values, so they must not count towards the size limit.
+        // Zero, false and an empty string are all encoded as one zero byte.
+        let is_default = self.encoded.get(start + key_len(field.number())..) == Some(&[0]);
+        if is_default && !field.is_list() && !field.supports_presence() {
+            self.encoded.truncate(start);
+        }
+        Ok(())
     }
 
     /// Encodes a token, whose content is `string` if it is one. `None`: it does not
@@ -277,6 +285,18 @@ mod tests {
         let compare =
             r#"{"compare":[{"target":"MOD","key":"YQ=="}],"success":[{"request_put":{}}]}"#;
         assert_eq!(request("kv/txn", compare), compare);
+    }
+
+    #[test]
+    fn default_values_are_encoded_only_in_lists_and_oneofs() {
+        let size = |path: &str, text: &str| {
+            let framed = read(&methods::find(path).unwrap().input, text.as_bytes());
+            framed.unwrap().len() - framing::PREFIX_BYTES
+        };
+        assert_eq!(size("kv/put", r#"{"key":"","lease":0,"prev_kv":false}"#), 0);
+        assert_eq!(size("kv/put", r#"{"key":"AA=="}"#), 3);
+        assert_eq!(size("kv/txn", r#"{"compare":[{"version":0}]}"#), 4);
+        assert_eq!(size("cluster/member/add", r#"{"peerURLs":[""]}"#), 2);
     }
 
     #[test]
