@@ -31,7 +31,7 @@ if ! [[ -x $tools/usr/bin/prometheus && -x $tools/usr/bin/jsonnet ]]; then
     cd "$OLDPWD"
 fi
 promtool=$tools/usr/bin/promtool
-version=$(sed -n 's/^\tgo.etcd.io\/etcd\/server\/v3 \(v[0-9.]*\).*/\1/p' "$here/../../reference/go.mod")
+version=$(sed -n 's/^\tgo.etcd.io\/etcd\/v3 \(v[0-9.]*\).*/\1/p' "$here/../../reference/go.mod")
 mixin=$(go mod download -json "go.etcd.io/etcd/v3@$version" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p')/contrib/mixin
 LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/jsonnet" --jpath "$mixin" \
     --exec "((import 'config.libsonnet') + (import 'alerts/alerts.libsonnet') +
