@@ -1,11 +1,12 @@
-//! Whether who asks may have what a request asks for.
+//! Checks a request against its user's permissions.
 //!
-//! Owns the one walk over requests: a transaction is looked at with its
-//! compares, both of its branches and everything nested in them, whichever way
-//! it will take (AUT-34), and a put is the same put inside and outside of one.
-//! etcd has had a hole for each of these that was done twice (CVE-2026-33343,
-//! CVE-2026-44283). What users may is left to `permission`, and when to ask to the
-//! callers: the machine asks when it applies, the edge when it reads.
+//! This is the only code that walks a request for that purpose. It checks a transaction's compares,
+//! both branches and all nested operations, regardless of which branch will run (AUT-34). A put
+//! gets the same check inside and outside a transaction. etcd has had vulnerabilities where such
+//! checks were implemented twice (CVE-2026-33343, CVE-2026-44283).
+//!
+//! `permission` computes each user's access. The machine runs these checks when it applies a
+//! command, and `rpc` runs them when it reads.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
@@ -20,10 +21,10 @@ use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnR
 /// Why a request is refused. The same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Denied {
-    /// Nobody has signed in.
+    /// The caller is not authenticated.
     #[error("user name is empty")]
     UserEmpty,
-    /// Users or roles have changed since somebody did.
+    /// Users or roles have changed since the caller was authenticated.
     #[error("revision of auth store is old")]
     OldRevision,
     #[error("user name not found")]
@@ -32,7 +33,7 @@ pub enum Denied {
     PermissionDenied,
 }
 
-/// The keys that hang on a lease; `None` if there is no such lease.
+/// Returns the keys attached to a lease, or `None` if the lease does not exist.
 pub type LeaseKeys<'a> = dyn Fn(i64) -> Option<&'a BTreeSet<Bytes>> + 'a;
 
 /// For requests that cannot name a lease.
@@ -40,19 +41,18 @@ pub fn no_leases<'a>() -> &'a LeaseKeys<'a> {
     &|_| None
 }
 
-/// Somebody's request at one moment. While authentication is off everything is
-/// allowed.
+/// The context for checking one request. Every check passes while auth is disabled.
 pub struct Check<'a> {
     pub permissions: &'a Permissions,
-    /// `None`: whoever asks has not signed in.
+    /// `None` if the caller is not authenticated.
     pub user: Option<&'a str>,
-    /// How the permissions stood when the user was recognised (AUT-7).
+    /// The auth revision at which the user was authenticated (AUT-7).
     pub auth_revision: u64,
     pub leases: &'a LeaseKeys<'a>,
 }
 
 impl Check<'_> {
-    /// For what everybody may who has signed in (AUT-39).
+    /// Requires an authenticated user (AUT-39).
     pub fn user(&self) -> Result<(), Denied> {
         if self.permissions.is_enabled() && self.user.is_none() {
             return Err(Denied::UserEmpty);
@@ -60,8 +60,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// For what only root may (AUT-40). The revision does not matter here
-    /// (AUT-8).
+    /// Requires the root role (AUT-40). Ignores the auth revision (AUT-8).
     pub fn root(&self) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
@@ -77,8 +76,7 @@ impl Check<'_> {
         }
     }
 
-    /// All keys from `key` to `range_end`, which is as on the wire (AUT-29,
-    /// AUT-30).
+    /// Requires access to the whole range, given as in etcd's API (AUT-29, AUT-30).
     pub fn keys(&self, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
@@ -95,7 +93,7 @@ impl Check<'_> {
         }
     }
 
-    /// What hangs on a lease; nothing if there is none (AUT-41, AUT-42).
+    /// Requires access to every key attached to the lease, if it exists (AUT-41, AUT-42).
     pub fn lease(&self, access: Access, id: i64) -> Result<(), Denied> {
         self.key_set(access, |from| {
             let keys = (self.leases)(id);
@@ -125,8 +123,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// With a lease, the keys that would end together with this one must be the
-    /// user's too (AUT-31, AUT-32).
+    /// A put with a lease also requires write access to the keys already attached to that lease
+    /// (AUT-31, AUT-32).
     pub fn put(&self, request: &PutRequest) -> Result<(), Denied> {
         self.keys(Access::Write, &request.key, b"")?;
         if request.lease != 0 {
@@ -138,7 +136,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// AUT-33.
+    /// Requires write access, and read access too with `prev_kv` (AUT-33).
     pub fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Denied> {
         self.keys(Access::Write, &request.key, &request.range_end)?;
         if request.prev_kv {
@@ -147,7 +145,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// AUT-34.
+    /// Checks the compares and both branches (AUT-34).
     pub fn txn(&self, request: &TxnRequest) -> Result<(), Denied> {
         if !self.permissions.is_enabled() {
             return Ok(());
@@ -165,7 +163,7 @@ impl Check<'_> {
             Some(Op::RequestPut(put)) => self.put(put),
             Some(Op::RequestDeleteRange(delete)) => self.delete_range(delete),
             Some(Op::RequestTxn(nested)) => self.txn(nested),
-            // Does nothing, and is refused as malformed.
+            // An empty operation touches no key. Validation rejects it.
             None => Ok(()),
         }
     }

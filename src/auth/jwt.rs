@@ -1,12 +1,11 @@
-//! Signed tokens (JWT, RFC 7519) that say themselves whose they are.
+//! Signed tokens (JWT, RFC 7519), which contain the name of their user.
 //!
-//! Owns the keys and the ten methods that etcd takes with its three families of
-//! keys. The claims are etcd's: `username`, `revision` (the auth revision, AUT-25)
-//! and `exp`; `exp` and `nbf` count if they are there. A token must name the one
-//! method that is configured: which key is used is never the token's choice.
+//! Supports etcd's signing methods and uses etcd's claims: `username`, `revision` (the auth
+//! revision, AUT-25) and `exp`. `exp` and `nbf` are enforced if present. A token must name the
+//! configured method, so it cannot choose how it is verified.
 //!
-//! Keys are read as Go's library reads them: the first PEM block that is a key,
-//! in any of the common forms, or a certificate in the place of a public key.
+//! Key files are read as in Go's library: the first PEM block that contains a key is used, in any
+//! common encoding. A certificate can serve as the public key.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -31,21 +30,21 @@ use x509_cert::der::{Decode as _, Encode as _};
 use super::Identity;
 use super::token::IssueError;
 
-/// Tokens whose signature was found good, so that a token is checked once and
-/// not with every request. When there are more, all are checked again.
+/// Capacity of the cache of verified tokens, which saves a signature check on each request. The
+/// cache is cleared when it is full.
 const MAX_KNOWN: usize = 4096;
 
-/// A longer text is no token of ours: a header and three claims.
+/// Longer tokens are rejected. Ours contain only a header and three claims.
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// `RS256`, say.
+    /// For example `RS256`.
     pub method: String,
-    /// In PEM. Not needed beside the private one; without that no token can be
-    /// signed here, only checked.
+    /// A PEM file, optional if there is a private key. With only a public key, this member can
+    /// verify tokens but not sign them.
     pub public_key: Option<PathBuf>,
-    /// In PEM; of the methods `HS`, the secret itself.
+    /// A PEM file. For the `HS` methods, the file contains the raw secret.
     pub private_key: Option<PathBuf>,
     /// How long a token lasts.
     pub ttl: Duration,
@@ -68,12 +67,12 @@ pub enum JwtError {
     WrongKey(PathBuf),
 }
 
-/// Signs and checks with one method and one key.
+/// Signs and verifies tokens with one method and one key.
 pub struct Jwt {
     method: &'static str,
     ttl: Duration,
     keys: Keys,
-    /// Whose tokens these are, and when they end (seconds since 1970).
+    /// Cache of verified tokens, with their identity and expiry (Unix time in seconds).
     known: RwLock<HashMap<String, (Identity, Option<f64>)>>,
 }
 
@@ -91,10 +90,10 @@ enum PrivateKey {
     Ed25519(Ed25519KeyPair),
 }
 
-/// What a method needs of the library.
+/// The aws-lc algorithms that implement a signing method.
 #[derive(Clone, Copy)]
 enum Family {
-    /// One secret for both sides.
+    /// The same secret signs and verifies.
     Secret(hmac::Algorithm),
     Pair(Signing, &'static dyn VerificationAlgorithm),
 }
@@ -113,7 +112,7 @@ struct Header<'a> {
     typ: &'a str,
 }
 
-/// What is signed here.
+/// The claims of a token that we issue.
 #[derive(Serialize)]
 struct NewClaims<'a> {
     exp: u64,
@@ -121,7 +120,8 @@ struct NewClaims<'a> {
     username: &'a str,
 }
 
-/// What is read. Others may write numbers with a point, which Go takes too.
+/// The claims of a received token. Numbers are floats because other issuers may write a decimal
+/// point, which Go accepts.
 #[derive(Deserialize)]
 struct Claims {
     exp: Option<f64>,
@@ -130,7 +130,6 @@ struct Claims {
     username: String,
 }
 
-/// The methods by their names.
 #[rustfmt::skip]
 static METHODS: [(&str, Family); 13] = [
     ("HS256", Family::Secret(hmac::HMAC_SHA256)),
@@ -149,7 +148,7 @@ static METHODS: [(&str, Family); 13] = [
 ];
 
 impl Jwt {
-    /// Reads the keys, once: another key means a restart, as with etcd.
+    /// Reads the key files. As with etcd, changing a key requires a restart.
     pub fn open(settings: &Settings) -> Result<Jwt, JwtError> {
         let mut methods = METHODS.iter();
         let (method, family) = methods
@@ -168,7 +167,7 @@ impl Jwt {
         })
     }
 
-    /// A token for a user whose password was right as of `auth_revision`.
+    /// Signs a token for a user whose password was verified at `auth_revision`.
     pub(super) fn sign(&self, user: &str, auth_revision: u64) -> Result<String, IssueError> {
         let header = Header {
             alg: self.method,
@@ -192,7 +191,7 @@ impl Jwt {
         Ok(token)
     }
 
-    /// `None` for a token that is not valid (any more).
+    /// Returns `None` if the token is invalid or has expired.
     pub(super) fn identify(&self, token: &str) -> Option<Identity> {
         let found = self.known.read().get(token).cloned();
         let (identity, exp) = match found {
@@ -220,7 +219,7 @@ impl Jwt {
         }
         let identity = Identity {
             user: claims.username.into(),
-            // As Go converts it; what is no revision is an old one.
+            // Truncates, as Go does. A negative number becomes 0 and counts as an old revision.
             auth_revision: claims.revision as u64,
         };
         let checked = (identity, claims.exp);
@@ -234,7 +233,7 @@ impl Jwt {
 }
 
 impl fmt::Debug for Jwt {
-    /// Without keys and tokens.
+    /// Omits keys and tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Jwt")
             .field("method", &self.method)
@@ -276,7 +275,7 @@ impl Keys {
             public: public.unwrap_or(own),
             private: Some(private),
         };
-        // They belong together if what the one signs is good for the other.
+        // Sign and verify a test message to check that the two keys match.
         let probe = b"stele";
         let signature = keys.sign(probe).map_err(|_| JwtError::OtherKey)?;
         match keys.verify(probe, &signature) {
@@ -326,7 +325,7 @@ impl PrivateKey {
     }
 }
 
-/// A file, and the blocks of PEM in it.
+/// A key file and its decoded PEM blocks.
 struct KeyFile {
     path: PathBuf,
     bytes: Vec<u8>,
@@ -381,8 +380,8 @@ impl KeyFile {
     }
 }
 
-/// What stands between the lines that begin and end a block, whatever the block
-/// is called. Encrypted keys, whose blocks begin with headers, are not read.
+/// Decodes every PEM block, regardless of its label. Skips encrypted keys, whose blocks begin with
+/// headers.
 fn pem_blocks(text: &str) -> Vec<Vec<u8>> {
     let blocks = text.split("-----BEGIN ").skip(1);
     let bodies = blocks.filter_map(|block| {

@@ -1,4 +1,4 @@
-//! Signed tokens: every method with keys in every form, and what is refused.
+//! Tests of signed tokens: every method, every key encoding, and invalid tokens.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use rcgen::CertificateParams;
 use super::*;
 use crate::fuzz::fuzz;
 
-/// Files of keys in a directory of their own.
+/// Key files in a temporary directory.
 struct Files(tempfile::TempDir);
 
 impl Files {
@@ -23,7 +23,7 @@ impl Files {
         Some(path)
     }
 
-    /// Two blocks, of which the first is none of the keys, as OpenSSL writes it.
+    /// Writes a block of parameters before the key, as OpenSSL does.
     fn write_pem(&self, name: &str, der: &[u8]) -> Option<PathBuf> {
         let block = |label: &str, der: &[u8]| {
             let text = BASE64_STANDARD.encode(der);
@@ -44,7 +44,7 @@ fn settings(method: &str, public_key: Option<PathBuf>, private_key: Option<PathB
     }
 }
 
-/// What is signed with the one is good for the other, changed it is not.
+/// Asserts that `checker` accepts a token from `signer` and rejects altered copies.
 fn check_pair(signer: &Jwt, checker: &Jwt) {
     let token = signer.sign("Zoë", 7).unwrap();
     let expected = Identity {
@@ -52,7 +52,7 @@ fn check_pair(signer: &Jwt, checker: &Jwt) {
         auth_revision: 7,
     };
     assert_eq!(checker.identify(&token).as_ref(), Some(&expected));
-    // From memory.
+    // The second call hits the cache.
     assert_eq!(checker.identify(&token), Some(expected));
     for place in [0, token.len() / 2, token.len() - 3] {
         let mut changed = token.clone().into_bytes();
@@ -175,7 +175,7 @@ fn claims_are_needed_and_times_kept() {
     assert_eq!(jwt.identify(&"x".repeat(MAX_TOKEN_BYTES + 1)), None);
 }
 
-/// Whoever cannot sign is nobody, and what is signed may say anything.
+/// An altered token is never accepted, and arbitrary signed claims cause no panic.
 #[test]
 fn fuzzed_tokens_are_good_or_nobodys() {
     static SECRET: &[u8] = b"any text";

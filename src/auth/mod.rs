@@ -1,17 +1,17 @@
-//! Users: who they are, and what they may.
+//! Authentication and authorization.
 //!
-//! Two halves that share no state, as with leases. The replicated half is part
-//! of the state machine and knows neither clock nor chance: [`table`] holds
-//! users and roles, [`permission`] answers what follows from them, and [`check`]
-//! walks over requests and asks it: for the machine when it applies a command, for
-//! the edge when it reads. There is no other place to forget an operation in. The local
-//! half belongs to this member: [`password`] hashes and compares, which takes
-//! long and is chance, and [`token`] knows whose token it is that a call
-//! carries ([`jwt`] if it is signed).
+//! Like `lease`, this module has two halves that share no state.
 //!
-//! A login goes through the log when the token is a mere secret, since every
-//! member must know it. What the log does to the tokens comes back as
-//! [`TokenChange`].
+//! The replicated half belongs to the state machine and is deterministic. [`table`] stores users
+//! and roles, [`permission`] computes each user's access, and [`check`] checks requests against it.
+//! The machine and `rpc` use the same checks, so neither can miss an operation.
+//!
+//! The local half belongs to this member. [`password`] hashes and verifies passwords, which is slow
+//! and needs random salts. [`token`] maps a call's token to its user, and [`jwt`] implements signed
+//! tokens.
+//!
+//! A login that issues a simple token goes through the raft log, because every member must know the
+//! token. The machine reports each command's effect on tokens as a [`TokenChange`].
 
 mod check;
 mod jwt;
@@ -29,21 +29,21 @@ pub use permission::{Access, Permissions, ROOT, UserPermissions};
 pub use table::AuthError;
 pub use token::Tokens;
 
-/// Who has signed in, and how the permissions stood then.
+/// An authenticated user, and the auth revision at the time of authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub user: Arc<str>,
-    /// A request is refused when the permissions have changed since (AUT-7).
+    /// A request is refused if the auth revision has advanced past this one (AUT-7).
     pub auth_revision: u64,
 }
 
-/// What a command did to the tokens that members hold.
+/// A command's effect on the simple tokens that each member keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenChange {
-    /// Somebody has logged in.
+    /// A user has logged in.
     Issued { token: String, user: Arc<str> },
-    /// The user is gone or has another password (AUT-12, AUT-13).
+    /// The user was deleted, or the password was changed (AUT-12, AUT-13).
     UserLost { user: String },
-    /// Auth was turned off (AUT-3), or the state came from another member.
+    /// Auth was disabled (AUT-3), or a snapshot from another member was installed.
     AllLost,
 }

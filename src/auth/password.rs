@@ -1,10 +1,8 @@
-//! Passwords: made into hashes before they are proposed, and compared with them
-//! at a login.
+//! Hashes passwords before they are proposed, and verifies them at login.
 //!
-//! A hash costs a processor some 50 ms by design. So it is made on threads that
-//! may block, and only a few at a time: a flood of logins waits for itself and
-//! leaves the other processors to everybody else's requests. Nothing here is
-//! replicated. No password is kept or logged, and its memory is wiped after use.
+//! By design, bcrypt takes about 50 ms of CPU for each hash. Hashes run on the blocking pool, a few
+//! at a time, so a flood of logins cannot starve other requests. Nothing here is replicated.
+//! Passwords are never stored or logged, and their memory is wiped after use.
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -14,21 +12,21 @@ use tokio::sync::{AcquireError, Semaphore};
 use tokio::task::JoinError;
 use zeroize::Zeroizing;
 
-/// bcrypt uses no more of a password.
+/// bcrypt ignores any further bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
 
-/// Calls that wait for a turn at a time. The last of them waits a minute on one
-/// processor, which is longer than any client does.
+/// Limit on running and queued calls. On one core the last of them waits about a minute, which is
+/// longer than clients wait.
 const MAX_WAITING: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PasswordError {
-    /// etcd's library says it in these words.
+    /// The text is that of etcd's bcrypt library.
     #[error("bcrypt: password length exceeds 72 bytes")]
     TooLong,
     #[error("too many passwords wait to be checked")]
     Busy,
-    /// The runtime goes away.
+    /// The runtime is shutting down.
     #[error("stopped")]
     Stopped,
     #[error("bcrypt: no salt can be drawn")]
@@ -47,21 +45,20 @@ impl From<AcquireError> for PasswordError {
     }
 }
 
-/// Hashes and compares, a few at a time.
+/// Hashes and verifies passwords with limited concurrency.
 #[derive(Debug)]
 pub struct Passwords {
     cost: u32,
     turns: Arc<Semaphore>,
     places: Semaphore,
-    /// Of no password: see [`Passwords::verify`].
+    /// A dummy hash that matches no password. See [`Passwords::verify`].
     decoy: String,
 }
 
 impl Passwords {
-    /// `cost` is from 4 to 31; each doubles the work of the one before.
+    /// `cost` ranges from 4 to 31. Each step doubles the work.
     pub fn new(cost: u32) -> Passwords {
-        // Half of the processors, so that the other half is always there for
-        // requests that need none of this.
+        // Leave half of the cores to other requests.
         let turns = available_parallelism().map_or(1, |processors| processors.get() / 2);
         Passwords {
             cost,
@@ -79,7 +76,7 @@ impl Passwords {
         }
     }
 
-    /// The hash to be stored, with a salt of its own.
+    /// Hashes a password with a new random salt.
     pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, PasswordError> {
         Passwords::check_length(&password)?;
         let cost = self.cost;
@@ -92,8 +89,8 @@ impl Passwords {
         .await?
     }
 
-    /// Whether it is the password behind `hash`. Without a hash the answer is no
-    /// and takes as long, so that nobody learns from the time which users exist.
+    /// Whether the password matches `hash`. Without a hash it takes equally long and returns false,
+    /// so the timing does not reveal which users exist.
     pub async fn verify(
         &self,
         password: Zeroizing<String>,
@@ -102,7 +99,7 @@ impl Passwords {
         let is_real = hash.is_some();
         let hash = hash.unwrap_or_else(|| self.decoy.clone().into());
         self.run(move || {
-            // Not text, or no hash: nobody's password.
+            // A malformed hash matches no password.
             let hash = std::str::from_utf8(&hash).unwrap_or_default();
             // Older etcd hashed the first 72 bytes of a longer password, and etcd
             // still accepts such a login. `bcrypt::verify` ignores the rest too.
@@ -119,7 +116,7 @@ impl Passwords {
         let _place = self.places.try_acquire().map_err(|_| PasswordError::Busy)?;
         let turn = self.turns.clone().acquire_owned().await?;
         let running = tokio::task::spawn_blocking(move || {
-            // Given back when the work ends, also if the caller has gone.
+            // Hold the permit until the work ends, even if the caller has given up.
             let _turn = turn;
             work()
         });
@@ -147,12 +144,12 @@ mod tests {
         };
         assert!(verify("secret", &hash).await);
         assert!(!verify("Secret", &hash).await && !verify("", &hash).await);
-        // An empty hash, or none, has no password, not the empty one.
+        // An empty or missing hash does not even match the empty password.
         assert!(!verify("", "").await && !verify("secret", "no hash").await);
         assert!(!passwords.verify(text(""), None).await.unwrap());
     }
 
-    /// Made by Go's `golang.org/x/crypto/bcrypt`, as etcd stores it.
+    /// The hash was made by `golang.org/x/crypto/bcrypt`, which etcd uses.
     #[tokio::test]
     async fn hashes_of_etcd_are_understood() {
         let hash = b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga".to_vec();

@@ -1,13 +1,11 @@
-//! What users may do with keys: the one place that answers whether a range
-//! lies within a user's ranges.
+//! Decides whether a user's permissions cover a range of keys.
 //!
-//! Owns [`Permissions`], an immutable picture of who may what as of one auth
-//! revision, made by the [table](super::table) with each change and read by
-//! everybody without locks. It is pure: no clock, no storage, no tokens.
+//! [`Permissions`] is an immutable view of all users' access at one auth revision. The
+//! [table](super::table) publishes a new one after each change, so readers need no lock. This file
+//! uses no clock, storage or tokens.
 //!
-//! A user's permissions are united over all its roles when they change, so
-//! that a question is a binary search. Ranges that touch are one: `[a, b)` and
-//! `[b, c)` permit `[a, c)` (AUT-29).
+//! The ranges of a user's roles are merged whenever they change, so a check is one binary search.
+//! Adjacent ranges merge too: `[a, b)` and `[b, c)` permit `[a, c)` (AUT-29).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +13,10 @@ use std::sync::Arc;
 use crate::proto::authpb::permission::Type;
 use crate::proto::authpb::{Permission, Role};
 
-/// The role that may everything (AUT-28).
+/// The role that has every permission (AUT-28).
 pub const ROOT: &str = "root";
 
-/// What is to be done with a range of keys.
+/// The kind of access that an operation needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Range, compare and watch.
@@ -27,7 +25,7 @@ pub enum Access {
     Write,
 }
 
-/// Who may what, as of one auth revision.
+/// The permissions of all users at one auth revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permissions {
     pub(super) is_enabled: bool,
@@ -35,7 +33,7 @@ pub struct Permissions {
     pub(super) users: BTreeMap<Arc<str>, Arc<UserPermissions>>,
 }
 
-/// Nobody has changed anything yet: auth is off (AUT-1), the revision 1 (AUT-6).
+/// A new cluster has auth disabled (AUT-1) and auth revision 1 (AUT-6).
 impl Default for Permissions {
     fn default() -> Permissions {
         Permissions {
@@ -47,7 +45,7 @@ impl Default for Permissions {
 }
 
 impl Permissions {
-    /// Whether permissions are asked for at all.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
@@ -57,19 +55,18 @@ impl Permissions {
         self.revision
     }
 
-    /// `None` when there is no such user.
     pub fn user(&self, name: &str) -> Option<&UserPermissions> {
         self.users.get(name).map(AsRef::as_ref)
     }
 
-    /// The name as it is kept here, shared by all that act in it.
+    /// Returns the stored copy of a user's name, which callers share to avoid an allocation.
     pub fn name(&self, name: &str) -> Option<Arc<str>> {
         let (name, _) = self.users.get_key_value(name)?;
         Some(name.clone())
     }
 }
 
-/// What the roles of a user permit, taken together.
+/// The union of the permissions of a user's roles.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct UserPermissions {
     /// Sorted.
@@ -79,8 +76,8 @@ pub struct UserPermissions {
 }
 
 impl UserPermissions {
-    /// `roles` are the names of a user's roles, sorted, and `find` knows those
-    /// that exist: the role `root` need not.
+    /// Merges the permissions of `roles`, which must be sorted. `find` looks up a role by name. The
+    /// role `root` can be granted without being stored.
     pub(super) fn unite<'a>(roles: &[String], find: impl Fn(&str) -> Option<&'a Role>) -> Self {
         let found = roles.iter().filter_map(|name| find(name));
         let permissions: Vec<&Permission> = found.flat_map(|role| &role.key_permission).collect();
@@ -97,25 +94,23 @@ impl UserPermissions {
         }
     }
 
-    /// Whether the user may everything.
     pub fn is_root(&self) -> bool {
         self.has_role(ROOT)
     }
 
-    /// Whether the role was granted to the user.
     pub fn has_role(&self, role: &str) -> bool {
         self.roles
             .binary_search_by(|each| each.as_str().cmp(role))
             .is_ok()
     }
 
-    /// Whether all of the range may be accessed. `range_end` is as on the wire:
-    /// empty for the one key, a single zero byte for all keys from `key` on.
+    /// Whether the user may access the whole range. As in etcd's API, an empty `range_end` means
+    /// just `key`, and a single zero byte means all keys from `key` on.
     pub fn permits(&self, access: Access, key: &[u8], range_end: &[u8]) -> bool {
         self.is_root() || self.ranges(access).cover(key, range_end)
     }
 
-    /// For a permitted `key`, the next key that is not permitted. `None`: there is none.
+    /// Given a permitted `key`, returns the next key that is not permitted, if any.
     pub(super) fn next_forbidden(&self, access: Access, key: &[u8]) -> Option<&[u8]> {
         match &self.ranges(access).last_starting_by(key)?.end {
             End::Before(end) if !self.is_root() => Some(end),
@@ -131,10 +126,10 @@ impl UserPermissions {
     }
 }
 
-/// Where a range ends. Ordered: an open end comes after every key.
+/// The end of a range. An open end sorts after every key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// The first key that is not part of it.
+    /// An exclusive bound.
     Before(Box<[u8]>),
     Open,
 }
@@ -148,7 +143,7 @@ struct Range {
 impl Range {
     fn of(key: &[u8], range_end: &[u8]) -> Range {
         let end = match range_end {
-            // The next key there can be.
+            // The smallest key greater than `key`.
             [] => End::Before([key, &[0]].concat().into()),
             [0] => End::Open,
             end => End::Before(end.into()),
@@ -160,7 +155,7 @@ impl Range {
     }
 }
 
-/// Ranges in the order of their keys, of which no two overlap or touch.
+/// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Ranges(Vec<Range>);
 
@@ -189,8 +184,8 @@ impl Ranges {
         self.0[..after].last()
     }
 
-    /// Whether all of a range lies in one of these. A range that ends before it
-    /// begins is empty, and is taken for its first key, as etcd does.
+    /// Whether one of the ranges contains the whole given range. As in etcd, a range that ends
+    /// before it begins is checked as the single key `key`.
     fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         let Some(range) = self.last_starting_by(key) else {
             return false;
@@ -207,7 +202,7 @@ impl Ranges {
 }
 
 impl Range {
-    /// Whether nothing lies between its end and `key`.
+    /// Whether the range's end is at or after `key`.
     fn reaches(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Before(end) => *key <= **end,
@@ -290,7 +285,7 @@ mod tests {
         assert!(root.permits(Access::Read, b"\0", b"\0") && root.permits(Access::Write, b"a", b""));
     }
 
-    /// Keys over two letters, up to three long, stand for all keys.
+    /// Short keys from an alphabet of three bytes, so that ranges often overlap or touch.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(proptest::sample::select(vec![0, b'a', b'b']), 1..4)
     }
@@ -308,15 +303,14 @@ mod tests {
     }
 
     proptest! {
-        /// A range is covered exactly when every key in it is permitted by some
-        /// permission of its own.
+        /// The merged ranges cover a range exactly when each of its keys is in a granted range.
         #[test]
         fn covers_what_its_parts_cover(
             granted in proptest::collection::vec((key(), range_end()), 0..6),
             (asked, end) in (key(), range_end()),
         ) {
             let ranges = Ranges::unite(granted.iter().map(|(key, end)| Range::of(key, end)));
-            // One longer than any bound, so that every gap has a key in it.
+            // Generate keys up to one byte longer than any bound, so every gap contains one.
             let mut keys: Vec<Vec<u8>> = vec![vec![]];
             for _ in 0..4 {
                 let longer = keys.iter().flat_map(|key| {
@@ -325,7 +319,7 @@ mod tests {
                 keys = keys.iter().cloned().chain(longer).collect();
             }
             keys.retain(|key| !key.is_empty() && holds(&asked, &end, key));
-            // An empty range is taken for its first key.
+            // An empty range is checked as its start key.
             keys.push(asked.clone());
             let expected = keys.iter().all(|key| {
                 granted.iter().any(|(start, end)| holds(start, end, key))

@@ -1,11 +1,10 @@
 //! The replicated half of auth: users, roles, whether auth is on, and the auth
 //! revision.
 //!
-//! Owns the `auth/` rows of the meta column and their mirror in memory, and
-//! keeps the [`Permissions`] that follow from them. It is deterministic: the
-//! same commands leave the same rows on every member. Passwords come hashed,
-//! since the salt of a hash is chance. Who may give these commands is asked
-//! before they come here ([`check`](super::check)); tokens are a member's own.
+//! Owns the `auth/` rows of the meta column, their copy in memory, and the [`Permissions`] derived
+//! from them. It is deterministic: the same commands produce the same rows on every member.
+//! Passwords arrive already hashed, because salts are random. The caller authorizes each command
+//! first (see [`check`](super::check)). Tokens are not stored here.
 //!
 //! | row | value |
 //! |---|---|
@@ -13,8 +12,8 @@
 //! | `auth/user/` name | `authpb.User` |
 //! | `auth/role/` name | `authpb.Role` |
 //!
-//! Without `auth/state` nothing was ever changed. Users and roles are few and
-//! change seldom: a change copies the list of users, not what they may.
+//! `auth/state` is missing until the first change. Each change copies the map of users but shares
+//! their permissions. That is cheap enough, because users are few and rarely change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +33,7 @@ const STATE_ROW: &[u8] = b"auth/state";
 const USER_PREFIX: &[u8] = b"auth/user/";
 const ROLE_PREFIX: &[u8] = b"auth/role/";
 
-/// Why users and roles stay as they are. The same on every member.
+/// Why a change to users or roles was rejected. The same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AuthError {
     #[error("root user does not exist")]
@@ -59,16 +58,16 @@ pub enum AuthError {
     PermissionNotGiven,
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// What would leave nobody to manage users and roles, or a permission for a
-    /// range that is none.
+    /// The change would remove the root user or role while auth is enabled, or a permission has an
+    /// invalid range.
     #[error("invalid auth management")]
     InvalidManagement,
-    /// A hash that is not in base64. Our own are.
+    /// The hash is not valid base64. Only a hash supplied by a client can cause this.
     #[error("the password's hash cannot be read")]
     BadHash,
 }
 
-/// What a table holds, users and roles in the order of their names.
+/// The contents of a table, with users and roles sorted by name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Accounts {
     pub is_enabled: bool,
@@ -78,7 +77,7 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    /// Writes the rows of a state that has none of them yet.
+    /// Writes the accounts to a state that has no `auth/` rows yet.
     pub fn put(&self, rows: &mut impl MetaRows) {
         rows.put_meta(STATE_ROW, &encode_state(self.is_enabled, self.revision));
         for user in &self.users {
@@ -92,7 +91,7 @@ impl Accounts {
 
 /// All users and roles. Owned by the machine.
 ///
-/// Invariant: `permissions` are those that follow from the other fields.
+/// Invariant: `permissions` always matches `users` and `roles`.
 #[derive(Debug, Default)]
 pub struct Table {
     users: BTreeMap<String, User>,
@@ -101,10 +100,10 @@ pub struct Table {
 }
 
 impl Table {
-    /// Reads the table as the last commit left it.
+    /// Loads the table from the committed state.
     ///
     /// # Errors
-    /// A row that this file cannot have written is reported as corrupt.
+    /// Reports a malformed row as corruption.
     pub(crate) fn open(state: &impl Lookup) -> Result<Table, StorageError> {
         let mut permissions = Permissions::default();
         if let Some(value) = state.get(Column::Meta, STATE_ROW)? {
@@ -120,7 +119,7 @@ impl Table {
         Ok(table)
     }
 
-    /// Everything in it, for those who copy it into another form.
+    /// Copies the whole table, for export.
     pub fn accounts(&self) -> Accounts {
         Accounts {
             is_enabled: self.permissions.is_enabled,
@@ -130,12 +129,12 @@ impl Table {
         }
     }
 
-    /// Who may what after the commands so far, staged ones included.
+    /// The current permissions, including the effects of staged commands.
     pub fn permissions(&self) -> &Arc<Permissions> {
         &self.permissions
     }
 
-    /// AUT-2. Does not raise the auth revision.
+    /// Enables auth without raising the auth revision (AUT-2).
     pub fn enable(&mut self, rows: &mut impl MetaRows) -> Result<(), AuthError> {
         if self.permissions.is_enabled {
             return Ok(());
@@ -149,7 +148,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-3. Whether it was on.
+    /// Disables auth and returns whether it was enabled (AUT-3).
     pub fn disable(&mut self, rows: &mut impl MetaRows) -> bool {
         let was_enabled = self.permissions.is_enabled;
         if was_enabled {
@@ -159,7 +158,7 @@ impl Table {
         was_enabled
     }
 
-    /// AUT-9. The request carries a hash in the password's place.
+    /// The request must contain a hash instead of the password (AUT-9).
     pub fn add_user(
         &mut self,
         rows: &mut impl MetaRows,
@@ -188,7 +187,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-12.
+    /// The root user cannot be deleted while auth is enabled (AUT-12).
     pub fn delete_user(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
         if self.permissions.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
@@ -200,9 +199,8 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-13. Of a user without a password nothing changes but the revision.
-    /// An empty hash, which is what etcd makes of an empty password here, lets
-    /// nobody in.
+    /// For a `no_password` user, only the auth revision changes (AUT-13). etcd stores an empty
+    /// password as an empty hash, which matches no password.
     pub fn change_password(
         &mut self,
         rows: &mut impl MetaRows,
@@ -219,7 +217,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-14.
+    /// Does nothing if the user already has the role (AUT-14).
     pub fn grant_role(
         &mut self,
         rows: &mut impl MetaRows,
@@ -239,7 +237,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-15.
+    /// The root user cannot lose the root role while auth is enabled (AUT-15).
     pub fn revoke_role(
         &mut self,
         rows: &mut impl MetaRows,
@@ -257,7 +255,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-17.
+    /// Adds a role without permissions (AUT-17).
     pub fn add_role(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
@@ -273,7 +271,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-18: it is taken from all users.
+    /// Deletes a role and revokes it from all users (AUT-18).
     pub fn delete_role(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
         if self.permissions.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
@@ -293,9 +291,8 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-19. A range that the role has already gets the new kind of access;
-    /// etcd adds it a second time, the old one included, when another range of
-    /// the role begins with the same key.
+    /// If the role already has this range, its access type is replaced (AUT-19). etcd differs when
+    /// another range of the role starts at the same key: it adds a duplicate and keeps the old one.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
@@ -322,7 +319,7 @@ impl Table {
         Ok(())
     }
 
-    /// AUT-20.
+    /// The range must match a granted range exactly (AUT-20).
     pub fn revoke_permission(
         &mut self,
         rows: &mut impl MetaRows,
@@ -356,8 +353,7 @@ impl Table {
         self.raise_revision(rows);
     }
 
-    /// Works out anew what the chosen users may. Those with the same roles
-    /// share the answer.
+    /// Recomputes the permissions of the chosen users. Users with the same roles share the result.
     fn unite(&mut self, is_chosen: impl Fn(&str, &User) -> bool) {
         let mut by_roles: BTreeMap<&[String], Arc<UserPermissions>> = BTreeMap::new();
         let permissions = Arc::make_mut(&mut self.permissions);
@@ -391,12 +387,12 @@ impl Table {
     }
 }
 
-/// A user as of the last commit, for readers on other threads.
+/// Reads a user from the committed state. Any thread may call this.
 pub fn user(engine: &Engine, name: &str) -> Result<Option<User>, StorageError> {
     read(engine, USER_PREFIX, name)
 }
 
-/// As [`user`].
+/// Like [`user`], for a role.
 pub fn role(engine: &Engine, name: &str) -> Result<Option<Role>, StorageError> {
     read(engine, ROLE_PREFIX, name)
 }
@@ -406,22 +402,22 @@ pub fn user_names(engine: &Engine) -> Result<Vec<String>, StorageError> {
     names(engine, USER_PREFIX)
 }
 
-/// As [`user_names`].
+/// Like [`user_names`], for roles.
 pub fn role_names(engine: &Engine) -> Result<Vec<String>, StorageError> {
     names(engine, ROLE_PREFIX)
 }
 
-/// Whether the user can only come with a certificate.
+/// Whether the user can authenticate only with a certificate.
 pub fn has_no_password(user: &User) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
-/// Where the role stands among those of the user, which are sorted, or would stand.
+/// Binary search for `role` in the user's sorted roles.
 fn place_of(user: &User, role: &str) -> Result<usize, usize> {
     user.roles.binary_search_by(|each| each.as_str().cmp(role))
 }
 
-/// A hash as requests carry it.
+/// Encodes a hash for the `hashed_password` field of a request.
 pub fn encode_hash(hash: &str) -> String {
     BASE64_STANDARD.encode(hash)
 }

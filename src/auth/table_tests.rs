@@ -1,12 +1,11 @@
-//! The table of users and roles: rules, rows, and that what is kept in memory is
-//! what the rows say.
+//! Tests of the table of users and roles: its rules, and that memory matches the stored rows.
 
 use super::*;
 use crate::auth::permission::Access;
 use crate::proto::authpb::permission::Type;
 use crate::storage::{Batch, MetaRowsAlone as Rows, Settings};
 
-/// The table that an engine with these rows yields.
+/// Writes the rows to a new engine and loads a table from it.
 fn reopened(rows: &Rows) -> (tempfile::TempDir, Engine, Table) {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
@@ -80,7 +79,7 @@ fn a_permission_follows_its_role_and_its_range() {
     grant(&mut table, &mut rows, Type::Read, "a", "b").unwrap();
     table.grant_role(&mut rows, "ann", "ops").unwrap();
     assert!(may(&table, "ann", Access::Write, "b"));
-    // Another range with the same first key does not keep the old access alive.
+    // The old access type is replaced even though another range starts at the same key.
     grant(&mut table, &mut rows, Type::Read, "a", "c").unwrap();
     assert!(!may(&table, "ann", Access::Write, "b") && may(&table, "ann", Access::Read, "b"));
     assert_eq!(table.roles["ops"].key_permission.len(), 2);

@@ -1,11 +1,11 @@
-//! Tokens: who it is that carries one.
+//! Issues tokens and maps them back to their users.
 //!
-//! Local to this member. A *simple* token is a secret of 16 letters and the
-//! index of the log entry that made it known; every member keeps it in memory
-//! for as long as it is used (AUT-24). A signed one (`jwt`) says itself whose it
-//! is. It promises that a login acknowledged by any member is known here before
-//! the token is called invalid: if the entry is not applied yet, the caller
-//! waits for it.
+//! A *simple* token consists of 16 secret letters and the index of the login's log entry. Each
+//! member keeps it in memory until it has been unused for its TTL (AUT-24). A signed token (`jwt`)
+//! contains its user's name.
+//!
+//! A token issued by one member works on the others: if this member has not applied the login's
+//! entry yet, the call waits for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,47 +20,47 @@ use tokio::sync::watch;
 use super::jwt::Jwt;
 use super::{Identity, TokenChange};
 
-/// AUT-24.
+/// As in etcd (AUT-24).
 const SECRET_LETTERS: usize = 16;
 
-/// How long a token that names a later entry is waited for. A member that is
-/// further behind cannot serve its user yet; and anybody can make up an index.
+/// How long to wait for the log entry that a token names. The wait is limited because a client can
+/// make up an index, and a member that lags further cannot serve the user anyway.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where tokens come from.
+/// The kind of token that this member issues.
 #[derive(Debug)]
 pub enum Kind {
-    /// Secrets that end after so long without use.
+    /// Random secrets that expire after `ttl` without use.
     Simple {
         ttl: Duration,
     },
     Signed(Jwt),
-    /// No login succeeds and no token is valid; certificates still are.
+    /// Every login fails and no token is valid. Client certificates still work.
     Nobody,
 }
 
-/// What a login gives.
+/// The result of a login.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Issued {
-    /// To be made known to all members through the log, which completes it.
+    /// The secret of a simple token. The caller proposes it, and the entry's index is appended.
     Secret(String),
-    /// Complete.
+    /// A signed token, ready to use.
     Token(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum IssueError {
-    /// AUT-25, in etcd's words.
+    /// The text is etcd's (AUT-25).
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
     #[error("the token cannot be signed")]
     NotSigned,
-    /// [`Kind::Nobody`].
+    /// Tokens are disabled ([`Kind::Nobody`]).
     #[error("there are no tokens")]
     NoTokens,
 }
 
-/// All that is known of tokens here.
+/// This member's token provider.
 #[derive(Debug)]
 pub struct Tokens {
     source: Source,
@@ -75,7 +75,7 @@ enum Source {
     Nobody,
 }
 
-/// As etcd without options (AUT-24).
+/// etcd's defaults (AUT-24).
 impl Default for Tokens {
     fn default() -> Tokens {
         const TTL: Duration = Duration::from_secs(300);
@@ -96,12 +96,12 @@ impl Tokens {
         }
     }
 
-    /// Whose token it is; `None` when it is not valid, or no longer. May wait for
-    /// a login made through another member to be applied here.
+    /// Returns the token's user, or `None` if the token is invalid or has expired. May wait until
+    /// this member has applied a login that went through another member.
     ///
-    /// `revision` tells the auth revision as of now. It is asked for after any wait,
-    /// and before the look at the tokens: whoever loses one by a change must not be
-    /// known by the revision after it.
+    /// `revision` returns the current auth revision. It is called after any wait and before the
+    /// token is looked up. In the opposite order, a token that a change has just revoked could be
+    /// paired with the revision after that change.
     pub async fn identify(&self, token: &str, revision: impl Fn() -> u64) -> Option<Identity> {
         match &self.source {
             Source::Simple(logins) => {
@@ -123,7 +123,8 @@ impl Tokens {
         }
     }
 
-    /// Whose token it is, or was, as far as that is known at once. Not a use of it.
+    /// Returns the token's user without waiting and without renewing the token. A simple token may
+    /// still be found after it has expired.
     pub fn user(&self, token: &str) -> Option<Arc<str>> {
         match &self.source {
             Source::Simple(logins) => Some(logins.by_token.read().get(token)?.user.clone()),
@@ -132,7 +133,7 @@ impl Tokens {
         }
     }
 
-    /// A token for a user whose password was right as of `auth_revision`.
+    /// Issues a token for a user whose password was verified at `auth_revision`.
     pub fn issue(&self, user: &str, auth_revision: u64) -> Result<Issued, IssueError> {
         match &self.source {
             Source::Simple(_) => {
@@ -144,8 +145,8 @@ impl Tokens {
         }
     }
 
-    /// What the entries up to `applied_index` have changed. Called after each
-    /// commit and before its replies, so that whoever has logged in is known.
+    /// Applies the token changes of the entries up to `applied_index`. Called after each commit and
+    /// before its replies are sent, so a token is valid by the time the client gets it.
     pub fn follow(&self, changes: &[TokenChange], applied_index: u64) {
         if let Source::Simple(logins) = &self.source {
             for change in changes {
@@ -155,15 +156,16 @@ impl Tokens {
         self.applied_index.send_replace(applied_index);
     }
 
-    /// Before clients are served. Commands of an earlier run may have been applied
-    /// again, and their logins are long over.
+    /// Drops all simple tokens. Called before clients are served, because replaying the log at
+    /// startup may have revived tokens that expired long ago.
     pub fn forget_replayed(&self) {
         if let Source::Simple(logins) = &self.source {
             logins.follow(&TokenChange::AllLost, Instant::now());
         }
     }
 
-    /// Whether the entry that the token names was still to come, and has come.
+    /// Waits for the entry that the token names. Returns true only if the entry was applied during
+    /// the wait.
     async fn is_awaited(&self, token: &str) -> bool {
         let Some((_, index)) = token.split_once('.') else {
             return false;
@@ -181,28 +183,27 @@ impl Tokens {
     }
 }
 
-/// Simple tokens and whose they are.
+/// Simple tokens and their users.
 ///
-/// How many there can be is bounded by how fast passwords are checked and how
-/// long a token lasts.
+/// Their number is bounded by the rate of password checks and the TTL.
 #[derive(Debug)]
 struct Logins {
     ttl: Duration,
-    /// Ends are counted from here.
+    /// The origin of all expiry times.
     began: Instant,
     by_token: RwLock<HashMap<String, Login>>,
-    /// When there are so many tokens, those that have ended are removed.
+    /// Expired tokens are removed when the map reaches this size.
     next_sweep: Mutex<usize>,
 }
 
 #[derive(Debug)]
 struct Login {
     user: Arc<str>,
-    /// Milliseconds after [`Logins::began`]; later with each use.
+    /// Expiry in milliseconds after [`Logins::began`]. Each use extends it.
     ends_at: AtomicU64,
 }
 
-/// A sweep looks at all tokens: not worth it for fewer.
+/// A sweep scans all tokens, which is not worthwhile for fewer than this.
 const MIN_SWEEP: usize = 1024;
 
 impl Logins {
@@ -219,7 +220,7 @@ impl Logins {
         at.saturating_duration_since(self.began).as_millis() as u64
     }
 
-    /// The user, whose time with this token starts anew.
+    /// Restarts the token's TTL and returns its user, unless the token has expired.
     fn renew(&self, token: &str, now: Instant) -> Option<Arc<str>> {
         let by_token = self.by_token.read();
         let login = by_token.get(token)?;
@@ -334,7 +335,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         tokens.follow(&[], 6);
-        // What ann may has changed before she has logged in.
+        // The auth revision changes before the login is applied.
         revision.store(2, Ordering::Relaxed);
         tokens.follow(&[issued("a.7", "ann")], 7);
         let ann = Identity {
