@@ -1,24 +1,19 @@
-//! The local half of leases: when each of them ends.
+//! The local half of leases: their deadlines.
 //!
-//! Owns the ends of all leases by this member's clock. Only the leader's count:
-//! the others keep theirs for the day they lead. It promises that no lease is
-//! reported expired before its granted TTL has passed since the grant, the last
-//! renewal, the start of the process or the last change of leader (LEA-30).
-//! It changes nothing that is replicated: an expired lease stays, neither
-//! renewable nor shown, until its revocation has gone through the log and comes
-//! back as [`Lessor::revoked`] (LEA-19).
+//! Every member tracks deadlines on its own clock, but only the leader acts on them. A lease gets
+//! its full TTL when it is granted or renewed. It also restarts when the process starts or the
+//! leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot be
+//! renewed, but it stays here until its revocation is applied and [`Lessor::revoked`] is called
+//! (LEA-19).
 //!
-//! A new leader knows nothing of the last one's renewals and gives every lease
-//! its full time again. For a lease of hours that is long, so the leader now
-//! and then puts on record how much is left: a checkpoint (LEA-32). A lease
-//! with a checkpoint that is renewed must have it cleared before the client is
-//! told, or the next leader would give it too little; whoever renews sees to
-//! that ([`Renewal::Renewed`]).
+//! A new leader does not know when leases were last renewed, so restarting them could add hours to
+//! a long lease. The leader therefore replicates the remaining time of long leases periodically.
+//! This is a *checkpoint* (LEA-32). After a renewal, the caller must clear the checkpoint before it
+//! responds, or the next leader would expire the lease early (see [`Renewal::Renewed`]).
 //!
-//! Every call is O(log n) in the number of leases: they stand in one tree
-//! ordered by when they next need attention, so that looking for the expired
-//! ones never scans the others; long ones stand in a second tree, by their next
-//! checkpoint. A million leases take about 100 MB.
+//! Operations on one lease are O(log n). One tree orders leases by deadline, so finding the expired
+//! ones needs no scan. A second tree orders long leases by their next checkpoint. A million leases
+//! take about 100 MB.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -29,47 +24,43 @@ use tokio::sync::oneshot;
 use super::table::{GrantedLease, LeaseTime};
 use crate::metrics;
 
-/// LEA-31: at most so many leases may end within one second after a start or
-/// a change of leader. Three quarters of the rate at which they are revoked,
-/// so that the backlog shrinks while new leases run out beside it.
+/// After a restart or a leader change, at most this many leases expire in any second (LEA-31). This
+/// is three quarters of the revocation rate, which leaves capacity for new leases that expire.
 const ENDS_PER_SECOND: usize = 750;
 
 /// An expired lease is reported again after this long if it has not been
 /// revoked: its proposal may have been lost.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time between two checkpoints of a lease; one that ends sooner gets none
-/// (as etcd's).
+/// Time between two checkpoints of a lease. As in etcd, a lease that expires sooner gets none.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// What became of a keep-alive.
+/// The result of a keep-alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
-    /// The time starts anew.
+    /// The TTL has restarted.
     Renewed {
-        /// As granted.
+        /// The granted TTL.
         ttl_seconds: i64,
-        /// A checkpoint is on record or on its way there. To be cleared, with
-        /// a number drawn now, before the client is told.
+        /// A checkpoint is stored or has been proposed. Before responding, the caller must clear
+        /// it, using a new sequence number.
         has_checkpoint: bool,
     },
-    /// No such lease.
     NotFound,
-    /// The time is up. Await [`Lessor::revocation`] before answering.
+    /// The lease has expired. Await [`Lessor::revocation`] before responding.
     Expired,
 }
 
-/// The time of a living lease.
+/// The remaining time of a lease that has not expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remaining {
     /// Whole seconds left, rounded down (LEA-26).
     pub ttl_seconds: i64,
-    /// As granted.
     pub granted_ttl_seconds: i64,
 }
 
-/// The clock of all leases. Shared by rpc, the apply thread and the chore
-/// that proposes revocations; the lock inside is held for one tree operation.
+/// The deadlines of all leases. Shared by `rpc`, the apply thread and the chores. A call on a
+/// single lease holds the lock only for a few tree operations.
 #[derive(Debug)]
 pub struct Lessor {
     election_timeout: Duration,
@@ -81,13 +72,13 @@ pub struct Lessor {
 struct State {
     leases: HashMap<i64, Lease>,
     order: BTreeSet<(Instant, i64)>,
-    /// Keep-alives that wait until an expired lease is gone.
+    /// Keep-alives that are waiting for an expired lease to be revoked.
     waiting: HashMap<i64, Vec<oneshot::Sender<()>>>,
-    /// Exactly `(checkpoint_at, id)` of each lease that has one.
+    /// Holds `(checkpoint_at, id)` of each lease with a scheduled checkpoint.
     checkpoints: BTreeSet<(Instant, i64)>,
-    /// The last term for which this member's clock was set to lead.
+    /// The last term in which this member was the leader.
     term: u64,
-    /// Number of the last checkpoint made here.
+    /// Sequence number of the last checkpoint that this member made.
     sequence: u64,
 }
 
@@ -95,14 +86,14 @@ struct State {
 struct Lease {
     ttl_seconds: i64,
     end: Instant,
-    /// The end, or when to report the lease as expired again.
+    /// When to report the lease as expired: at `end` first, then after each retry interval.
     wake: Instant,
     checkpoint_at: Option<Instant>,
-    /// As on record; 0: as long as granted.
+    /// From the last applied checkpoint. 0 means the full TTL.
     remaining_seconds: i64,
-    /// Number of the checkpoint that may be on its way into the log, or 0.
+    /// Sequence number of a checkpoint that was proposed but is not applied yet, or 0.
     proposed: u64,
-    /// Of the entry that granted it, or 0 for one that was there before.
+    /// Term of the entry that granted the lease, or 0 if the lease was loaded from storage.
     term: u64,
 }
 
@@ -121,7 +112,7 @@ impl Lease {
         lease
     }
 
-    /// What a leader that knows no better gives it.
+    /// The time that a new leader gives the lease.
     fn start_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
@@ -141,17 +132,17 @@ impl Lease {
     }
 }
 
-/// How much is left of some leases, to be put on record.
+/// A batch of checkpoints to propose.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
-    /// (lease, seconds left)
+    /// Pairs of lease id and remaining seconds.
     pub remaining: Vec<(i64, i64)>,
-    /// Rises from one to the next.
+    /// Increases with each batch.
     pub sequence: u64,
 }
 
 impl Lessor {
-    /// Starts the clock of `leases`.
+    /// Starts the countdown of `leases` at `now`.
     pub fn new(
         leases: impl IntoIterator<Item = LeaseTime>,
         election_timeout: Duration,
@@ -165,8 +156,7 @@ impl Lessor {
         lessor
     }
 
-    /// Forgets all leases and starts the clock of these: the replicated ones
-    /// were replaced by another member's. Keep-alives that wait are woken.
+    /// Replaces all leases, for example after a snapshot was installed. Wakes waiting keep-alives.
     pub fn reset(&self, leases: impl IntoIterator<Item = LeaseTime>, now: Instant) {
         let new = |lease: LeaseTime| Lease::new(lease.ttl_seconds, lease.remaining_seconds, now);
         let leases = leases.into_iter().map(|lease| (lease.id, new(lease)));
@@ -176,19 +166,19 @@ impl Lessor {
         state.spread();
     }
 
-    /// LEA-3: shorter TTLs are raised to this one before a grant is proposed,
-    /// so that a change of leader does not outlast a lease.
+    /// Shorter TTLs are raised to this minimum before the grant is proposed, so that every lease
+    /// lasts longer than an election (LEA-3).
     pub fn min_ttl_seconds(&self) -> i64 {
         let seconds = (self.election_timeout * 3 / 2).as_secs_f64().ceil();
         (seconds as i64).max(1)
     }
 
-    /// A lease was granted; its time starts now.
+    /// Starts the countdown of a newly granted lease.
     pub fn granted(&self, lease: GrantedLease) {
         self.granted_at(lease, Instant::now());
     }
 
-    /// As [`Lessor::granted`], for who has a clock of its own.
+    /// Like [`Lessor::granted`], at the given time.
     pub fn granted_at(&self, lease: GrantedLease, now: Instant) {
         let GrantedLease {
             id,
@@ -204,13 +194,13 @@ impl Lessor {
         metrics::DEBUGGING_LEASE_TTL_TOTAL.observe(ttl_seconds as f64);
     }
 
-    /// A lease is gone. Wakes the keep-alives that waited for it.
+    /// Removes a revoked lease and wakes the keep-alives that wait for it.
     pub fn revoked(&self, id: i64) {
         self.state.lock().remove(id);
         metrics::DEBUGGING_LEASE_REVOKED_TOTAL.inc();
     }
 
-    /// A checkpoint is on record, made here or by another leader.
+    /// Records an applied checkpoint, which may come from another leader.
     pub fn checkpointed(&self, id: i64, remaining_seconds: i64, sequence: u64) {
         let mut state = self.state.lock();
         if let Some(lease) = state.leases.get_mut(&id) {
@@ -221,13 +211,12 @@ impl Lessor {
         }
     }
 
-    /// A keep-alive: starts the lease's time anew, unless it is up. Means
-    /// something only while this member leads.
+    /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader.
     pub fn renew(&self, id: i64) -> Renewal {
         self.renew_at(id, Instant::now())
     }
 
-    /// As [`Lessor::renew`], for who has a clock of its own.
+    /// Like [`Lessor::renew`], at the given time.
     pub fn renew_at(&self, id: i64, now: Instant) -> Renewal {
         let mut state = self.state.lock();
         let Some(&(mut lease)) = state.leases.get(&id) else {
@@ -245,12 +234,12 @@ impl Lessor {
         }
     }
 
-    /// Number of a checkpoint that clears those made before.
+    /// Returns a sequence number for a checkpoint that supersedes all earlier ones.
     pub fn next_sequence(&self) -> u64 {
         self.state.lock().next_sequence()
     }
 
-    /// Up to `max` long leases whose last renewal or checkpoint is a while ago.
+    /// Returns up to `max` checkpoints that are due, and schedules the next one for each lease.
     pub fn due_checkpoints(&self, now: Instant, max: usize) -> Checkpoints {
         let mut state = self.state.lock();
         let due = state.checkpoints.iter().take_while(|(at, _)| *at <= now);
@@ -264,7 +253,7 @@ impl Lessor {
             let Some(&(mut lease)) = state.leases.get(&id) else {
                 continue;
             };
-            // Rounded up, so that nobody gets less than was promised.
+            // Round up, so that a checkpoint never shortens a lease.
             let seconds = lease.end.saturating_duration_since(now).as_secs() + 1;
             remaining.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
             lease.proposed = sequence;
@@ -277,8 +266,8 @@ impl Lessor {
         }
     }
 
-    /// Returns once the expired lease is gone, or the leader has changed, when
-    /// it may live again (LEA-19).
+    /// Waits until an expired lease is revoked, or until the leader changes, which may revive the
+    /// lease (LEA-19).
     pub async fn revocation(&self, id: i64) {
         let gone = {
             let mut state = self.state.lock();
@@ -292,17 +281,16 @@ impl Lessor {
             waiting.push(sender);
             gone
         };
-        // The sender is dropped, never used.
+        // Dropping the sender is the signal.
         let _ = gone.await;
     }
 
-    /// The time of a lease; `None` when it is unknown or its time is up
-    /// (LEA-25).
+    /// Returns `None` if the lease is unknown or has expired (LEA-25).
     pub fn remaining(&self, id: i64) -> Option<Remaining> {
         self.remaining_at(id, Instant::now())
     }
 
-    /// As [`Lessor::remaining`], for who has a clock of its own.
+    /// Like [`Lessor::remaining`], at the given time.
     pub fn remaining_at(&self, id: i64, now: Instant) -> Option<Remaining> {
         let lease = *self.state.lock().leases.get(&id)?;
         if lease.end <= now {
@@ -315,14 +303,14 @@ impl Lessor {
         })
     }
 
-    /// All leases, those that end soonest first (LEA-28).
+    /// Returns all lease ids, earliest deadline first (LEA-28).
     pub fn list(&self) -> Vec<i64> {
         let state = self.state.lock();
         state.order.iter().map(|&(_, id)| id).collect()
     }
 
-    /// Up to `max` leases whose time is up, longest ago first. Each is
-    /// reported once in [`RETRY_INTERVAL`] until it is revoked.
+    /// Returns up to `max` expired leases, most overdue first. A lease is reported again every
+    /// [`RETRY_INTERVAL`] until it is revoked.
     pub fn expired(&self, now: Instant, max: usize) -> Vec<i64> {
         let mut state = self.state.lock();
         let due = state.order.iter().take_while(|(wake, _)| *wake <= now);
@@ -333,11 +321,11 @@ impl Lessor {
         ids
     }
 
-    /// This member leads in `term`. At the first call in a term: what the last
-    /// leader knew of renewals is lost, so every lease gets its full time
-    /// again, or what the last checkpoint left it, and as much more as the
-    /// election may have taken (LEA-30). Those granted in this very term have no
-    /// other leader behind them and keep their time.
+    /// Tells the lessor that this member leads in `term`. Only the first call in a term matters.
+    ///
+    /// The previous leader's renewals are unknown. So each lease restarts with its full TTL or its
+    /// checkpointed time, plus one election timeout (LEA-30). Leases granted in this term are not
+    /// restarted, because no other leader can have renewed them.
     pub fn lead(&self, term: u64, now: Instant) {
         let mut state = self.state.lock();
         if term <= state.term {
@@ -355,8 +343,8 @@ impl Lessor {
         state.spread();
     }
 
-    /// This member does not lead. Keep-alives that wait for a revocation wait
-    /// no longer: another leader may have given the lease more time.
+    /// Tells the lessor that this member is not the leader. Wakes the keep-alives that wait for a
+    /// revocation, because the new leader may have extended their leases.
     pub fn follow(&self) {
         self.state.lock().waiting.clear();
     }
@@ -400,8 +388,8 @@ impl State {
         }
     }
 
-    /// Puts off ends until no second holds more than [`ENDS_PER_SECOND`] of
-    /// them, and orders all leases anew. No end moves forward.
+    /// Postpones deadlines until no second contains more than [`ENDS_PER_SECOND`], and rebuilds
+    /// both trees. Never shortens a lease.
     fn spread(&mut self) {
         let ends = self.leases.iter().map(|(&id, lease)| (lease.end, id));
         let mut ends: Vec<(Instant, i64)> = ends.collect();
@@ -422,8 +410,8 @@ impl State {
     }
 }
 
-/// A TTL is at most 9e9 s, which every clock can add; a negative one, which
-/// only a damaged table can hold, counts as over.
+/// A TTL is at most 9e9 seconds, so the sum cannot overflow. A negative TTL, which only a damaged
+/// table can contain, expires at once.
 fn end_after(start: Instant, ttl_seconds: i64) -> Instant {
     start + Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0))
 }
@@ -531,7 +519,7 @@ mod tests {
         let lessor = lessor([(1, 10)], start);
         assert_eq!(lessor.expired(start + seconds(11.0), 1), [1]);
         lessor.lead(1, start + seconds(12.0));
-        // Once a term.
+        // A second call in the same term has no effect.
         lessor.lead(1, start + seconds(12.4));
         let remaining = lessor.remaining_at(1, start + seconds(12.5)).unwrap();
         assert_eq!(remaining.ttl_seconds, 10);
@@ -539,7 +527,7 @@ mod tests {
         assert_eq!(lessor.expired(start + seconds(23.0), 1), [1]);
     }
 
-    /// The chore that sets the clock looks only now and then.
+    /// `lead` is called periodically, so a new leader may grant leases before the first call.
     #[test]
     fn a_new_leader_adds_nothing_to_what_it_has_granted_itself() {
         let start = Instant::now();
@@ -568,7 +556,7 @@ mod tests {
         assert_eq!(lessor.expired(start + seconds(25.0), 9), [2]);
     }
 
-    /// LEA-32, of a state that another member has sent.
+    /// Checkpoints also apply after a snapshot was installed (LEA-32).
     #[test]
     fn a_reset_goes_by_the_checkpoints_on_record() {
         let start = Instant::now();
@@ -582,7 +570,7 @@ mod tests {
         let left = |id, at| lessor.remaining_at(id, at).map(|left| left.ttl_seconds);
         assert_eq!(left(1, start), Some(900));
         assert_eq!(left(2, start), Some(3600));
-        // The next leader as well, and a renewal has to clear it.
+        // The next leader uses the checkpoint too, and a renewal must clear it.
         lessor.lead(2, start);
         assert_eq!(left(1, start + ELECTION_TIMEOUT), Some(900));
         let renewed = Renewal::Renewed {
@@ -596,7 +584,7 @@ mod tests {
     fn ends_are_spread_after_a_start() {
         let start = Instant::now();
         let total = 10_000;
-        // Leases that end alone are not put off.
+        // Deadlines outside the crowded seconds are not postponed.
         let alone = [(-1, 5), (-2, 500)];
         let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone), start);
         assert_eq!(lessor.expired(start + seconds(59.9), 10), [-1]);
@@ -628,7 +616,7 @@ mod tests {
                 Renewal::Renewed { .. }
             ));
         }
-        // A scan of a million for each of 10k ticks would take a minute.
+        // Scanning a million leases on each of 10,000 ticks would take a minute.
         assert!(began.elapsed() < Duration::from_secs(5));
         assert_eq!(lessor.list().len(), total as usize);
     }
@@ -638,7 +626,7 @@ mod tests {
         let past = Instant::now() - Duration::from_secs(20);
         let lessor = std::sync::Arc::new(lessor([(1, 10), (2, 100)], past));
         assert_eq!(lessor.renew(1), Renewal::Expired);
-        // Neither a living lease nor an unknown one is waited for.
+        // Returns at once for a live lease and for an unknown one.
         lessor.revocation(2).await;
         lessor.revocation(3).await;
         let waiter = tokio::spawn({
@@ -670,7 +658,7 @@ mod tests {
             .unwrap();
     }
 
-    /// LEA-32.
+    /// Covers LEA-32.
     #[test]
     fn long_leases_get_checkpoints_and_the_next_leader_goes_by_them() {
         let start = Instant::now();
@@ -710,7 +698,7 @@ mod tests {
         assert!(has_checkpoint(304.0), "it is on record");
         lessor.checkpointed(1, 0, lessor.next_sequence());
         assert!(!has_checkpoint(305.0));
-        // Renewed in time, a lease needs no checkpoint.
+        // A renewal postpones the next checkpoint.
         assert!(lessor.due_checkpoints(at(604.0), 10).remaining.is_empty());
     }
 }

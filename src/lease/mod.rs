@@ -1,11 +1,11 @@
-//! Leases: who holds which keys, and until when.
+//! Leases, their attached keys and their deadlines.
 //!
-//! Two halves that share no state. [`table`] is replicated: which leases
-//! exist, for how many seconds they were granted and which keys hang on them;
-//! it is part of the state machine and knows no clock. [`lessor`] is local to
-//! this member: it knows when each lease ends and answers keep-alives. The
-//! table's changes reach the lessor as effects of the log; what the lessor
-//! finds expired goes back as revoke commands (`chores::expire_leases`).
+//! The module has two halves that share no state. [`table`] is replicated: it stores each lease
+//! with its granted TTL and attached keys, belongs to the state machine, and uses no clock.
+//! [`lessor`] is local to this member: it tracks deadlines and handles keep-alives.
+//!
+//! The lessor learns of grants and revocations as they are applied. `chores::expire_leases` asks it
+//! for expired leases and proposes their revocation.
 
 pub mod lessor;
 pub mod table;

@@ -1,18 +1,17 @@
-//! The replicated half of leases: which exist, and which keys hang on them.
+//! The replicated half of leases: which leases exist, and which keys are attached to them.
 //!
-//! Owns the `lease/` and `attach/` rows of the meta column and their mirror in
-//! memory. It is deterministic: the same commands leave the same rows on every
-//! member. It promises that a row and its mirror change together, within the
-//! batch of the command being applied. When a lease ends is the lessor's
-//! business; deleting the keys of a revoked lease is the machine's.
+//! Owns the `lease/` and `attach/` rows of the meta column and their copy in memory. It is
+//! deterministic: the same commands produce the same rows on every member. A row and its copy
+//! change together, in the batch of the command being applied. The lessor decides when a lease
+//! expires, and the machine deletes the keys of a revoked lease.
 //!
-//! | row | value |
+//! | row | value (each number is 8 bytes, big-endian) |
 //! |---|---|
-//! | `lease/` id (8 bytes, big-endian) | granted TTL in seconds (8 bytes, big-endian); of a lease with a checkpoint then its remaining seconds, term and sequence (8 each) |
-//! | `attach/` id (8 bytes, big-endian) key | empty |
+//! | `lease/` id | granted TTL in seconds; with a checkpoint, remaining seconds, term, sequence |
+//! | `attach/` id key | empty |
 //!
-//! Attachments have rows of their own, so that opening costs what is attached
-//! and not a scan of every key (etcd rebuilds them that way, LEA-10).
+//! Attachments have their own rows, so startup reads only those. etcd rebuilds them by scanning
+//! every key (LEA-10).
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -21,14 +20,14 @@ use thiserror::Error;
 
 use crate::storage::{Bounds, Column, Engine, Lookup, MetaRows, StorageError, keys};
 
-/// LEA-2: the longest TTL that can be granted, about 285 years.
+/// The longest TTL that can be granted, about 285 years (LEA-2).
 pub const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
 const LEASE_PREFIX: &[u8] = b"lease/";
 const ATTACH_PREFIX: &[u8] = b"attach/";
 const ID_LEN: usize = 8;
 
-/// The attachments of a lease with so many keys are deleted as one range.
+/// With at least this many keys, a lease's attachments are removed by one range deletion.
 const MANY_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
 
 /// Why a lease was not granted. The same on every member.
@@ -40,39 +39,38 @@ pub enum GrantError {
     TtlTooLarge,
 }
 
-/// What the leader of `term` said of a lease's time. Of two, the younger
-/// counts.
+/// A lease's remaining time, as measured by the leader of `term`. The checkpoint with the highest
+/// term and sequence number wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// 0: as long as granted.
+    /// 0 means the full TTL.
     pub remaining_seconds: i64,
     pub term: u64,
     pub sequence: u64,
 }
 
-/// A lease that has just begun.
+/// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantedLease {
     pub id: i64,
     pub ttl_seconds: i64,
-    /// Of the entry that granted it.
+    /// Term of the entry that granted the lease.
     pub term: u64,
 }
 
-/// A lease for those who keep its time.
+/// A lease's stored times, from which the lessor computes its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseTime {
     pub id: i64,
-    /// As granted.
+    /// The granted TTL.
     pub ttl_seconds: i64,
-    /// As of the last checkpoint; 0: as long as granted.
+    /// From the last checkpoint. 0 means the full TTL.
     pub remaining_seconds: i64,
 }
 
 /// All leases and their keys. Owned by the machine.
 ///
-/// Invariants: a key hangs on at most one lease (LEA-8); every attachment
-/// belongs to a lease that exists.
+/// Invariants: a key is attached to at most one lease (LEA-8), and that lease exists.
 #[derive(Debug, Default)]
 pub struct Table {
     leases: HashMap<i64, Lease>,
@@ -86,10 +84,10 @@ struct Lease {
 }
 
 impl Table {
-    /// Reads the table as the last commit left it.
+    /// Loads the table from the committed state.
     ///
     /// # Errors
-    /// A row that this file cannot have written is reported as corrupt.
+    /// Reports a malformed row as corruption.
     pub(crate) fn open(state: &impl Lookup) -> Result<Table, StorageError> {
         let mut table = Table::open_without_keys(state)?;
         for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
@@ -125,8 +123,8 @@ impl Table {
         Ok(table)
     }
 
-    /// Adds a lease. The TTL has been raised to the minimum before it was
-    /// proposed (LEA-3): the minimum depends on a member's settings.
+    /// Adds a lease. The proposer has already raised the TTL to the minimum, because the minimum
+    /// depends on that member's settings (LEA-3).
     pub fn grant(
         &mut self,
         rows: &mut impl MetaRows,
@@ -149,8 +147,7 @@ impl Table {
         Ok(())
     }
 
-    /// Remembers how long a lease still lasts. Whether it did: not of a lease
-    /// that is gone, and not if a younger checkpoint came first.
+    /// Stores a checkpoint. Returns false if the lease does not exist or has a newer checkpoint.
     pub fn checkpoint(&mut self, rows: &mut impl MetaRows, id: i64, made: Checkpoint) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else {
             return false;
@@ -164,8 +161,8 @@ impl Table {
         true
     }
 
-    /// Forgets a lease and what hangs on it; the caller deletes the keys.
-    /// `None` when there is no such lease.
+    /// Removes a lease and returns its keys, which the caller must delete. Returns `None` if the
+    /// lease does not exist.
     pub fn revoke(&mut self, rows: &mut impl MetaRows, id: i64) -> Option<BTreeSet<Bytes>> {
         let lease = self.leases.remove(&id)?;
         rows.delete_meta(&lease_row(id));
@@ -181,17 +178,17 @@ impl Table {
         Some(lease.keys)
     }
 
-    /// Whether the lease exists; 0, which stands for no lease, does not.
+    /// Whether the lease exists. False for 0, which means "no lease".
     pub fn contains(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
     }
 
-    /// What hangs on a lease; `None` when there is no such lease.
+    /// The keys attached to a lease, or `None` if it does not exist.
     pub fn keys(&self, id: i64) -> Option<&BTreeSet<Bytes>> {
         self.leases.get(&id).map(|lease| &lease.keys)
     }
 
-    /// Moves a key that was put from `old_lease` to `new_lease`; 0 is none.
+    /// Moves a key from `old_lease` to `new_lease` after a put. 0 means no lease.
     ///
     /// # Panics
     /// When `new_lease` does not exist: the command should have been refused.
@@ -204,13 +201,13 @@ impl Table {
             let lease = self.leases.get_mut(&new_lease);
             let lease = lease.expect("a put is refused when its lease does not exist");
             rows.put_meta(&attach_row(new_lease, &key), b"");
-            // It may be a slice of a whole log entry.
+            // Copy the key: it may be a slice that would keep a whole log entry in memory.
             lease.keys.insert(Bytes::copy_from_slice(&key));
         }
     }
 
-    /// Takes a key off its lease. Nothing happens when it does not hang there
-    /// (any more): revoking a lease forgets it before its keys are deleted.
+    /// Detaches a key from its lease, if it is attached. During a revocation it is not, because the
+    /// lease is removed before its keys are deleted.
     pub fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
         if let Some(lease) = self.leases.get_mut(&old_lease)
             && lease.keys.remove(key)
@@ -219,7 +216,7 @@ impl Table {
         }
     }
 
-    /// Every lease, in no order.
+    /// All leases, in arbitrary order.
     pub fn leases(&self) -> impl Iterator<Item = LeaseTime> + '_ {
         self.leases.iter().map(|(&id, lease)| LeaseTime {
             id,
@@ -259,8 +256,8 @@ fn decode(value: &[u8]) -> Option<(i64, Option<Checkpoint>)> {
     }
 }
 
-/// The keys attached to a lease as of the last commit, ascending. For readers
-/// on other threads; empty when there is no such lease.
+/// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
+/// empty if the lease does not exist.
 pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
     let prefix = attach_row(id, b"");
     let rows = engine.scan_prefix(Column::Meta, &prefix)?;
@@ -343,10 +340,10 @@ mod tests {
             (counts, remaining)
         };
         assert_eq!(checkpoint(300, 2, 7), (true, 300));
-        // A renewal cleared it; what was measured before comes too late.
+        // A renewal clears the checkpoint. An older one that arrives later is ignored.
         assert_eq!(checkpoint(0, 2, 9), (true, 0));
         assert_eq!(checkpoint(250, 2, 8), (false, 0));
-        // The count starts anew with each term.
+        // A later term wins regardless of the sequence number.
         assert_eq!(checkpoint(200, 3, 1), (true, 200));
         assert_eq!(checkpoint(0, 2, 10), (false, 200));
     }
@@ -363,7 +360,7 @@ mod tests {
         assert_eq!(table.revoke(&mut rows, 1), Some(BTreeSet::new()));
         let keys = table.revoke(&mut rows, 2).unwrap();
         assert_eq!(keys.into_iter().collect::<Vec<_>>(), [key("a")]);
-        // The machine deletes the key after its lease is forgotten.
+        // The machine deletes the key after the lease was removed.
         table.detach(&mut rows, b"a", 2);
         assert_eq!(table.revoke(&mut rows, 2), None);
         assert!(rows.0.is_empty(), "rows left: {:?}", rows.0);
