@@ -1,10 +1,8 @@
 //! Automatic compaction, by number of revisions or by age.
 //!
-//! Owns the two schedules of `--auto-compaction-mode` and promises to compact
-//! no revision that the setting says to keep. The schedules are plain values
-//! fed with revisions and instants; only [`run`] knows the clock. A member that
-//! does not lead samples revisions but proposes nothing (CMP-12), so that one
-//! cluster compacts once.
+//! Implements the two schedules of `--auto-compaction-mode`. Neither compacts a revision that the
+//! retention setting says to keep. The schedules take the time as an argument; only [`run`] reads
+//! the clock. Followers sample revisions too, but only the leader proposes compactions (CMP-12).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,27 +13,27 @@ use crate::machine::command::Origin;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::CompactionRequest;
 
-/// How often the number of revisions is looked at (CMP-11).
+/// How often the revision mode checks whether to compact (CMP-11).
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Longest time between two compactions by age, however long the period (CMP-12).
+/// Longest time between two periodic compactions, even with a longer period (CMP-12).
 const MAX_PERIODIC_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Samples taken within one compaction interval (CMP-12).
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
-/// What to keep.
+/// How much history to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// Everything.
     Off,
     /// This many revisions (CMP-11).
     Revision(i64),
-    /// The revisions of this much time (CMP-12).
+    /// The revisions that are younger than this (CMP-12).
     Periodic(Duration),
 }
 
-/// Runs until consensus stops; returns at once when there is nothing to do.
+/// Runs until consensus stops. Returns at once if automatic compaction is off.
 pub async fn run(consensus: Consensus, store: Store, mode: Mode) {
     let mut schedule: Box<dyn Schedule> = match mode {
         Mode::Revision(keep) if keep > 0 => Box::new(ByRevision::new(keep)),
@@ -77,10 +75,9 @@ pub async fn run(consensus: Consensus, store: Store, mode: Mode) {
 trait Schedule: Send {
     /// The time between two samples.
     fn interval(&self) -> Duration;
-    /// Takes the store's revision as of `now`; answers the revision to compact
-    /// to, if that is due.
+    /// Records the store's current revision. Returns the revision to compact to, if one is due.
     fn sample(&mut self, revision: i64, is_leader: bool, now: Instant) -> Option<i64>;
-    /// The compaction that was due is done.
+    /// Records a successful compaction.
     fn compacted(&mut self, revision: i64, now: Instant);
 }
 
@@ -116,14 +113,14 @@ impl Schedule for ByRevision {
     }
 }
 
-/// Keeps the revisions of a period: remembers what the revision was at each
-/// sample, and compacts to the oldest one once that is a period old.
+/// Keeps one period of history. It samples the revision regularly, and compacts to the oldest
+/// sample once that is a period old.
 #[derive(Debug)]
 struct ByAge {
     period: Duration,
     /// The last samples, oldest first; they span the period.
     samples: VecDeque<i64>,
-    /// The period until the first compaction, the interval from then on.
+    /// Time to wait after `last_success`: the period at first, then the compaction interval.
     wait: Duration,
     last_success: Instant,
     last_compacted: i64,
@@ -145,8 +142,7 @@ impl ByAge {
         self.period.min(MAX_PERIODIC_INTERVAL)
     }
 
-    /// How many samples span the period, both ends included. At most some
-    /// thousands for a period of a month.
+    /// The number of samples in a period, including both ends: about 7,000 for a month.
     fn max_samples(&self) -> usize {
         let spans = self.period.as_nanos() / self.interval().as_nanos().max(1);
         usize::try_from(spans).map_or(usize::MAX, |spans| spans + 1)
@@ -161,9 +157,8 @@ impl Schedule for ByAge {
     fn sample(&mut self, revision: i64, is_leader: bool, now: Instant) -> Option<i64> {
         let oldest = *self.samples.front().expect("never empty");
         let is_old_enough = now.saturating_duration_since(self.last_success) >= self.wait;
-        // The look comes before the new sample pushes the oldest one out, so
-        // what is kept is the period and one interval (as in etcd's
-        // v3compactor/periodic.go); only the first time it is just the period.
+        // `oldest` was read before this sample evicts it, as in etcd's v3compactor/periodic.go. So
+        // every compaction but the first keeps the period plus one sampling interval.
         self.samples.push_back(revision);
         if self.samples.len() > self.max_samples() {
             self.samples.pop_front();
@@ -187,8 +182,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Drives a schedule for `total`, the revision being `revision(elapsed)`;
-    /// answers when it compacted, in minutes, and to what.
+    /// Runs a schedule for `total` of simulated time. Returns the minute and the target revision of
+    /// each compaction.
     fn drive(
         schedule: &mut dyn Schedule,
         start: Instant,
@@ -248,7 +243,7 @@ mod tests {
         let mut schedule = ByAge::new(MINUTE * 10, 1, start);
         assert_eq!(schedule.interval(), MINUTE);
         let compactions = drive(&mut schedule, start, MINUTE * 40, |_| true, by_minute);
-        // To what the revision was ten minutes before, then eleven.
+        // The first compaction keeps ten minutes of history, the later ones eleven.
         assert_eq!(compactions, [(10, 1), (20, 10), (30, 20), (40, 30)]);
     }
 

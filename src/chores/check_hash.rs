@@ -1,19 +1,17 @@
-//! Compares the members' data.
+//! Detects corruption by comparing the members' hashes of the key space.
 //!
-//! The same entries must leave the same keys on every member; if they do not,
-//! clients have to know before they build on wrong data. Every
-//! `--corrupt-check-time` the leader asks all members for their hash of the key
-//! space at one revision, and raises the alarm CORRUPT for each member whose
-//! answer is wrong. That stops all writes until an operator has decided. A member
-//! may also compare itself with the others before it serves clients
-//! ([`check_first`], feature `InitialCorruptCheck`). By then it already takes part
-//! in the cluster: until its log is applied again, its state is that of the last
-//! flush.
+//! The same entries must produce the same keys on every member. Every `--corrupt-check-time` the
+//! leader asks all members for their hash at one revision, and raises the CORRUPT alarm for each
+//! member that differs. The alarm stops all writes until an operator clears it, so clients do not
+//! build on wrong data.
 //!
-//! A hash depends on the compacted revision too, so only answers with the same
-//! compacted revision are compared. The order of the checks is that of etcd's
-//! `etcdserver/corrupt.go`; etcd always believes the leader, this file a majority,
-//! if there is one.
+//! With the feature `InitialCorruptCheck`, a member also compares itself with its peers before it
+//! serves clients ([`check_first`]). It already takes part in raft by then, because its state dates
+//! from the last flush until the log has been replayed.
+//!
+//! A hash also depends on the compacted revision, so hashes are compared only if that is equal. The
+//! checks run in the order of etcd's `etcdserver/corrupt.go`. etcd always trusts the leader's hash;
+//! we trust the majority's, if there is a majority.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +27,13 @@ use crate::mvcc::{ReadError, Store};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-/// How often to look whether a member is reached, before the first comparison.
+/// How often the initial check polls for connections to the peers.
 const REACH_RETRY: Duration = Duration::from_millis(10);
 
-/// How long a member may take to answer: it reads all its keys.
+/// Timeout for a peer's hash. It is long because the peer reads all its keys.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
-/// This member's keys are not those of its peers.
+/// Why the initial check failed.
 #[derive(Debug, Error)]
 pub enum Mismatch {
     #[error("{member_id:x} found data inconsistency with peers")]
@@ -44,7 +42,7 @@ pub enum Mismatch {
     Read(#[from] ReadError),
 }
 
-/// Whom and what to compare.
+/// The local store and the peers to compare it with.
 #[derive(Clone)]
 pub struct Subject {
     pub store: Store,
@@ -61,19 +59,19 @@ impl Subject {
     }
 }
 
-/// A member's answer.
+/// A member's response to a hash request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Answer {
     hash: u32,
     compact_revision: i64,
-    /// The member's revision at that time.
+    /// The member's current revision when it responded.
     revision: i64,
 }
 
 /// Runs until consensus stops.
 pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
     let mut rounds = Rounds::every(interval);
-    // Not at once.
+    // Skip the first tick, which fires immediately.
     rounds.next(&consensus).await;
     while rounds.next(&consensus).await {
         if !consensus.status().is_leader {
@@ -90,12 +88,11 @@ pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
     }
 }
 
-/// Compares this member's keys with those of the others that can be reached
-/// within `limit`.
+/// Compares this member's hash with those of the peers that can be reached within `limit`.
 ///
 /// # Errors
-/// When another member has other keys at the same revision. This member should
-/// then serve no clients.
+/// Fails if a peer has a different hash at the same revision. This member must then not serve
+/// clients.
 pub async fn check_first(subject: &Subject, limit: Duration) -> Result<(), Mismatch> {
     let others: Vec<u64> = subject.others().collect();
     let reach = async {
@@ -129,7 +126,7 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     let own = own_answer(&subject.store).await;
     let (at, own) = own.map_err(|error| error.to_string())?;
     let answers = ask_others(subject, at).await;
-    // What others knew when they answered is known here after this.
+    // After the barrier, no healthy peer can have reported a revision later than ours.
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = Answer {
@@ -141,8 +138,8 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     Ok(judge(subject.member_id, own, now, &answers, members))
 }
 
-/// Whose data are wrong. `own` is the answer of this member, which leads;
-/// `now` its state after all answers had come in.
+/// Returns the ids of the corrupt members. `own` is the leader's own hash, and `now` contains its
+/// revisions after all peers have responded.
 fn judge(
     own_id: u64,
     own: Answer,
@@ -171,7 +168,7 @@ fn judge(
     corrupt
 }
 
-/// The revision that was hashed, and the answer.
+/// Hashes the local store. Also returns the revision that was hashed.
 async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
     let store = store.clone();
     let hashing = tokio::task::spawn_blocking(move || store.hash_kv(0));
@@ -185,8 +182,8 @@ async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
     Ok((found.hash_revision, answer))
 }
 
-/// The answers of those that can give one: not of a member that is behind, or
-/// has compacted further.
+/// Collects the peers' hashes at `revision`. Leaves out peers that fail, for example because they
+/// have not reached that revision or have compacted it.
 async fn ask_others(subject: &Subject, revision: i64) -> BTreeMap<u64, Answer> {
     let mut calls = JoinSet::new();
     for id in subject.others() {
@@ -274,7 +271,7 @@ mod tests {
         assert_eq!(corrupt(7, &odd_follower, 3), [2]);
         let odd_leader = [(2, answer(8, 5, 10)), (3, answer(8, 5, 10))];
         assert_eq!(corrupt(7, &odd_leader, 3), [1]);
-        // Two against two: the leader's word counts.
+        // Two against two: the leader's hash wins.
         let undecided = [
             (2, answer(8, 5, 10)),
             (3, answer(8, 5, 10)),

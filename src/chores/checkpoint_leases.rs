@@ -1,10 +1,9 @@
 //! Records the remaining time of long leases.
 //!
-//! Without these checkpoints a new leader gives each lease its full time again:
-//! hours, for a lease of hours that nobody renews any more (LEA-30, LEA-32). The
-//! lessor says which leases are due, five minutes after their last renewal or
-//! checkpoint. The numbers are etcd's (`lease/lessor.go`), where checkpoints are
-//! off by default.
+//! Without checkpoints, a new leader restarts every lease with its full TTL, so an abandoned lease
+//! can last hours longer (LEA-30, LEA-32). The lessor reports a lease as due five minutes after its
+//! last renewal or checkpoint. The numbers come from etcd's `lease/lessor.go`, although etcd has
+//! checkpoints off by default.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,11 +17,10 @@ use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 /// How often to look for leases that are due.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Leases in one command: some 20 KB.
+/// Limits a command to about 20 KB.
 const LEASES_PER_COMMAND: usize = 1000;
 
-/// Commands in a round. 16,000 leases a second: five million long leases are
-/// done within the five minutes.
+/// Allows 16,000 checkpoints a second, or nearly five million leases every five minutes.
 const COMMANDS_PER_ROUND: usize = 8;
 
 /// Runs until consensus stops.
@@ -51,7 +49,7 @@ pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
             match consensus.propose_first(request).await {
                 Ok(()) | Err(ProposeError::Rejected(CommandError::LeaderChanged)) => {}
                 Err(ProposeError::Stopped) => return,
-                // The lessor reports them again in the next round.
+                // The lessor reports these leases again when their next checkpoint is due.
                 Err(error) => {
                     tracing::warn!(%error, "remaining times of leases were not recorded");
                     break;

@@ -1,15 +1,13 @@
-//! Revokes the leases whose time is up.
+//! Revokes expired leases.
 //!
-//! Owns the rhythm: every half second up to 500 revocations, some at a time,
-//! each a command and so a revision of its own (LEA-14, LEA-15). A lease that
-//! was not revoked (the proposal was lost, the leader changed) is reported
-//! again by the lessor, so nothing is remembered here.
+//! Every half second the leader proposes up to 500 revocations. Each is a separate command with its
+//! own revision (LEA-14, LEA-15). This loop keeps no state: if a proposal is lost or the leader
+//! changes, the lessor reports the lease again.
 //!
-//! A member may believe that it leads although another one has been elected and
-//! has renewed the lease. So each proposal names the term in which the lease was
-//! found expired, and has no effect in an entry of another term. An entry has
-//! that term only if this very leader appended it, and while it led nobody else
-//! could renew the lease (etcd issue 15247).
+//! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). So
+//! each proposal names the term in which the lease was found expired, and has no effect in an entry
+//! of another term. Only this leader can append entries of that term, and no other member could
+//! renew the lease during it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,15 +21,14 @@ use crate::machine::CommandError;
 use crate::machine::command::LeaseExpiry;
 use crate::metrics;
 
-/// How often to look for expired leases. A key outlives its lease by at most
-/// this and the time of one commit.
+/// How often to look for expired leases. Unless there is a backlog, a key outlives its lease by at
+/// most this interval plus one commit.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Revocations of one round: a thousand a second, which leaves the log to the
-/// clients when very many leases run out together.
+/// Limits revocations to 1,000 a second, so that a mass expiry does not crowd out client writes.
 const REVOCATIONS_PER_ROUND: usize = 500;
 
-/// Proposals in flight. They commit as one group, so more gains nothing.
+/// Proposals in flight. They share one group commit; a higher number gains nothing.
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until consensus stops.
@@ -53,7 +50,7 @@ pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
     }
 }
 
-/// Breaks when consensus has stopped.
+/// Proposes the revocations concurrently. Returns `Break` if consensus has stopped.
 async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> std::ops::ControlFlow<()> {
     let mut proposals = JoinSet::new();
     for &id in ids {
@@ -169,7 +166,7 @@ mod tests {
             assert!(Instant::now() < deadline, "left: {:?}", lessor.list());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // A revision for each (LEA-15).
+        // Each revocation creates one revision (LEA-15).
         assert_eq!(store.revision(), 7);
         let all = RangeRequest {
             key: Bytes::from_static(b"\0"),

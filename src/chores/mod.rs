@@ -1,9 +1,7 @@
-//! Clock-driven loops.
+//! Periodic background tasks.
 //!
-//! Each of them watches a clock and may do nothing but propose commands, so
-//! that whatever it causes happens on every member alike. They act only while
-//! this member leads, and end when consensus stops. `node` spawns one task for
-//! each.
+//! A chore changes state only by proposing commands, so its effects are the same on every member.
+//! Chores act only on the leader, and end when consensus stops. `node` spawns one task for each.
 
 pub mod auto_compact;
 pub mod check_hash;
@@ -17,19 +15,18 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::consensus::Consensus;
 
-/// The moments at which a chore does its work. After one that took long the next
-/// comes a whole interval later.
+/// A chore's timer. Ticks missed during a slow round are not made up in a burst.
 struct Rounds(Interval);
 
 impl Rounds {
-    /// The first comes at once.
+    /// The first tick fires immediately.
     fn every(interval: Duration) -> Rounds {
         let mut rounds = tokio::time::interval(interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Rounds(rounds)
     }
 
-    /// Waits for the next one; false once consensus has stopped.
+    /// Waits for the next tick. Returns false once consensus has stopped.
     async fn next(&mut self, consensus: &Consensus) -> bool {
         tokio::select! {
             _ = self.0.tick() => true,

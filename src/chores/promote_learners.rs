@@ -1,8 +1,8 @@
-//! Makes voters of learners that have caught up (feature `AutoPromoteLearners`), so that
-//! whoever adds a member need not come back for it.
+//! Promotes learners that have caught up (feature `AutoPromoteLearners`), which saves the operator
+//! a second step after adding a member.
 //!
-//! One at a time, so that the next is judged by the voters there are then. Which learner
-//! may be promoted is decided elsewhere, as for a client that asks for it.
+//! Each round promotes at most one learner, so the next is checked against the new set of voters.
+//! The rules are the same as when a client requests the promotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::Rounds;
 use crate::consensus::Consensus;
 use crate::machine::Published;
 
-/// How often to look for learners. Catching up takes longer.
+/// How often to look for learners. Short compared with the time they need to catch up.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until consensus stops. `promote` says whether it has done so.
+/// Runs until consensus stops. `promote` returns whether the learner was promoted.
 pub async fn run<Promoting>(
     consensus: Consensus,
     published: Arc<Published>,
