@@ -1,12 +1,10 @@
-//! Log lines in etcd's shape, so that whatever reads the logs of etcd reads
-//! these: one JSON object a line with `level`, `ts`, `caller` and `msg` first,
-//! or the same separated by tabs (`--log-format=console`). On a terminal, errors are
-//! plain text.
+//! Writes the log in etcd's format, so that tools for etcd's logs can read it. Each line is a JSON
+//! object that begins with `level`, `ts`, `caller` and `msg`. With `--log-format=console`, these
+//! fields are separated by tabs. On a terminal, errors are plain text.
 //!
-//! Logging is by `tracing` everywhere; this file decides what is let through,
-//! how it looks and where it goes. [`outbox`] sees a line out before the process can
-//! die of what it reports, but lets no thread wait for a reader that has stopped.
-//! [`rotation`] puts full files aside. [`audit`] is a log of its own, of calls.
+//! All code logs through `tracing`. This file filters and formats the events and chooses their
+//! outputs. [`outbox`] writes the lines without letting a stalled reader block the server.
+//! [`rotation`] rotates log files. [`audit`] is a separate log of client calls.
 
 mod audit;
 mod outbox;
@@ -35,7 +33,7 @@ use outbox::Outbox;
 use rotation::RotatingFile;
 pub use rotation::Rotation;
 
-/// Target of an error that ends the process: its level is shown as `fatal`, as etcd's is.
+/// The `tracing` target for errors that end the process. They get the level `fatal`, as in etcd.
 pub const FATAL: &str = "stele::fatal";
 
 /// What to log, how and where.
@@ -44,7 +42,7 @@ pub struct Settings {
     pub level: Level,
     pub format: Format,
     pub outputs: Vec<Output>,
-    /// Of the one file among the outputs.
+    /// Applies to the single file in `outputs`.
     pub rotation: Option<Rotation>,
 }
 
@@ -59,7 +57,7 @@ impl Default for Settings {
     }
 }
 
-/// The lowest level that is let through.
+/// The lowest level that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     Debug,
@@ -79,13 +77,13 @@ pub enum Format {
 pub enum Output {
     Stdout,
     Stderr,
-    /// Appended to; made if missing.
+    /// Opened for appending, and created if missing.
     File(PathBuf),
 }
 
 impl Output {
-    /// An entry of `--log-outputs`. The journal takes what a service writes to
-    /// stderr, so that is where lines for it go.
+    /// Parses an entry of `--log-outputs`. `systemd/journal` maps to stderr, because the journal
+    /// captures a service's stderr.
     pub fn from_name(name: &str) -> Output {
         match name {
             "stdout" => Output::Stdout,
@@ -108,8 +106,8 @@ pub enum OpenLogError {
     Thread(io::Error),
 }
 
-/// From now on, the process logs by `settings`. Also logs panics, with their
-/// place. Only the first call counts: tests start several servers.
+/// Installs the global logger and a hook that logs panics. Only the first call takes effect,
+/// because tests start several servers in one process.
 pub fn init(settings: &Settings) -> Result<(), OpenLogError> {
     let sinks = open(&settings.outputs, settings.rotation.as_ref())?;
     let lines = Lines::new(settings.format, sinks).map_err(OpenLogError::Thread)?;
@@ -128,8 +126,8 @@ pub fn init(settings: &Settings) -> Result<(), OpenLogError> {
     Ok(())
 }
 
-/// Our own lines from `level` up; of the libraries only what is wrong, since
-/// at debug they would bury ours.
+/// Logs stele's events from `level` up. Libraries log only warnings and errors, because their debug
+/// output would bury ours.
 fn targets(level: Level) -> Targets {
     let (ours, theirs) = match level {
         Level::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
@@ -139,8 +137,8 @@ fn targets(level: Level) -> Targets {
     };
     Targets::new()
         .with_default(theirs)
-        // Its log files are preallocated, so every start finds unwritten room
-        // behind the last entry and warns of a broken tail.
+        // raft-engine preallocates its files. At every start it mistakes the unused space after the
+        // last entry for a broken tail, and warns.
         .with_target("raft_engine", LevelFilter::ERROR)
         .with_target("stele", ours)
 }
@@ -172,7 +170,7 @@ fn open(outputs: &[Output], rotation: Option<&Rotation>) -> Result<Vec<Sink>, Op
     outputs.iter().map(sink).collect()
 }
 
-/// Lines that wait for a reader: some seconds of a member in trouble, a megabyte.
+/// Limit on queued lines: about a megabyte, or a few seconds of heavy logging.
 const MAX_LINES: usize = 4096;
 
 enum Sink {
@@ -183,8 +181,7 @@ enum Sink {
 }
 
 impl Sink {
-    /// Nobody can be told of a log that does not take a line, so errors end
-    /// here.
+    /// Ignores write errors, because there is nowhere left to report them.
     fn write(&self, line: &[u8]) {
         let _ = match self {
             Sink::Stdout => io::stdout().lock().write_all(line),
@@ -195,7 +192,7 @@ impl Sink {
     }
 }
 
-/// Makes a line of each event and sends it to all sinks. Spans are not shown.
+/// Formats each event as a line and sends it to all sinks. Ignores spans.
 struct Lines {
     format: Format,
     /// The only sink is a terminal: errors are plain text.
@@ -222,7 +219,7 @@ impl Lines {
         })
     }
 
-    /// Says how many lines nobody has read.
+    /// Logs how many lines were dropped, if any.
     fn tell_lost(&self) {
         let lost = self.outbox.take_lost();
         if lost == 0 {
@@ -255,8 +252,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Lines {
     }
 }
 
-/// `{"level":...,"ts":...,"caller":...,"msg":...,` and the fields in the order
-/// in which they were given `}`.
+/// Formats `level`, `ts`, `caller` and `msg`, followed by the event's fields in their given order.
 fn json_line(event: &Event<'_>) -> String {
     let fields = Fields::of(event);
     let mut line = format!(
@@ -273,7 +269,7 @@ fn json_line(event: &Event<'_>) -> String {
     line
 }
 
-/// The same, separated by tabs; the fields as one JSON object at the end.
+/// Formats time, level, caller and message, separated by tabs, then the fields as a JSON object.
 fn console_line(event: &Event<'_>) -> String {
     let fields = Fields::of(event);
     let level = level_name(event);
@@ -326,7 +322,7 @@ pub fn timestamp() -> String {
     text
 }
 
-/// Folder, file and line, without what all places share.
+/// The event's `file:line`, relative to `src/`.
 fn caller(event: &Event<'_>) -> String {
     let metadata = event.metadata();
     match (metadata.file(), metadata.line()) {
@@ -353,7 +349,7 @@ impl Fields {
     }
 
     fn add(&mut self, field: &Field, value: Value) {
-        // What the `log` bridge adds about itself is no field of the event.
+        // Skip the metadata that the `log` bridge adds.
         if field.name().starts_with("log.") {
             return;
         }
@@ -399,7 +395,7 @@ impl Visit for Fields {
 mod tests {
     use super::*;
 
-    /// The line that `log` writes to a file in `format`.
+    /// Runs `log` and returns its output in `format`.
     fn line(format: Format, log: impl FnOnce()) -> String {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");

@@ -1,9 +1,8 @@
-//! The file of the audit log, and which calls belong in it.
+//! The audit log's file, and the filter that selects calls for it.
 //!
-//! Whoever writes a line waits for no disk: a thread of its own does. Lines that the
-//! disk does not take, or that find no room because it is slow, are lost; the server
-//! goes on, counts them (`stele_audit_lines_lost_total`) and says so in its log. What a
-//! line says is left to those who write it.
+//! A dedicated thread writes the file, so callers never wait for the disk. A line is dropped if the
+//! write fails or the queue is full. The server keeps running, counts the line in
+//! `stele_audit_lines_lost_total` and logs an error. Callers format the lines.
 
 use std::fmt::Display;
 use std::io;
@@ -17,18 +16,18 @@ use super::outbox::Outbox;
 use super::rotation::{RotatingFile, Rotation};
 use crate::metrics;
 
-/// Lines that wait for the disk: a second of a busy server.
+/// Limit on queued lines: about one second of calls on a busy server.
 const MAX_LINES: usize = 65_536;
 
-/// How long to be silent after it was said that lines are lost.
+/// Minimum time between two error messages about lost lines.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a call does, as far as an audit tells calls apart.
+/// The classes of calls that can be selected for auditing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuditClass {
     /// Changes no data.
     Read,
-    /// Changes keys or leases, or may.
+    /// May change keys or leases.
     Write,
     /// Users, roles and logins.
     Auth,
@@ -37,7 +36,7 @@ pub enum AuditClass {
 }
 
 impl AuditClass {
-    /// As the option names them.
+    /// The names used on the command line.
     pub const NAMES: [(&str, AuditClass); 4] = [
         ("read", AuditClass::Read),
         ("write", AuditClass::Write),
@@ -52,7 +51,7 @@ pub struct AuditSettings {
     pub path: PathBuf,
     pub rotation: Rotation,
     pub classes: Vec<AuditClass>,
-    /// Of calls about keys only those that touch a key which begins so. None: all.
+    /// A call on keys is logged only if it touches one of these prefixes. Empty means all keys.
     pub prefixes: Vec<Vec<u8>>,
 }
 
@@ -64,7 +63,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Appends to the file, which is made if it is missing.
+    /// Opens the file for appending, and creates it if it is missing.
     pub fn open(settings: AuditSettings) -> io::Result<AuditLog> {
         let AuditSettings {
             path,
@@ -87,13 +86,13 @@ impl AuditLog {
         self.classes.contains(&class)
     }
 
-    /// Whether calls are chosen by the keys that they touch.
+    /// Whether calls are filtered by key prefix.
     pub fn asks_for_keys(&self) -> bool {
         !self.prefixes.is_empty()
     }
 
-    /// Whether a range has room for a key that is chosen. `range_end` is as on the wire:
-    /// empty for the one key, a single zero byte for all keys from `key` on.
+    /// Whether the range overlaps an audited prefix. As in etcd's API, an empty `range_end` means
+    /// just `key`, and a single zero byte means all keys from `key` on.
     pub fn has_keys_in(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| {
             let begins_in_time = key.starts_with(prefix) || key < prefix.as_slice();
@@ -105,7 +104,7 @@ impl AuditLog {
         })
     }
 
-    /// Takes a line, without its end.
+    /// Appends a newline and queues the line.
     pub fn write(&self, mut line: String) {
         line.push('\n');
         if !self.outbox.offer(line) {
@@ -126,7 +125,7 @@ fn start(
     })
 }
 
-/// Counts each lost line, and logs some.
+/// Counts lost lines and reports them at a limited rate.
 #[derive(Default)]
 struct Losses {
     told_at: Mutex<Option<Instant>>,
@@ -180,7 +179,7 @@ mod tests {
         metrics::STELE_AUDIT_LINES_LOST_TOTAL.get()
     }
 
-    /// One test, since the metric is the process's.
+    /// Both cases share one test because the metric is global.
     #[test]
     fn lines_are_lost_and_counted_when_the_disk_is_slow_or_full() {
         let losses: Arc<Losses> = Arc::default();
@@ -194,7 +193,7 @@ mod tests {
         for _ in 0..MAX_LINES + 10 {
             slow.write(String::new());
         }
-        // One may be in the writer's hands already.
+        // The writer thread may already have taken one line.
         assert!((9..=10).contains(&(lost() - before)));
         drop(go);
         drop(slow);

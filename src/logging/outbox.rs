@@ -1,11 +1,9 @@
-//! Log lines on their way out of the process.
+//! A queue of log lines, and the thread that writes them in order.
 //!
-//! A reader that has stopped reading (a full pipe, a disk that stands still) must
-//! not stop the threads that log: one of them sends raft's heartbeats. So a thread
-//! of its own writes the lines, in order. A caller waits until its line is out,
-//! since the process may be about to die of what it reports, but only for
-//! [`PATIENCE`]; after that lines are queued, and dropped and counted when the
-//! queue is full.
+//! A full pipe or a stalled disk must not block the threads that log, because one of them sends
+//! raft's heartbeats. But the process may be about to die from the error that it logs. So a caller
+//! waits until its line is written, for at most [`PATIENCE`]. After a timeout, lines are queued
+//! without waiting. When the queue is full, they are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-/// As long as a heartbeat may be late without anybody noticing.
+/// How long a caller waits for its line. Delaying a heartbeat this long is harmless.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// What waiting lines may come to, however long each is.
+/// Limit on the total size of the queued lines.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Dropping it writes what is queued first.
+/// Dropping the outbox waits until all queued lines are written.
 pub(super) struct Outbox {
     max_lines: usize,
     shared: Arc<OutboxQueue>,
@@ -37,17 +35,18 @@ struct OutboxQueue {
 struct QueuedLines {
     waiting: VecDeque<String>,
     waiting_bytes: usize,
-    /// How many lines have come and how many are out, since the start.
+    /// Total number of lines accepted so far.
     taken: u64,
     written: u64,
     lost: u64,
-    /// A caller has waited in vain; the next ones do not, until a line is out.
+    /// A caller has timed out. Later callers do not wait until a line has been written again.
     is_stuck: bool,
     is_closed: bool,
 }
 
 impl Outbox {
-    /// `write` gets each line; it may block. Up to `max_lines` wait for it.
+    /// Starts a thread that calls `write` for each line. `write` may block; up to `max_lines` are
+    /// queued meanwhile.
     pub(super) fn start(
         max_lines: usize,
         mut write: impl FnMut(&str) + Send + 'static,
@@ -68,7 +67,7 @@ impl Outbox {
         })
     }
 
-    /// Takes a line and waits for nothing. False if there is no room for it.
+    /// Queues a line without waiting. Returns false if the queue is full.
     pub(super) fn offer(&self, line: String) -> bool {
         let is_taken = self.shared.state.lock().take(line, self.max_lines);
         self.shared.has_changed.notify_all();
@@ -91,8 +90,8 @@ impl Outbox {
         }
     }
 
-    /// How many lines were dropped since this was last asked, once there is room to
-    /// say so.
+    /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because
+    /// the report would be dropped too.
     pub(super) fn take_lost(&self) -> u64 {
         let mut lines = self.shared.state.lock();
         match lines.waiting.len() < self.max_lines {
@@ -117,7 +116,7 @@ impl QueuedLines {
 }
 
 impl OutboxQueue {
-    /// Waits for a line; `None` when there will be no more.
+    /// Waits for a line. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<String> {
         let mut lines = self.state.lock();
         loop {
@@ -159,7 +158,7 @@ mod tests {
 
     const MAX_LINES: usize = 100;
 
-    /// With a reader that takes a line whenever it is told to.
+    /// An outbox that writes one line for each message on the returned sender.
     fn outbox() -> (Outbox, SyncSender<()>, Receiver<String>) {
         let (go, is_told) = sync_channel(2 * MAX_LINES);
         let (read, lines) = sync_channel(2 * MAX_LINES);
@@ -176,7 +175,7 @@ mod tests {
         for number in 0..MAX_LINES + 10 {
             outbox.send(number.to_string());
         }
-        // One may be in the writer's hands already.
+        // The writer thread may already have taken one line.
         let lost = outbox.shared.state.lock().lost as usize;
         assert!((9..=10).contains(&lost), "{lost} lost");
         assert!([0, lost as u64].contains(&outbox.take_lost()));

@@ -1,9 +1,8 @@
-//! A log file that is put aside when it is full, as etcd's library for it does:
-//! `etcd.log` becomes `etcd-2026-07-29T10-00-00.123.log`, a new `etcd.log`
-//! begins, and old files are compressed and removed as the options say.
+//! Rotates log files as etcd does. A full `etcd.log` is renamed to
+//! `etcd-2026-07-29T10-00-00.123.log`, and a new `etcd.log` is created. Rotated files are
+//! compressed and removed as configured.
 //!
-//! Compressing and removing are done by a thread of their own, one at a time,
-//! so that nobody who logs waits for them.
+//! At most one background thread compresses and removes files, so logging never waits for that.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,29 +15,28 @@ use std::time::{Duration, SystemTime};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// When to begin a new log file, and what becomes of the old ones.
+/// When to rotate a log file, and how to treat rotated files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rotation {
-    /// A file is full when the next line would take it beyond this.
+    /// The file is rotated when the next line would make it larger than this.
     pub max_bytes: u64,
-    /// How long full files are kept; none: for ever.
+    /// How long to keep rotated files. `None` means forever.
     pub max_age: Option<Duration>,
-    /// How many of them are kept; none: all.
+    /// How many rotated files to keep. `None` means all.
     pub max_backups: Option<usize>,
-    /// Whether they are compressed (`.gz`).
+    /// Whether to gzip rotated files.
     pub compresses: bool,
 }
 
 const COMPRESSED: &str = "gz";
 
-/// The file that is written to, and how much is in it.
+/// The current log file and its size.
 pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     rotation: Rotation,
-    /// Whether the thread for old files is at work. What it misses then, it
-    /// finds the next time.
+    /// Whether the cleanup thread is running. If it misses a file, the next cleanup handles it.
     is_clearing: Arc<AtomicBool>,
 }
 
@@ -54,14 +52,14 @@ impl RotatingFile {
         })
     }
 
-    /// Appends a line, to a new file if the present one is full.
+    /// Appends a line. Rotates the file first if it is full.
     pub(super) fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         let after = self.bytes + line.len() as u64;
         if after > self.rotation.max_bytes && self.bytes > 0 {
             self.rotate()?;
         }
         if let Err(error) = self.file.write_all(line) {
-            // A part of it may be there, and the next line is to begin as one.
+            // Remove a partly written line, so that the next one is not joined to it.
             if self.file.metadata()?.len() > self.bytes {
                 self.file.set_len(self.bytes)?;
             }
@@ -73,7 +71,7 @@ impl RotatingFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         match fs::rename(&self.path, aside(&self.path, &super::timestamp())) {
-            // Somebody has moved or removed it: a new one begins all the same.
+            // Another process has moved or removed the file. Start a new one anyway.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -87,8 +85,8 @@ impl RotatingFile {
         let (path, rotation) = (self.path.clone(), self.rotation.clone());
         let is_clearing = Arc::clone(&self.is_clearing);
         let clearing = move || {
-            // Logging what is wrong with the log would come back here. `eprintln!` would
-            // panic if stderr is closed, and `is_clearing` would stay set.
+            // Write to stderr, because logging the error would re-enter this code. `eprintln!`
+            // would panic if stderr is closed, and `is_clearing` would stay set.
             if let Err(error) = clear(&path, &rotation) {
                 let path = path.display();
                 let _ = writeln!(
@@ -104,23 +102,22 @@ impl RotatingFile {
     }
 }
 
-/// One that is made belongs to its owner alone, as etcd's do; whoever lets others read it
-/// lets them read those after it.
+/// As in etcd, only the owner can read a new file. If an operator changes its mode, `rotate` copies
+/// that mode to later files.
 fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.create(true).append(true).mode(0o600).open(path)
 }
 
-/// The name of a full file: with the time, to the millisecond, before the
-/// extension.
+/// The name of a rotated file: the time, with milliseconds, is inserted before the extension.
 fn aside(path: &Path, timestamp: &str) -> PathBuf {
-    // 2026-07-29T10:00:00.123456Z
+    // `timestamp` looks like 2026-07-29T10:00:00.123456Z.
     let time = timestamp[..23].replace(':', "-");
     let (stem, extension) = parts(path);
     path.with_file_name(format!("{stem}-{time}{extension}"))
 }
 
-/// The name of a file before its extension, and the extension with its dot.
+/// Splits a file name into stem and extension. The extension includes the dot.
 fn parts(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| {
         let part = part.unwrap_or_default();
@@ -133,7 +130,7 @@ fn parts(path: &Path) -> (String, String) {
     (text(path.file_stem()), extension)
 }
 
-/// Removes the full files that are too many or too old, compresses the others.
+/// Removes rotated files beyond the age or count limit, and compresses the rest if configured.
 fn clear(path: &Path, rotation: &Rotation) -> io::Result<()> {
     let now = SystemTime::now();
     for (position, old) in old_files(path)?.into_iter().enumerate() {
@@ -149,7 +146,7 @@ fn clear(path: &Path, rotation: &Rotation) -> io::Result<()> {
     Ok(())
 }
 
-/// The full files of `path`, the latest first.
+/// The rotated files of `path`, newest first.
 fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     let (stem, extension) = parts(path);
     let folder = match path.parent() {
@@ -166,18 +163,18 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
             .strip_prefix(&stem)
             .and_then(|rest| rest.strip_prefix('-'))
             .and_then(|rest| rest.strip_suffix(&extension));
-        // Only what `aside` has named: nobody else's file is removed.
+        // Match only names made by `aside`, so that unrelated files are never removed.
         if time.is_some_and(is_time) {
             found.push(entry.path());
         }
     }
-    // The times in the names are in the order of their texts.
+    // Sorting by name sorts by time.
     found.sort();
     found.reverse();
     Ok(found)
 }
 
-/// Whether a text is a time as [`aside`] writes it.
+/// Whether `text` has the time format of [`aside`].
 fn is_time(text: &str) -> bool {
     const SHAPE: &str = "0000-00-00T00-00-00.000";
     let is_same = |(byte, shape): (u8, u8)| match shape {
@@ -192,7 +189,7 @@ fn is_compressed(path: &Path) -> bool {
         .is_some_and(|extension| extension == COMPRESSED)
 }
 
-/// Writes the compressed file beside the other, which goes when it is whole.
+/// Compresses a file. Removes the original only after the copy is synced.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".");
@@ -307,7 +304,7 @@ mod tests {
         let mut text = String::new();
         GzDecoder::new(file).read_to_string(&mut text).unwrap();
         assert_eq!(text, times[2]);
-        // Nothing is left to do.
+        // A second run changes nothing.
         clear(&path, &rotation).unwrap();
         assert_eq!(names(dir.path()).len(), 4);
     }
