@@ -1,9 +1,8 @@
-//! Fields that come with another wire type than the one they are declared with.
+//! Removes fields with the wrong wire type from an encoded message.
 //!
-//! To Go's library such a field is an unknown one, and passed over; prost gives
-//! the whole message up. So what prost has given up is written down again
-//! without them, by the descriptors. Nobody waits for that who sends what is
-//! declared.
+//! Go's protobuf library skips such a field as unknown, but prost rejects the whole message. So
+//! when prost fails, we use the descriptors to drop those fields and decode again. Valid messages
+//! never get here.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -15,18 +14,18 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::{DESCRIPTORS, HEALTH_DESCRIPTORS};
 
-/// How deep messages may lie in each other, as prost has it.
+/// prost's limit on the nesting of messages.
 const MAX_DEPTH: u32 = 100;
 
 /// Fields by number.
 type Fields = HashMap<u32, Field>;
 
-/// How a field may come.
+/// The encodings that a field accepts.
 struct Field {
     wire_type: WireType,
-    /// Several numbers in one field.
+    /// A repeated numeric field also accepts the packed encoding.
     may_be_packed: bool,
-    /// Of a message: its full name.
+    /// The full type name, if the field is a message.
     message: Option<String>,
 }
 
@@ -54,7 +53,7 @@ impl Field {
     }
 }
 
-/// The messages of clients, by full name.
+/// The messages of the client API, by full name.
 static MESSAGES: LazyLock<HashMap<String, Fields>> = LazyLock::new(|| {
     let mut messages = HashMap::new();
     for set in [DESCRIPTORS, HEALTH_DESCRIPTORS] {
@@ -76,8 +75,8 @@ fn add(messages: &mut HashMap<String, Fields>, scope: &str, declared: &[Descript
     }
 }
 
-/// The message again, without the fields that do not fit. None if it is no
-/// message of that name, or no message at all.
+/// Copies a message without the fields that have the wrong wire type. Returns `None` if `name` is
+/// unknown or the encoding is malformed.
 pub(super) fn without(name: &str, encoded: &[u8]) -> Option<Vec<u8>> {
     let mut fitting = Vec::with_capacity(encoded.len());
     copy(name, encoded, &mut fitting, MAX_DEPTH)?;
@@ -115,7 +114,7 @@ fn copy(name: &str, mut rest: &[u8], fitting: &mut Vec<u8>, depth: u32) -> Optio
 mod tests {
     use super::*;
 
-    /// Which of these pieces of a message stay.
+    /// Joins the pieces into a message and asserts that only those marked `true` are kept.
     fn check(name: &str, pieces: &[(&[u8], bool)]) {
         let encoded: Vec<u8> = pieces.iter().flat_map(|piece| piece.0).copied().collect();
         let staying = pieces.iter().filter(|piece| piece.1);
@@ -132,10 +131,10 @@ mod tests {
         check(put, &[key, (&[0x1a, 1, b'x'], false)]);
         check(put, &[key, (&[0x19, 1, 2, 3, 4, 5, 6, 7, 8], false)]);
         check(put, &[(&[0x0b, 0x08, 1, 0x0c], false), key]);
-        // Not known at all.
+        // Unknown fields are kept.
         check(put, &[key, (&[0xa2, 6, 1, b'x'], true)]);
         check(put, &[key, (&[0xa3, 6, 0x08, 1, 0xa4, 6], true)]);
-        // Of numbers, one or several.
+        // Repeated numbers may be packed or not.
         let create = "etcdserverpb.WatchCreateRequest";
         check(create, &[(&[0x28, 1], true), (&[0x2a, 2, 0, 1], true)]);
         check(create, &[(&[0x2d, 0, 0, 0, 0], false)]);

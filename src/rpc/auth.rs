@@ -1,9 +1,8 @@
 //! The Auth service: users, roles, and logins.
 //!
-//! What changes anything is a command, and the machine says whether the caller
-//! may (AUT-40). What only reads asks for no entry in the log, as it does in etcd:
-//! it waits for all that was acknowledged before and reads the rows. Passwords are
-//! hashed here, before anything is proposed, and compared here at a login.
+//! Every change is a command, which the machine authorizes (AUT-40). Unlike in etcd, reads do not
+//! go through the raft log: they wait at the read barrier and then read the rows. Passwords are
+//! hashed here before a command is proposed, and verified here at login.
 //!
 //! Headers hold the revision of the key space, not the auth revision (GEN-9).
 
@@ -48,7 +47,7 @@ pub(super) struct AuthService {
     pub(super) tokens: Arc<Tokens>,
 }
 
-/// Methods that do nothing but have one kind of change carried out.
+/// Defines the methods that only propose their request as an auth change.
 macro_rules! changes {
     ($($method:ident: $request:ident => $response:ident, $kind:ident;)*) => {$(
         pub(super) async fn $method(&self, call: Call<$request>) -> Result<$response, Status> {
@@ -72,7 +71,7 @@ impl AuthService {
         role_revoke_permission: AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, RoleRevokePermission;
     }
 
-    /// AUT-9, AUT-10.
+    /// Replaces the password with its hash before proposing (AUT-9, AUT-10).
     pub(super) async fn user_add(
         &self,
         call: Call<AuthUserAddRequest>,
@@ -92,8 +91,7 @@ impl AuthService {
         Ok(AuthUserAddResponse { header })
     }
 
-    /// AUT-13. An empty password becomes no hash, as with etcd, and then lets
-    /// nobody in.
+    /// As in etcd, an empty password becomes an empty hash, which matches no password (AUT-13).
     pub(super) async fn user_change_password(
         &self,
         call: Call<AuthUserChangePasswordRequest>,
@@ -112,7 +110,7 @@ impl AuthService {
         Ok(AuthUserChangePasswordResponse { header })
     }
 
-    /// Without any credentials, as in 3.7 (AUT-5); bad ones are refused.
+    /// Needs no credentials, as in etcd 3.7, but rejects invalid ones (AUT-5).
     pub(super) async fn auth_status(
         &self,
         call: Call<AuthStatusRequest>,
@@ -126,7 +124,7 @@ impl AuthService {
         })
     }
 
-    /// AUT-16.
+    /// Users may read their own roles. Reading another user's requires root (AUT-16).
     pub(super) async fn user_get(
         &self,
         call: Call<AuthUserGetRequest>,
@@ -135,8 +133,8 @@ impl AuthService {
         let name = message.name;
         let principal = self.recognise(&caller).await?;
         principal.check(|check| {
-            // Whoever has not signed in has the empty name, which is no user's, as
-            // in etcd (server/etcdserver/apply/auth.go, `UserGet`).
+            // An unauthenticated caller has the empty name, which no user has. etcd does the same
+            // (server/etcdserver/apply/auth.go, `UserGet`).
             match check.user.unwrap_or_default() == name {
                 true => Ok(()),
                 false => check.root(),
@@ -160,7 +158,7 @@ impl AuthService {
         })
     }
 
-    /// AUT-21.
+    /// Users may read the roles that they have. Reading other roles requires root (AUT-21).
     pub(super) async fn role_get(
         &self,
         call: Call<AuthRoleGetRequest>,
@@ -202,9 +200,8 @@ impl AuthService {
         })
     }
 
-    /// AUT-23. Whoever calls has nothing to show yet. Each further round means
-    /// that somebody has changed users or roles during the last one; the password
-    /// is only compared again if it was this user's.
+    /// Verifies a password and issues a token (AUT-23). Retries if users or roles change meanwhile,
+    /// but verifies the password again only if this user's hash has changed.
     pub(super) async fn authenticate(
         &self,
         call: Call<AuthenticateRequest>,
@@ -235,7 +232,7 @@ impl AuthService {
         }
     }
 
-    /// The auth revision, if anybody can log in.
+    /// Returns the auth revision, or an error if auth is disabled.
     fn login_revision(&self) -> Result<u64, Status> {
         let permissions = self.published.permissions();
         match permissions.is_enabled() {
@@ -244,7 +241,7 @@ impl AuthService {
         }
     }
 
-    /// A token, or `None` when users or roles have changed since `revision`.
+    /// Returns a token, or `None` if users or roles have changed since `auth_revision`.
     async fn issue(&self, user: &str, auth_revision: u64) -> Result<Option<String>, Status> {
         let secret = match self.tokens.issue(user, auth_revision)? {
             token::Issued::Secret(secret) => secret,
@@ -265,8 +262,7 @@ impl AuthService {
         }
     }
 
-    /// Hashing costs much, so whoever may not add users is refused before and
-    /// not, as by the machine, after it.
+    /// Hashing is expensive, so this checks for root first instead of leaving that to the machine.
     async fn hash(&self, caller: &Caller, password: Zeroizing<String>) -> Result<String, Status> {
         Passwords::check_length(&password)?;
         self.authorizer.require(Right::Root, caller).await?;
@@ -274,7 +270,7 @@ impl AuthService {
         Ok(table::encode_hash(&hash))
     }
 
-    /// Who calls, and what they may after all changes acknowledged so far.
+    /// Identifies the caller after a read barrier, so the permissions are up to date.
     async fn recognise(&self, caller: &Caller) -> Result<Principal, Status> {
         self.consensus.read_barrier().await?;
         Ok(self.authorizer.recognise(caller).await?)

@@ -1,10 +1,8 @@
-//! The Cluster service: who the members are, and changing that.
+//! The Cluster service: lists and changes the membership.
 //!
-//! Requests that would endanger the quorum are refused before they are
-//! proposed, as far as this member can see (`--strict-reconfig-check`, CLU-7 to
-//! CLU-10; etcd server/etcdserver/server.go, `mayAddMember` and its siblings).
-//! Whether a change fits the members of the moment is decided by the machine,
-//! when it is applied.
+//! With `--strict-reconfig-check`, this member refuses to propose a change that appears to endanger
+//! the quorum (CLU-7 to CLU-10; see `mayAddMember` in etcd's server/etcdserver/server.go). The
+//! machine validates the change against the membership when it applies the command.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,15 +25,13 @@ use crate::proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse,
 };
 
-/// A peer counts as connected when it has been so for this long (CLU-7).
+/// A peer counts as healthy once it has been connected for this long (CLU-7).
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A learner is ready for promotion when it has so much of the leader's log
-/// (CLU-10).
+/// A learner can be promoted once it has this share of the leader's log (CLU-10).
 const READY_PERCENT: u64 = 90;
 
-/// How long a learner's acknowledgement may be on its way: it follows the entry
-/// that it is about by a sync.
+/// How long to wait for a learner to acknowledge entries. It must sync them first.
 const ACKNOWLEDGEMENT_LIMIT: Duration = Duration::from_millis(250);
 
 /// How long to wait before asking the leader again after a failed attempt.
@@ -50,7 +46,7 @@ pub(super) struct MembershipSettings {
     pub(super) request_timeout: Duration,
 }
 
-/// What changing the members takes. Shared with the calls of peers.
+/// Checks and proposes membership changes, for both clients and peers.
 pub(super) struct Membership {
     pub(super) consensus: Consensus,
     pub(super) published: Arc<Published>,
@@ -76,7 +72,7 @@ impl ClusterService {
         }
         self.authorizer.require(Right::User, &caller).await?;
         Ok(MemberListResponse {
-            // Without a revision (GEN-3).
+            // The header has no revision (GEN-3).
             header: self.header.header(0),
             members: self.membership.published.members().to_vec(),
         })
@@ -129,8 +125,8 @@ impl ClusterService {
         })
     }
 
-    /// The leader proposes it, so it is the member's own command: that the
-    /// caller is root has been seen here.
+    /// The leader proposes the promotion in its own name. This member has already checked that the
+    /// caller is root.
     pub(super) async fn member_promote(
         &self,
         call: Call<MemberPromoteRequest>,
@@ -183,7 +179,7 @@ impl Membership {
         self.change(origin, MemberChangeKind::Update, member).await
     }
 
-    /// Only the leader knows how far a learner is, so others pass it on.
+    /// Followers forward the request, because only the leader knows a learner's progress.
     async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
         let deadline = tokio::time::Instant::now() + self.settings.request_timeout;
         loop {
@@ -210,10 +206,10 @@ impl Membership {
         }
     }
 
-    /// [`Membership::promote`] on the leader; also for the calls of peers.
+    /// The leader's part of [`Membership::promote`]. Also serves forwarded requests.
     pub(super) async fn promote_as_leader(&self, id: u64) -> Result<Vec<Member>, Status> {
         let outcome = self.promote_ready(id).await;
-        // Otherwise whoever leads now is asked next.
+        // Losing leadership does not count as a failure: the caller retries on the new leader.
         if let Err(refusal) = &outcome
             && self.consensus.status().is_leader
         {
@@ -245,9 +241,9 @@ impl Membership {
         Ok(members)
     }
 
-    /// Promotes a learner whom nobody has asked to be promoted. More is needed then: it
-    /// has been connected for a while, and the voters that are too are a quorum of the
-    /// larger cluster without it. Only the second voter cannot be had that way.
+    /// Promotes a learner automatically, which has stricter conditions. The learner must be
+    /// healthy, and the healthy voters alone must be a quorum of the enlarged cluster. A cluster
+    /// with one voter can never meet the second condition and is exempt from it.
     pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>, Status> {
         let voters = self.voters();
         if !self.is_connected(id) || !may_grow(self.connected(&voters), voters.len()) {
@@ -256,8 +252,7 @@ impl Membership {
         self.promote_ready(id).await
     }
 
-    /// Whether a learner has caught up with this leader. What it has may be there
-    /// a moment before its acknowledgement is here.
+    /// Whether a learner has caught up. Waits briefly, since its acknowledgement may be in flight.
     async fn is_learner_ready(&self, id: u64) -> Result<bool, ProposeError> {
         let deadline = tokio::time::Instant::now() + ACKNOWLEDGEMENT_LIMIT;
         loop {
@@ -282,7 +277,7 @@ impl Membership {
         if !may_remove_voter(&voters, id) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
-        // One that is down takes nothing from the quorum.
+        // Removing a member that is down cannot cost the quorum.
         if id != self.member_id && self.peers.is_connected(id).is_none() {
             return Ok(());
         }
@@ -326,23 +321,21 @@ impl Membership {
         voters.cloned().collect()
     }
 
-    /// How many of `members` this one has been connected to for a while;
-    /// itself counts.
+    /// Counts the healthy members among `members`, including this one.
     fn connected(&self, members: &[Member]) -> usize {
         let is_connected =
             |member: &&Member| member.id == self.member_id || self.is_connected(member.id);
         members.iter().filter(is_connected).count()
     }
 
-    /// Whether this member has been connected to another one for a while.
+    /// Whether the peer has been connected for at least `HEALTH_INTERVAL`.
     fn is_connected(&self, id: u64) -> bool {
         let since = self.peers.is_connected(id);
         since.is_some_and(|since| since >= HEALTH_INTERVAL)
     }
 }
 
-/// Whether another attempt, perhaps at another leader, may do better: none was
-/// found, or it could not be reached. A refusal stands.
+/// Whether a retry may succeed: the leader was unknown, had changed or was unreachable.
 fn is_transient(error: &Status) -> bool {
     let is_ours = error.message().starts_with("etcdserver: ");
     [status::NOT_LEADER.text, status::NO_LEADER.text].contains(&error.message())
@@ -357,27 +350,25 @@ fn started(voters: &[Member]) -> usize {
     voters.iter().filter(|each| !each.name.is_empty()).count()
 }
 
-/// With one more voter, which has not started, the started ones must still be
-/// a quorum. The second member of a cluster is let in all the same: there is no
-/// other way to grow.
+/// The started voters must remain a quorum after an unstarted one is added. The second voter is
+/// exempt, because a single member could not grow otherwise.
 fn may_add_voter(voters: &[Member]) -> bool {
     let is_second = voters.len() == 1 && started(voters) == 1;
     is_second || started(voters) >= quorum(voters.len() + 1)
 }
 
-/// With one more member that is not there, a learner even, those that are
-/// connected must be a quorum (etcdserver/util.go). Who is alone always is.
+/// The connected voters must be a quorum of a cluster with one more member, even if that member is
+/// a learner (etcdserver/util.go). A single voter is exempt.
 fn may_grow(connected: usize, voters: usize) -> bool {
     voters == 1 || connected >= quorum(voters + 1)
 }
 
-/// Counts the learner among the started ones: it has the leader's log.
+/// The learner counts as started, because it has the leader's log.
 fn may_promote(voters: &[Member]) -> bool {
     started(voters) + 1 >= quorum(voters.len() + 1)
 }
 
-/// Without this voter, the started ones must still be a quorum; somebody has
-/// to be left.
+/// At least one voter must remain, and a quorum of the remaining voters must have started.
 fn may_remove_voter(voters: &[Member], id: u64) -> bool {
     let rest = voters.iter().filter(|each| each.id != id);
     let rest: Vec<Member> = rest.cloned().collect();
@@ -388,9 +379,8 @@ fn is_ready(matched: u64, leader: u64) -> bool {
     u128::from(matched) * 100 >= u128::from(leader) * u128::from(READY_PERCENT)
 }
 
-/// A member that has been added and not started (CLU-1). Its id is made of the
-/// time too, so that one which is removed and added again gets another
-/// (CLU-4).
+/// Creates an unstarted member (CLU-1). Its id depends on the time, so a member that is removed and
+/// added again gets a new id (CLU-4).
 fn new_member(mut peer_urls: Vec<String>, is_learner: bool, now: SystemTime) -> Member {
     peer_urls.sort();
     let seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -403,7 +393,7 @@ fn new_member(mut peer_urls: Vec<String>, is_learner: bool, now: SystemTime) -> 
     }
 }
 
-/// CLU-6: at least one URL, each as an option would take it.
+/// Requires at least one URL, with the same syntax as in flags (CLU-6).
 fn checked_urls(urls: &[String]) -> Result<Vec<String>, Refusal> {
     let checked = |url: &String| url.parse::<Url>().map(|url| url.as_str().to_owned());
     match urls.iter().map(checked).collect::<Result<Vec<_>, _>>() {
@@ -429,7 +419,7 @@ mod tests {
         (0..all).map(member).collect()
     }
 
-    /// CLU-7.
+    /// Covers CLU-7.
     #[test]
     fn a_voter_is_added_only_if_the_started_ones_stay_a_quorum() {
         assert!(may_add_voter(&voters(1, 1)), "the second one");
@@ -441,7 +431,7 @@ mod tests {
         assert!(!may_add_voter(&voters(0, 1)));
     }
 
-    /// CLU-7: as etcd's TestCtlV3MemberAddAsLearnerWithOneMemberDown has it.
+    /// Covers CLU-7, following etcd's TestCtlV3MemberAddAsLearnerWithOneMemberDown.
     #[test]
     fn a_member_is_added_while_the_connected_ones_stay_a_quorum() {
         assert!(may_grow(1, 1));
@@ -451,7 +441,7 @@ mod tests {
         assert!(may_grow(4, 5) && !may_grow(3, 5));
     }
 
-    /// CLU-8.
+    /// Covers CLU-8.
     #[test]
     fn a_voter_is_removed_only_if_the_started_ones_stay_a_quorum() {
         assert!(!may_remove_voter(&voters(1, 1), 1), "the last one");
@@ -465,7 +455,7 @@ mod tests {
         );
     }
 
-    /// CLU-10.
+    /// Covers CLU-10.
     #[test]
     fn a_learner_is_promoted_when_it_is_close_to_the_leader() {
         assert!(is_ready(90, 100) && is_ready(100, 100));
@@ -475,7 +465,7 @@ mod tests {
         assert!(!may_promote(&voters(1, 3)));
     }
 
-    /// CLU-6. What a URL is, `http::Url` says.
+    /// Covers CLU-6. `http::Url` defines the syntax.
     #[test]
     fn every_url_of_a_peer_is_checked() {
         let check = |urls: &[&str]| {

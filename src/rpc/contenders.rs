@@ -1,15 +1,12 @@
-//! Keys that wait for those created before them: what Lock and Election have in
-//! common.
+//! The queue of keys behind the Lock and Election services.
 //!
-//! Whoever wants a lock, or to lead, puts a key of its own under a name, attached
-//! to a lease. It is its turn when no key under that name is older. That is the
-//! recipe of etcd's clients (client/v3/concurrency), key for key, so they and these
-//! services can stand in one line; everything is done by ordinary calls with the
-//! caller's own rights (LCK-11).
+//! A contender puts a key under the lock's or election's name and attaches it to a lease. The
+//! oldest key under that name wins. etcd's clients (client/v3/concurrency) use the same keys, so
+//! they can share a queue with these services. The keys are read and written by ordinary calls with
+//! the caller's permissions (LCK-11).
 //!
-//! Promised: a caller who goes away while it waits takes its key along, and one
-//! whose key has gone meanwhile, with its lease or by somebody's hand, is never
-//! told that it is its turn.
+//! If a caller disconnects while it waits, its key is deleted. If a waiting caller's key is deleted
+//! or its lease expires, that caller never wins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,15 +35,14 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::mvccpb::event::EventType;
 
-/// What a lease lasts that the server grants to who has none (LCK-4).
+/// TTL of the lease that we grant when the caller passes none (LCK-4).
 const LEASE_SECONDS: i64 = 60;
 
-/// How often the key of a caller who has gone is tried to be deleted, and how long
-/// between two times. After that it is left to its lease.
+/// Attempts to delete the key of a disconnected caller. If all fail, the key ends with its lease.
 const REMOVALS: usize = 10;
 const REMOVAL_RETRY: Duration = Duration::from_secs(1);
 
-/// How long to wait before a question that no leader could answer is asked again.
+/// Delay before retrying a read that failed because no leader was available.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
 pub(super) struct Contenders {
@@ -54,28 +50,28 @@ pub(super) struct Contenders {
     pub(super) lease: Arc<LeaseService>,
     pub(super) watches: Watches,
     pub(super) consensus: Consensus,
-    /// The server stops: who waits is told to go elsewhere.
+    /// Cancelled at shutdown, so that waiting callers retry on another member.
     pub(super) shutdown: CancellationToken,
 }
 
-/// A key in line. One that has to wait is deleted when this is dropped before
-/// [`Contenders::turn`] has come to an end.
+/// A caller in the queue. If it has to wait and is dropped before [`Contenders::turn`] finishes,
+/// its key is deleted.
 pub(super) struct Contender {
     pub(super) place: Place,
     pub(super) lease: i64,
-    /// The value it had before, if it was there already.
+    /// The key's value, if the key already existed.
     pub(super) previous: Option<Bytes>,
-    /// Of the answer that said so.
+    /// Header of the transaction that created or found the key.
     pub(super) header: Option<ResponseHeader>,
-    /// That answer had nobody before it.
+    /// Whether that transaction found no older key.
     is_first: bool,
 }
 
-/// A key, and the revision at which it was created: its place in line.
+/// A key and its create revision, which determines its position in the queue.
 pub(super) struct Place {
     pub(super) key: Bytes,
     pub(super) created: i64,
-    /// `None` once the key is to stay.
+    /// Runs on drop. `None` if the key must be kept.
     removal: Option<Removal>,
 }
 
@@ -87,7 +83,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Without a runtime the server is no more, and the lease takes the key.
+        // Without a runtime the server is shutting down, and the key will end with its lease.
         if let Some(removal) = self.removal.take()
             && let Ok(runtime) = Handle::try_current()
         {
@@ -96,15 +92,15 @@ impl Drop for Place {
     }
 }
 
-/// The deletion of a key whose caller has gone while it waited.
+/// Deletes the key of a caller that disconnected while waiting.
 struct Removal {
     consensus: Consensus,
     txn: TxnRequest,
 }
 
 impl Removal {
-    /// A key that `was_there` has been put by another call with the same lease, which
-    /// by now may hold what it waited for. It goes only while one before it is left.
+    /// If the key `was_there`, another call with the same lease created it and may hold the lock by
+    /// now. Such a key is deleted only if an older key still exists.
     fn new(
         consensus: Consensus,
         name: &Bytes,
@@ -132,7 +128,7 @@ impl Removal {
         Removal { consensus, txn }
     }
 
-    /// The member does it, since the caller's rights may have gone with the caller.
+    /// Proposes in the member's own name, because the caller's credentials may have expired.
     async fn run(self) {
         for _ in 0..REMOVALS {
             let removing = self.consensus.propose(Origin::Member, self.txn.clone());
@@ -146,11 +142,11 @@ impl Removal {
 }
 
 impl Contenders {
-    /// Takes a place under `name`, or finds the one that the lease has (LCK-1 to
-    /// LCK-4), and looks who is first, all at one moment. If the future is dropped
-    /// the place is taken all the same, and then given up. The first place is not:
-    /// the caller may have asked again, with the same lease, and been told that it is
-    /// its turn.
+    /// Joins the queue under `name`, or finds the lease's existing key (LCK-1 to LCK-4). The same
+    /// transaction finds the head of the queue.
+    ///
+    /// If the future is dropped, the key is still created, and then deleted. A key at the head of
+    /// the queue is kept, because the caller may have retried with the same lease and won.
     pub(super) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
@@ -161,7 +157,7 @@ impl Contenders {
         let (contenders, caller, name) = (Arc::clone(self), caller.clone(), name.clone());
         let entering =
             tokio::spawn(async move { contenders.take_place(&caller, &name, lease, value).await });
-        // It panicked, or the runtime is going away.
+        // Joining fails if the task panicked or the runtime is shutting down.
         let entered = entering.await;
         entered.unwrap_or_else(|_| Err(status::STOPPED.into()))
     }
@@ -214,11 +210,11 @@ impl Contenders {
         })
     }
 
-    /// Waits until it is the contender's turn. Answers the header of what has found
-    /// its key there and none before it.
+    /// Waits until the contender's key is the oldest, and returns the header of the response that
+    /// showed this.
     ///
     /// # Errors
-    /// `gone` if the key is there no more.
+    /// Returns `gone` if the key has been deleted.
     pub(super) async fn turn(
         &self,
         caller: &Caller,
@@ -237,14 +233,14 @@ impl Contenders {
                 header.ok_or_else(|| gone.into()).map(Some)
             }
             () = self.shutdown.cancelled() => {
-                // Another member finds the place by the lease.
+                // Keep the position, so the caller can retry on another member with the same lease.
                 place.keep();
                 Err(status::STOPPED.into())
             }
         }
     }
 
-    /// `None` if the contender's own key has gone.
+    /// Returns `None` if the contender's own key has been deleted.
     async fn wait(
         &self,
         caller: &Caller,
@@ -252,8 +248,7 @@ impl Contenders {
         place: &Place,
     ) -> Result<Option<ResponseHeader>, Status> {
         loop {
-            // One read for both questions, so that they are answered as of one
-            // moment.
+            // Check our key and find its predecessor in one transaction, at the same revision.
             let read = TxnRequest {
                 compare: vec![is_created_at(&place.key, place.created)],
                 success: vec![op(Op::RequestRange(last_before(name, place.created)))],
@@ -274,8 +269,8 @@ impl Contenders {
         }
     }
 
-    /// Returns when a key has been deleted at `from` or later, or when that can
-    /// only be found out by looking.
+    /// Waits until the key is deleted at revision `from` or later. Also returns if the watch is
+    /// compacted, so the caller must read the key again.
     async fn deleted(&self, caller: &Caller, key: Bytes, from: i64) -> Result<(), Status> {
         let mut watch = self.watch(caller, key, Bytes::new(), from).await;
         loop {
@@ -288,7 +283,7 @@ impl Contenders {
                         return Ok(());
                     }
                 }
-                // Compacted before it was read.
+                // The watch was compacted.
                 Err(error) if error.code() == Code::OutOfRange => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -330,7 +325,7 @@ impl Contenders {
         Ok((kv, reply.header))
     }
 
-    /// Carries `then` out if the key is still the one created at `created`.
+    /// Runs `then` only if the key still has the create revision `created`.
     pub(super) async fn as_holder(
         &self,
         caller: &Caller,
@@ -352,8 +347,7 @@ impl Contenders {
         Ok(reply.message)
     }
 
-    /// A read that waits for a leader: an election is no reason to lose one's
-    /// place.
+    /// Retries while there is no leader, so a raft election does not cost the caller its position.
     async fn read(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse, Status> {
         loop {
             match self.txn(caller, message.clone()).await {
@@ -376,8 +370,8 @@ impl Contenders {
     }
 }
 
-/// The statuses of the calls inside come out as those of a client's library do: the
-/// text alone (LCK-5). Who is told to go elsewhere still is.
+/// As in etcd, errors of the inner calls keep their text but get the code `Unknown` (LCK-5). The
+/// shutdown error keeps its code, so that clients retry on another member.
 pub(super) fn outer(error: Status) -> Status {
     if error.message() == status::STOPPED.text {
         return error;
@@ -385,18 +379,17 @@ pub(super) fn outer(error: Status) -> Status {
     Status::unknown(error.message())
 }
 
-/// All keys under a name begin so.
+/// The prefix of all keys under a name.
 fn prefix(name: &Bytes) -> Bytes {
     [&name[..], b"/"].concat().into()
 }
 
-/// The keys under a name: the end is the prefix with its slash replaced by the next
-/// character.
+/// The range of all keys under a name. `0` is the character after `/`.
 pub(super) fn range(name: &Bytes) -> (Bytes, Bytes) {
     (prefix(name), [&name[..], b"0"].concat().into())
 }
 
-/// A negative id has its sign, as Go prints it.
+/// Formats like Go's `%x`: a negative id gets a minus sign.
 fn hex(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
@@ -421,7 +414,7 @@ fn first(name: &Bytes) -> RangeRequest {
     }
 }
 
-/// The youngest of those older than the one created at `created`.
+/// A request for the newest key that was created before revision `created`.
 fn last_before(name: &Bytes, created: i64) -> RangeRequest {
     RangeRequest {
         sort_order: SortOrder::Descend.into(),
@@ -440,7 +433,7 @@ fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Whether all keys under a name are as young as the one created at `created`.
+/// A compare that is true if no key under the name was created before revision `created`.
 fn none_is_before(name: &Bytes, created: i64) -> Compare {
     let (key, range_end) = range(name);
     Compare {
@@ -458,7 +451,7 @@ fn op(request: Op) -> RequestOp {
     }
 }
 
-/// The key that an operation of a transaction has found, if it is a range.
+/// The first key that the given operation returned, if that operation is a range.
 fn found(reply: &TxnResponse, operation: usize) -> Result<Option<KeyValue>, Status> {
     let response = reply.responses.get(operation);
     let response = response.and_then(|op| op.response.as_ref());
@@ -476,7 +469,7 @@ fn decode(record: Bytes) -> Result<KeyValue, Status> {
 mod tests {
     use super::*;
 
-    /// LCK-1.
+    /// Covers LCK-1.
     #[test]
     fn keys_end_with_the_lease_as_go_prints_it() {
         assert_eq!(hex(4660), "1234");

@@ -1,6 +1,5 @@
-//! The Election service: whoever is first in line under a name leads, and the value
-//! of its key is what it has to say. The line itself is the business of
-//! [`super::contenders`].
+//! The Election service. The oldest key under a name is the leader, and its value is the leader's
+//! proclamation. [`super::contenders`] implements the queue.
 
 use std::sync::Arc;
 
@@ -26,8 +25,8 @@ pub(super) struct ElectionService {
 }
 
 impl ElectionService {
-    /// Answers when the caller leads. One that is in line already may change its
-    /// value (ELE-2).
+    /// Returns once the caller is elected. A caller that is already queued updates its value
+    /// (ELE-2).
     pub(super) async fn campaign(
         &self,
         call: Call<CampaignRequest>,
@@ -46,7 +45,7 @@ impl ElectionService {
             let put = self.put_value(&caller, key, created, contender.lease, value);
             put.await?;
         }
-        // etcd does not look whether the key is still there.
+        // Unlike etcd, we fail if the caller's key is deleted while it waits.
         let turn = contenders.turn(&caller, &name, &mut contender, status::NOT_ELECTED);
         turn.await.map_err(outer)?;
         Ok(CampaignResponse {
@@ -60,7 +59,7 @@ impl ElectionService {
         })
     }
 
-    /// ELE-4.
+    /// Changes the leader's value (ELE-4).
     pub(super) async fn proclaim(
         &self,
         call: Call<ProclaimRequest>,
@@ -95,7 +94,7 @@ impl ElectionService {
         }
     }
 
-    /// ELE-5.
+    /// Returns the leader's key and value (ELE-5).
     pub(super) async fn leader(&self, call: Call<LeaderRequest>) -> Result<LeaderResponse, Status> {
         let Call { caller, message } = call;
         let first = self.contenders.first(&caller, &message.name).await;
@@ -106,7 +105,7 @@ impl ElectionService {
         Ok(LeaderResponse { header, kv })
     }
 
-    /// ELE-7.
+    /// Deletes the leader's key if its create revision matches (ELE-7).
     pub(super) async fn resign(&self, call: Call<ResignRequest>) -> Result<ResignResponse, Status> {
         let Call { caller, message } = call;
         let leader = message.leader.ok_or(status::NO_LEADER_KEY)?;
@@ -122,14 +121,13 @@ impl ElectionService {
         })
     }
 
-    /// The leader's value now, and from then on each new one and each new leader's,
-    /// until the client leaves (ELE-6).
+    /// Streams the current leader's value, then every change of value or leader (ELE-6).
     pub(super) async fn observe(
         &self,
         call: Call<LeaderRequest>,
     ) -> Result<ReceiverStream<Result<LeaderResponse, Status>>, Status> {
         let Call { caller, message } = call;
-        // One waits while the next is looked for.
+        // Buffer one response while the task waits for the next change.
         let (sender, receiver) = mpsc::channel(1);
         let observer = Observer {
             contenders: Arc::clone(&self.contenders),
@@ -142,7 +140,7 @@ impl ElectionService {
     }
 }
 
-/// The sending side of one Observe.
+/// The task behind one Observe stream.
 struct Observer {
     contenders: Arc<Contenders>,
     caller: Caller,
@@ -150,7 +148,7 @@ struct Observer {
     sender: mpsc::Sender<Result<LeaderResponse, Status>>,
 }
 
-/// The client has left.
+/// The client has disconnected.
 struct Left;
 
 impl Observer {
@@ -161,16 +159,16 @@ impl Observer {
             () = self.contenders.shutdown.cancelled() => Err(status::STOPPED.into()),
         };
         if let Err(error) = ended {
-            // Fails when the client is gone, and then nobody is to be told.
+            // Sending fails only if the client has disconnected.
             let _ = self.sender.send(Err(outer(error))).await;
         }
     }
 
-    /// One leader after the other.
+    /// Follows each leader in turn.
     async fn follow(&self) -> Result<(), Status> {
         loop {
             let found = match self.contenders.first(&self.caller, &self.name).await {
-                // An election of the members' own.
+                // A raft election is in progress.
                 Err(error) if error.code() == Code::Unavailable => {
                     tokio::time::sleep(RETRY).await;
                     continue;
@@ -192,14 +190,14 @@ impl Observer {
             match self.follow_leader(key, revision + 1).await {
                 Ok(Ok(())) => {}
                 Ok(Err(Left)) => return Ok(()),
-                // The history of the key is gone: look again.
+                // The watch was compacted. Read the leader again.
                 Err(error) if error.code() == Code::OutOfRange => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The first that is put where there is none; `None`: look again.
+    /// Waits for the first key in an empty queue. Returns `None` if the watch was compacted.
     async fn next_candidate(
         &self,
         header: Option<ResponseHeader>,
@@ -224,7 +222,7 @@ impl Observer {
         }
     }
 
-    /// Each new value of the leader, until its key is deleted.
+    /// Sends each new value of the leader until its key is deleted.
     async fn follow_leader(&self, key: Bytes, from: i64) -> Result<Result<(), Left>, Status> {
         let watch = self.contenders.watch(&self.caller, key, Bytes::new(), from);
         let mut watch = watch.await;

@@ -1,9 +1,7 @@
-//! Hashes of the store, one at a time.
+//! Computes hashes of the store, one at a time.
 //!
-//! A hash reads all that the store holds and keeps tens of megabytes while it
-//! does. Whoever asks while one is computed waits for its turn, so that many who
-//! ask cost no more than one: neither memory, nor the threads that long reads
-//! need.
+//! A hash reads the whole store and uses tens of megabytes. Concurrent requests wait for their
+//! turn, so they cannot exhaust memory or the threads that long reads need.
 
 use std::sync::Arc;
 
@@ -16,7 +14,7 @@ use crate::metrics;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::HashKvResponse;
 
-/// For clients and other members alike. Clones share the turn.
+/// Serves both clients and peers. All clones share one permit.
 #[derive(Clone)]
 pub(super) struct Hashing {
     store: Store,
@@ -33,7 +31,7 @@ impl Hashing {
         }
     }
 
-    /// MNT-18.
+    /// The Hash call (MNT-18).
     pub(super) async fn hash(&self) -> Result<u32, Status> {
         self.in_turn(|store| {
             let _timer = metrics::MVCC_HASH_DURATION_SECONDS.start_timer();
@@ -42,7 +40,7 @@ impl Hashing {
         .await
     }
 
-    /// MNT-19.
+    /// The HashKV call (MNT-19).
     pub(super) async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status> {
         let found = self
             .in_turn(move |store| {

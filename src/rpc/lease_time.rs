@@ -1,23 +1,21 @@
-//! Renewals and remaining times of leases, which only the leader knows
-//! (LEA-22). Any member can be asked: the others pass it on.
+//! Renews leases and reports their remaining time. Only the leader can do this, so followers
+//! forward the request (LEA-22).
 //!
-//! Owns the proof that an answer came from the leader. A member that was cut
-//! off does not know yet that another one leads, and that the other one has
-//! revoked or shortened what it still believes in. So a renewal is told to the
-//! client only after a majority has confirmed, in a read barrier begun after
-//! the renewal, that this member leads in the same term. Barriers that begin
-//! together share one round of messages, so a thousand keep-alives cost hardly
-//! more than one; a sole voter needs none. Then:
+//! A partitioned leader may not know that it has been replaced and that the new leader has revoked
+//! the lease. So after a renewal we start a read barrier, and respond only when a majority has
+//! confirmed that this member still leads in the same term. Concurrent barriers share one round of
+//! messages, so a thousand keep-alives cost little more than one. A single voter needs no messages.
+//! The barrier has three effects:
 //!
-//! - Whoever leads next was elected after that confirmation, so the full time
-//!   it gives each lease ends after the time that the client was promised.
-//! - What was revoked, and acknowledged to anybody, before the call is applied
-//!   here at the end of the barrier, and the answer is that the lease is gone.
-//! - A lease that seems unknown may have been granted through another member
-//!   and not be applied here: it is looked up again after a barrier.
+//! - The next leader is elected after the confirmation. It restarts the lease's TTL, so the lease
+//!   lasts at least as long as the client was told.
+//! - Any revocation acknowledged before the call is applied here when the barrier ends, and the
+//!   response reports the lease as gone.
+//! - A grant through another member is applied by then too, so an unknown lease is looked up again
+//!   after a barrier.
 //!
-//! etcd asks for such a round only when its clock has seen no heartbeats for a
-//! while (`ensureLeadership`), and trusts the clock otherwise.
+//! etcd runs such a round only if it has seen no recent heartbeats (`ensureLeadership`). Otherwise
+//! it trusts its clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,11 +43,11 @@ pub(super) struct LeaseTimes {
     engine: Arc<Engine>,
     peers: Peers,
     request_timeout: Duration,
-    /// For reading all keys of a lease.
+    /// Limits how many calls read all keys of a lease at the same time.
     key_turns: Arc<Semaphore>,
 }
 
-/// This member does not lead, or does so no more.
+/// This member is not the leader, or has lost leadership during the call.
 struct NotLeading;
 
 impl From<ProposeError> for NotLeading {
@@ -59,7 +57,7 @@ impl From<ProposeError> for NotLeading {
 }
 
 impl LeaseTimes {
-    /// Questions wait for a leader's answer up to `request_timeout`.
+    /// Requests wait up to `request_timeout` for the leader's response.
     pub(super) fn new(
         consensus: Consensus,
         lessor: Arc<Lessor>,
@@ -77,8 +75,7 @@ impl LeaseTimes {
         }
     }
 
-    /// Starts a lease's time anew; answers its TTL, or 0 of a lease that is
-    /// gone (LEA-18).
+    /// Renews a lease. Returns its TTL, or 0 if it does not exist (LEA-18).
     pub(super) async fn renew(&self, id: i64) -> Result<i64, Status> {
         self.ask_leader(
             || self.renew_here(id),
@@ -87,7 +84,7 @@ impl LeaseTimes {
         .await
     }
 
-    /// Without a header.
+    /// The caller fills in the response header.
     pub(super) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
@@ -99,8 +96,7 @@ impl LeaseTimes {
         .await
     }
 
-    /// [`LeaseTimes::renew`] for another member that took this one for the
-    /// leader.
+    /// Serves a [`LeaseTimes::renew`] that another member has forwarded.
     pub(super) async fn renew_for_peer(&self, id: i64) -> Result<i64, Status> {
         let answer = self.renew_as_leader(id).await;
         answer.map_err(|NotLeading| status::NOT_LEADER.into())
@@ -114,8 +110,7 @@ impl LeaseTimes {
         answer.map_err(|NotLeading| status::NOT_LEADER.into())
     }
 
-    /// Repeats until the leader has answered, whoever that is at the time
-    /// (LEA-23, LEA-24a).
+    /// Retries until the current leader responds or the request times out (LEA-23, LEA-24a).
     async fn ask_leader<T, Here, There>(
         &self,
         here: impl Fn() -> Here,
@@ -139,7 +134,7 @@ impl LeaseTimes {
                     Ok(answer) => Ok(Some(answer)),
                     Err(status) if is_too_large(&status) => Err(status),
                     Err(status) => {
-                        // It is out of reach, or does not lead any more.
+                        // The peer is unreachable or has lost leadership.
                         tracing::debug!(%status, "the leader did not answer a lease request");
                         Ok(None)
                     }
@@ -190,8 +185,7 @@ impl LeaseTimes {
                     if self.lessor.remaining(id).is_some() {
                         return Ok(ttl_seconds);
                     }
-                    // Revoked meanwhile, or a long wait has used it up: the
-                    // next round says which.
+                    // The lease was revoked or expired during the wait. Loop to find out which.
                     is_applied = true;
                 }
                 Renewal::NotFound if is_applied => return Ok(0),
@@ -199,15 +193,14 @@ impl LeaseTimes {
                     self.consensus.read_barrier().await?;
                     is_applied = true;
                 }
-                // Too late to revive it, too early to say that it is gone
-                // (LEA-19).
+                // An expired lease cannot be renewed, but exists until it is revoked (LEA-19).
                 Renewal::Expired => self.lessor.revocation(id).await,
             }
         }
     }
 
-    /// Puts on record that the lease has its full time again. An entry of this
-    /// term that was committed also proves that this member leads.
+    /// Proposes a checkpoint that restores the lease's full TTL. Committing it in this term also
+    /// proves that this member is the leader.
     async fn clear_checkpoint(&self, id: i64, term: u64) -> Result<(), ProposeError> {
         let clearing = LeaseCheckpoints {
             checkpoints: vec![LeaseCheckpoint {
@@ -250,7 +243,7 @@ impl LeaseTimes {
         Ok(Ok(response))
     }
 
-    /// The term in which this member leads, with the lessor's clock set for it.
+    /// Returns the current term if this member leads, and tells the lessor about its role.
     fn lead(&self) -> Result<u64, NotLeading> {
         let consensus = self.consensus.status();
         if !consensus.is_leader {
@@ -261,8 +254,8 @@ impl LeaseTimes {
         Ok(consensus.term)
     }
 
-    /// Whether this member has led in `term` all the time: nobody leads twice
-    /// in a term.
+    /// Checks that this member still leads in `term`. Leadership cannot be lost and regained within
+    /// a term, so it has led without interruption.
     fn confirm(&self, term: u64) -> Result<(), NotLeading> {
         let consensus = self.consensus.status();
         if consensus.is_leader && consensus.term == term {

@@ -1,5 +1,5 @@
-//! The Lock service: whoever is first in line under a name holds the lock. The line
-//! itself is the business of [`super::contenders`].
+//! The Lock service. The oldest key under a name holds the lock. [`super::contenders`] implements
+//! the queue.
 
 use std::sync::Arc;
 
@@ -17,8 +17,7 @@ pub(super) struct LockService {
 }
 
 impl LockService {
-    /// Answers when the lock is held. The key in the answer is there for as long as
-    /// it is (LCK-10).
+    /// Returns once the lock is acquired. It is held as long as the returned key exists (LCK-10).
     pub(super) async fn lock(&self, call: Call<LockRequest>) -> Result<LockResponse, Status> {
         let Call { caller, message } = call;
         let LockRequest { name, lease } = message;
@@ -33,7 +32,7 @@ impl LockService {
         })
     }
 
-    /// Deletes the key, whoever's it is (LCK-9).
+    /// Deletes the key without checking its owner (LCK-9).
     pub(super) async fn unlock(&self, call: Call<UnlockRequest>) -> Result<UnlockResponse, Status> {
         let Call { caller, message } = call;
         let message = DeleteRangeRequest {

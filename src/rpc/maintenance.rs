@@ -1,5 +1,4 @@
-//! The Maintenance service: how this member is, its alarms, its hashes, and
-//! giving disk space back.
+//! The Maintenance service: status, alarms, hashes, snapshots, defragmentation and leader transfer.
 
 mod downgrade;
 
@@ -36,13 +35,12 @@ pub(super) struct MaintenanceService {
     pub(super) hashing: Hashing,
     pub(super) snapshots: Snapshots,
     pub(super) defragmentation: Defragmentation,
-    /// As Status shows it.
+    /// The quota that Status reports. Negative means unlimited.
     pub(super) quota_bytes: i64,
 }
 
 impl MaintenanceService {
-    /// GET passes the log like the other actions, so the answer is of the
-    /// whole cluster and current.
+    /// GET goes through the raft log like the other actions, so its result is linearizable.
     pub(super) async fn alarm(&self, call: Call<AlarmRequest>) -> Result<AlarmResponse, Status> {
         let Call { caller, message } = call;
         let right = if message.action == AlarmAction::Get as i32 {
@@ -81,7 +79,7 @@ impl MaintenanceService {
         })
     }
 
-    /// Answers at once, without a header (GEN-4); the work goes on behind.
+    /// Starts the work in the background and responds at once, without a header (GEN-4).
     pub(super) async fn defragment(
         &self,
         _call: Call<DefragmentRequest>,
@@ -109,8 +107,8 @@ impl MaintenanceService {
         self.snapshots.begin().await
     }
 
-    /// Only the leader can hand over, and only to a member that votes (MNT-27).
-    /// Answers without a header, as etcd.
+    /// Must be called on the leader, and the target must be a voter (MNT-27). As in etcd, the
+    /// response has no header.
     pub(super) async fn move_leader(
         &self,
         call: Call<MoveLeaderRequest>,
@@ -131,7 +129,7 @@ impl MaintenanceService {
     }
 }
 
-/// What is wrong with this member, in Status's words (MNT-2).
+/// The `errors` field of a Status response (MNT-2).
 fn errors(leader: u64, alarms: &[AlarmMember]) -> Vec<String> {
     let mut errors = Vec::new();
     if leader == 0 {
@@ -151,11 +149,10 @@ fn saturating(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Rewriting the store without what was superseded, at most once at a time.
+/// Rewrites the store's files to free the space of obsolete data. Only one runs at a time.
 ///
-/// In etcd this stops the member for as long as it takes (MNT-17), so callers
-/// wait for it with long time-outs; here it is the storage engine's ordinary
-/// background work, asked for at once.
+/// etcd blocks the member during defragmentation (MNT-17), so callers use long timeouts. Here it is
+/// an ordinary RocksDB compaction, and the member keeps serving.
 pub(super) struct Defragmentation {
     engine: Arc<Engine>,
     is_running: Arc<AtomicBool>,
@@ -169,14 +166,14 @@ impl Defragmentation {
         }
     }
 
-    /// Does nothing while an earlier one runs: that one does the work.
+    /// Does nothing if a defragmentation is already running.
     fn start(&self) {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
         let engine = self.engine.clone();
         let is_running = self.is_running.clone();
-        // A thread of its own: the runtime would wait for it when it stops.
+        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
         std::thread::spawn(move || {
             let timer = metrics::DISK_BACKEND_DEFRAG_DURATION_SECONDS.start_timer();
             metrics::DISK_DEFRAG_INFLIGHT.set(1);
@@ -194,7 +191,7 @@ impl Defragmentation {
 mod tests {
     use super::*;
 
-    /// MNT-2.
+    /// Covers MNT-2.
     #[test]
     fn errors_name_what_is_wrong() {
         let alarm = |member_id, alarm| AlarmMember { member_id, alarm };

@@ -1,6 +1,6 @@
-//! What other members ask of this one: what only the leader knows, and this
-//! member's hash. The transport serves it on the peer port. What chores need of the
-//! same knowledge they get here too.
+//! Serves calls from other members: requests that only the leader can handle, and this member's
+//! hash, version and member list. The transport exposes them on the peer port. The chore that
+//! promotes learners uses this service too.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Makes a voter of a learner if it has caught up and no quorum can be lost by it.
-    /// On the leader, for its chores; says whether it has done so.
+    /// Promotes a learner if it has caught up and the quorum is safe. Returns whether it was
+    /// promoted. Called by a chore on the leader.
     pub async fn promote_learner(&self, id: u64) -> bool {
         let promoted = self.membership.promote_unasked(id).await;
         if let Err(reason) = &promoted {

@@ -1,9 +1,8 @@
 //! The limit on the size of the store (MNT-12 to MNT-16).
 //!
-//! A request that would pass it is refused before it is even validated
-//! (GEN-24), and the member raises its NOSPACE alarm, which then refuses
-//! growth on all members until an operator disarms it. What adds nothing is
-//! never refused here (MNT-16): deletes, and transactions that only read or delete.
+//! A request that would exceed the quota is refused even before validation (GEN-24), and the member
+//! raises its NOSPACE alarm. All members then refuse to grow until an operator disarms it. The
+//! quota never refuses deletes, or transactions that only read or delete (MNT-16).
 
 use std::sync::Arc;
 
@@ -20,10 +19,10 @@ use crate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest,
 };
 
-/// What a put takes besides its key and value.
+/// The cost of a put in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
-/// What a lease takes.
+/// The cost of a lease grant.
 pub(super) const LEASE_BYTES: u64 = 64;
 
 pub(super) struct Quota {
@@ -52,7 +51,7 @@ impl Quota {
         }
     }
 
-    /// Lets a request pass that adds up to `cost_bytes`, or raises the alarm.
+    /// Admits a request if `cost_bytes` more fit in the quota. Otherwise raises the alarm.
     pub(super) async fn admit(&self, cost_bytes: u64) -> Result<(), Status> {
         let Some(limit) = self.limit_bytes else {
             return Ok(());
@@ -70,9 +69,8 @@ impl Quota {
         Err(status::NO_SPACE.into())
     }
 
-    /// Proposes the alarm and waits for it, so that a client that has been
-    /// refused finds the alarm raised. A client that goes away meanwhile does
-    /// not take the proposal with it.
+    /// Proposes the alarm and waits for it, so the refused client can already see it. The proposal
+    /// runs in its own task and continues if the client disconnects.
     async fn raise(&self, alarm: AlarmMember) {
         let consensus = self.consensus.clone();
         let request = AlarmRequest {
@@ -91,8 +89,7 @@ impl Quota {
     }
 }
 
-/// The quota as Status and the metric show it: negative when there is none,
-/// as the flag then is.
+/// The quota for Status and the metric. As in the flag, negative means unlimited.
 pub(super) fn shown(limit_bytes: Option<u64>) -> i64 {
     limit_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
@@ -101,7 +98,7 @@ pub(super) fn put_cost(request: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// The dearer branch.
+/// The cost of the more expensive branch.
 pub(super) fn txn_cost(request: &TxnRequest) -> u64 {
     branch_cost(&request.success).max(branch_cost(&request.failure))
 }
@@ -129,7 +126,7 @@ mod tests {
         }
     }
 
-    /// MNT-13.
+    /// Covers MNT-13.
     #[test]
     fn a_txn_costs_its_dearer_branch() {
         let nested = TxnRequest {

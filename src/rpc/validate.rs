@@ -1,13 +1,10 @@
-//! What a request may look like, whatever the state of the store.
+//! Validates requests without looking at the store.
 //!
-//! Every check is against the request alone, runs before authentication and
-//! before anything is proposed (GEN-24, GEN-26), and answers with etcd's
-//! refusal (etcd server/etcdserver/api/v3rpc/key.go). Rules that depend on the
-//! store (does the lease exist, is the revision readable) belong to `machine`
-//! and `mvcc`.
+//! These checks run before authentication and before anything is proposed (GEN-24, GEN-26). They
+//! return etcd's errors (server/etcdserver/api/v3rpc/key.go). Checks that need the store, such as
+//! whether a lease or revision exists, are in `machine` and `mvcc`.
 //!
-//! The long part is the rule against duplicate keys in a transaction, see
-//! [`Footprint`].
+//! Most of this file detects duplicate keys in a transaction; see [`Footprint`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,11 +20,10 @@ use crate::proto::etcdserverpb::{
 
 /// How deep transactions may nest, the outermost included.
 ///
-/// prost decodes at most 100 messages within each other. A transaction and its
-/// operation are two, the log entry around them is one more, and what was
-/// accepted here must decode again from the log: 2 * 48 + 1 leaves a margin.
-/// etcd has no such limit besides the operation budget (TXN-28); there the
-/// deepest nesting under the default budget is 128.
+/// An accepted request must be decodable from the raft log, and prost decodes at most 100 nested
+/// messages. Each level uses two (the transaction and its operation) and the log entry uses one, so
+/// 2 * 48 + 1 leaves a margin. etcd limits nesting only through the operation budget, which allows
+/// 128 levels by default (TXN-28).
 const MAX_TXN_DEPTH: usize = 48;
 
 pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
@@ -93,8 +89,8 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A nested transaction may have as many operations as the enclosing one
-/// leaves over of its own allowance (TXN-20, TXN-21).
+/// A nested transaction's budget is its parent's budget minus the parent's own operations (TXN-20,
+/// TXN-21).
 fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), Refusal> {
     let ops = request
         .compare
@@ -122,16 +118,15 @@ fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), R
 /// The keys that one branch of a transaction may put, and the ranges it may
 /// delete, nested transactions included.
 ///
-/// A branch is refused when two of its operations could put the same key, or
-/// one puts what another deletes (TXN-22). Two exceptions exist: the branches
-/// of one nested transaction exclude each other, so between them nothing
-/// collides; and a nested transaction's puts are compared with the nested
-/// deletes of its earlier siblings only, not of the later ones (TXN-23, an
-/// oversight in etcd that clients may have come to rely on).
+/// A branch is refused if two of its operations could put the same key, or if one puts a key that
+/// another deletes (TXN-22). There are two exceptions:
 ///
-/// Requests can be hostile: sets are merged small into large and compared
-/// small against large, so that the work stays near n log n in the number of
-/// operations.
+/// - The two branches of a nested transaction never collide, since only one runs.
+/// - A nested transaction's puts are not compared with the deletes of later nested transactions.
+///   This is an oversight in etcd that clients may rely on (TXN-23).
+///
+/// Merges and comparisons iterate over the smaller set. That keeps the work near n log n in the
+/// number of operations, even for a hostile request.
 #[derive(Default)]
 struct Footprint<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -194,16 +189,15 @@ fn merge<'a>(into: &mut BTreeSet<&'a [u8]>, mut from: BTreeSet<&'a [u8]>) {
 
 /// A union of key ranges.
 ///
-/// Maps the start of each range to its exclusive end; ranges neither overlap
-/// nor are empty. Unlike elsewhere, an end of one zero byte is an ordinary
-/// bound here, below every start but the empty one: the check of etcd forgets
-/// that it means "open", so a delete of an open range never counts (TXN-24).
+/// Maps the start of each range to its exclusive end. Ranges are disjoint and not empty. Here the
+/// end `\0` is an ordinary key and does not mean "open". This copies a bug in etcd's check, where a
+/// delete of an open range never collides (TXN-24).
 #[derive(Default)]
 struct Ranges<'a> {
     ends: BTreeMap<&'a [u8], End<'a>>,
 }
 
-/// An exclusive bound: `prefix`, or the first key after it.
+/// An exclusive bound: `prefix` itself or, with `is_after`, the next greater key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
     prefix: &'a [u8],
@@ -230,14 +224,14 @@ impl<'a> Ranges<'a> {
         if !end.is_above(start) {
             return;
         }
-        // The one range that begins below and may reach in.
+        // Of the ranges that start earlier, only the last can overlap the new one.
         let below = self.ends.range(..start).next_back();
         if let Some((&other_start, &other_end)) = below
             && other_end.is_above(start)
         {
             start = other_start;
         }
-        // Ranges that begin inside are swallowed.
+        // Absorb the ranges that start inside the new one.
         while let Some((&other_start, &other_end)) = self.ends.range(start..).next() {
             if !end.is_above(other_start) {
                 break;

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: shapes that pass and shapes that are refused.
+//! Tests of [`super`] with valid and invalid requests.
 
 use super::*;
 use crate::proto::etcdserverpb::Compare;
@@ -122,7 +122,7 @@ fn duplicate_keys() {
     }
 }
 
-/// TXN-23: what only looks like a duplicate, and what etcd does not see.
+/// Apparent duplicates that are allowed, and real ones that etcd misses (TXN-23).
 #[test]
 fn duplicates_between_siblings() {
     let put = || put_op("abc");
@@ -146,7 +146,7 @@ fn duplicates_between_siblings() {
     assert_eq!(check(deep, vec![]), Err(status::DUPLICATE_KEY));
 }
 
-/// TXN-24.
+/// Covers TXN-24.
 #[test]
 fn an_open_delete_never_counts() {
     assert_eq!(
@@ -195,7 +195,7 @@ fn ranges_of_deletes_join() {
     }
 }
 
-/// The union of ranges against its definition, on all small cases.
+/// Compares the union of ranges with a brute-force check on all small cases.
 #[test]
 fn unions_hold_what_their_parts_hold() {
     let keys = ["a", "b", "b\0", "c", "d"].map(Bytes::from);
@@ -225,7 +225,7 @@ fn unions_hold_what_their_parts_hold() {
     }
 }
 
-/// TXN-20, TXN-21.
+/// Covers TXN-20 and TXN-21.
 #[test]
 fn the_budget_of_operations() {
     let too_many = Err(status::TOO_MANY_OPS);
@@ -253,7 +253,7 @@ fn the_budget_of_operations() {
     assert_eq!(with_nested(100, 29), too_many);
 }
 
-/// TXN-28 as far as the log can hold it.
+/// Covers TXN-28, up to the depth that can be decoded from the log.
 #[test]
 fn nesting_ends_before_the_decoder_gives_up() {
     let nested = |depth: usize| {
@@ -282,7 +282,7 @@ fn nesting_ends_before_the_decoder_gives_up() {
     assert_eq!(Command::decode(entry.as_slice()), Ok(command));
 }
 
-/// TXN-7, TXN-25, TXN-26, TXN-27.
+/// Covers TXN-7, TXN-25, TXN-26 and TXN-27.
 #[test]
 fn operations_are_checked_at_every_depth() {
     let put_without_key = || put_op("");
@@ -307,7 +307,7 @@ fn operations_are_checked_at_every_depth() {
         assert_eq!(check(vec![], vec![nested]), Err(refusal));
     }
 
-    // Compares come before operations, operations before duplicates.
+    // Compares are checked first, then operations, then duplicates.
     let request = TxnRequest {
         compare: compares(["k", ""]),
         success: vec![empty()],
@@ -318,7 +318,7 @@ fn operations_are_checked_at_every_depth() {
     assert_eq!(check(twice_and_empty, vec![]), Err(status::KEY_NOT_FOUND));
 }
 
-/// PUT-1, PUT-2.
+/// Covers PUT-1 and PUT-2.
 #[test]
 fn puts() {
     let request = PutRequest {
@@ -343,7 +343,7 @@ fn puts() {
     assert_eq!(put(&lease), Err(status::LEASE_PROVIDED));
 }
 
-/// RNG-1, RNG-13.
+/// Covers RNG-1 and RNG-13.
 #[test]
 fn ranges_name_known_orders() {
     let with = |sort_order, sort_target| {
@@ -361,7 +361,7 @@ fn ranges_name_known_orders() {
     assert_eq!(range(&RangeRequest::default()), Err(status::EMPTY_KEY));
 }
 
-/// RST-3, RST-4.
+/// Covers RST-3 and RST-4.
 #[test]
 fn streams_neither_sort_nor_filter() {
     let base = || RangeRequest {

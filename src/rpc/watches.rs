@@ -1,11 +1,9 @@
-//! Watching on somebody's behalf: who may watch what, when a watch is created and
-//! for as long as it lasts.
+//! Authorizes watches, both at creation and while they run.
 //!
-//! Everything that watches passes here, the streams of clients and the services
-//! that wait for keys themselves (Lock, Election). A watch needs what a range over
-//! the same keys would (AUT-29), an open end included (etcd's GHSA-xg4h-6gfc-h4m8),
-//! and gets no new events once that is taken away ([`end_denied`]). Events that were
-//! queued before still arrive.
+//! All watches go through here, including the internal ones of Lock and Election. A watch needs the
+//! same permission as a range over its keys (AUT-29), also if the range is open-ended (etcd's
+//! GHSA-xg4h-6gfc-h4m8). Once the permission is revoked, the watch gets no new events
+//! ([`end_denied`]). Events that are already queued still arrive.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,8 +20,8 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
 use crate::watch::{Body, CreateRequest, End, Filters, Hub, Responses, StreamHandle};
 
-/// A watch waits so many ticks for a lost permission to return: long enough for a
-/// script to replace a role.
+/// A watch waits this many ticks for a lost permission to return. That is long enough for a script
+/// to replace a role.
 const GRACE_TICKS: u32 = 3;
 const GRACE_TICK: Duration = Duration::from_secs(1);
 
@@ -33,7 +31,7 @@ const LOGIN_REQUIRED: Refusal = Refusal {
     text: "stele: authentication was enabled; log in and watch again",
 };
 
-/// The hub, for those who may.
+/// Access to the hub with permission checks.
 #[derive(Clone)]
 pub(super) struct Watches {
     pub(super) hub: Arc<Hub>,
@@ -41,13 +39,12 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// Watches one range, without a stream of requests: for the services that
-    /// stand on this one.
+    /// Watches a single range. Used by Lock and Election.
     pub(super) async fn watch_range(&self, call: Call<WatchCreateRequest>) -> RangeWatch {
         let Call { caller, message } = call;
         let (handle, responses) = self.hub.open_stream();
         let watching = self.begin(handle, caller);
-        // Whatever comes of it comes as a response.
+        // An error also arrives as a response, where `next` reports it.
         let _ = watching.create(message).await;
         RangeWatch {
             _watching: watching,
@@ -55,7 +52,7 @@ impl Watches {
         }
     }
 
-    /// `handle` is the requesting side of a stream of the hub's.
+    /// Binds the request side of a hub stream to its caller.
     pub(super) fn begin(&self, handle: StreamHandle, caller: Caller) -> Watching {
         Watching {
             handle,
@@ -75,8 +72,8 @@ pub(super) struct Watching {
 }
 
 impl Watching {
-    /// Creates a watcher if the caller may read what it wants to watch. Always
-    /// answered on the stream, a refusal included.
+    /// Creates a watcher if the caller may read the range. Success and failure are both reported on
+    /// the stream.
     pub(super) async fn create(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
         let outcome = self.create_if_permitted(request).await;
         if let Err(refusal) = outcome {
@@ -87,7 +84,7 @@ impl Watching {
 
     async fn create_if_permitted(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
         let mut request = create_request(request);
-        // What is wrong in itself is refused first, as in etcd.
+        // As in etcd, a negative start revision is reported before a missing permission.
         if request.start_revision < 0 {
             self.handle.create(request);
             return Ok(());
@@ -103,7 +100,7 @@ impl Watching {
         let certified = || self.caller.common_name().map(Arc::from);
         request.owner = principal.user().or_else(certified);
         self.handle.create(request);
-        // Was it taken away before the watcher was there to be ended?
+        // The permission may have been revoked between the check and the watcher's creation.
         if self.authorizer.has_changed_since(&principal) {
             // Loaded under the hub's lock: older permissions could resume a watcher
             // that the apply thread has just suspended.
@@ -115,14 +112,14 @@ impl Watching {
     }
 }
 
-/// Why a watch is over, as etcd has it: the text of a status in Go.
+/// Formats the cancel reason as etcd does, like a gRPC error in Go.
 fn reason(refusal: Refusal) -> Arc<str> {
     let code = status::code_name(refusal.code);
     format!("rpc error: code = {code} desc = {}", refusal.text).into()
 }
 
-/// Stops the events of watches that these permissions forbid. Such a watch is cancelled
-/// some seconds later, unless another call permits it again. For the apply thread.
+/// Suspends the watches that these permissions forbid. They are cancelled a few seconds later
+/// unless the permission returns. Called by the apply thread.
 pub fn end_denied(hub: &Hub, permissions: &Permissions) {
     hub.review(&|user, key, range_end| may_watch(permissions, user, key, range_end));
 }
@@ -164,12 +161,11 @@ impl RangeWatch {
     /// The next events, of whole revisions, and the last of these revisions.
     ///
     /// # Errors
-    /// The watch is over: the caller may not read the range, its history is gone,
-    /// or the server stops.
+    /// Fails if the caller may not read the range, the history is compacted, or the server stops.
     pub(super) async fn next(&mut self) -> Result<(i64, Vec<Event>), Status> {
         loop {
             let response = self.responses.recv().await.map_err(|end| match end {
-                // No client resumes a call that waits for a lock or an election.
+                // Clients resume watches, but not Lock or Campaign calls.
                 End::LoginRequired => status::PERMISSION_DENIED.into(),
                 end => end_status(end),
             })?;
@@ -208,7 +204,7 @@ fn create_request(request: WatchCreateRequest) -> CreateRequest {
     }
 }
 
-/// Clients look for another member on these, and resume their watches there.
+/// On these errors, clients reconnect and resume their watches.
 pub(super) fn end_status(end: End) -> Status {
     match end {
         End::Stopped => status::STOPPED.into(),
