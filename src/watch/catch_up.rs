@@ -1,20 +1,17 @@
-//! The thread that brings watchers that are behind up to the present.
+//! The catch-up thread, which delivers past events to watchers that are behind.
 //!
-//! It works in turns. A turn claims the queued watchers whose next revisions
-//! lie near each other, reads history once for all of them (from the ring, or
-//! from the store below it), collects each one's events, and queues them as
-//! responses of whole revisions (WAT-25). At its end all of them stand at the
-//! same revision, so groups merge on their way up: ten thousand watchers that
-//! resume at different revisions after a restart cost a few reads of history,
-//! not ten thousand.
+//! It works in *turns*. A turn claims a group of queued watchers whose next revisions are close
+//! together. It reads history once for the group, from the ring or else the store, and queues each
+//! watcher's events in responses of whole revisions (WAT-25). Afterwards the watchers are at the
+//! same revision, so groups merge as they advance. Ten thousand watchers that resume at different
+//! revisions after a restart need only a few passes over the history.
 //!
-//! Turns alternate between the watchers that are nearly there and a sweep from
-//! the oldest upwards, so that a watch from long ago does not delay one from a
-//! moment ago, nor the other way round.
+//! Turns alternate between the watchers that are nearly synced and a sweep that starts at the
+//! oldest watcher, so neither kind starves the other.
 //!
-//! A watcher joins under the hub's lock, when nothing published is missing.
-//! Since a busy writer would move the goal during each turn, the last few
-//! revisions are taken from the ring under that same lock.
+//! A watcher becomes synced under the hub's lock, once it has every published revision. With a busy
+//! writer it would never get there, so the last few revisions are read from the ring under that
+//! same lock.
 
 use bytes::Bytes;
 
@@ -26,32 +23,32 @@ use super::watcher::{Body, Claim, Response};
 use crate::metrics;
 use crate::mvcc::{Event, EventsRequest, ReadError, RevisionEvents};
 
-/// Revisions and bytes read at a time, with no lock held.
+/// Limits of one page of history, which is read without a lock.
 const PAGE_REVISIONS: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Revisions and bytes read in one turn, a few tens of milliseconds: how long
-/// others may have to wait, and how much a turn keeps in memory.
+/// Limits of one turn, which takes some tens of milliseconds. They bound the turn's memory and the
+/// wait of other watchers.
 const TURN_REVISIONS: i64 = 16_000;
 const TURN_BYTES: usize = 16 << 20;
 
-/// Watchers in one turn; more of them take another turn over the same history.
+/// Limit on watchers in one turn. Further watchers need another turn over the same history.
 const TURN_WATCHERS: usize = 8192;
 
-/// Revisions of one response, as in etcd, and its bytes: clients that keep
-/// gRPC's usual limit of 4 MB on messages must be able to take it.
+/// Limits of one response. The number of revisions is etcd's. The size stays well below 4 MB, the
+/// default message limit of gRPC clients.
 const RESPONSE_REVISIONS: usize = 1000;
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// Responses below this are copied out of the page that they were read in: else one
-/// event could keep a whole page in memory while it waits in a queue.
+/// The events of smaller responses are copied out of their page. Otherwise one queued event could
+/// keep a whole page in memory.
 const COPIED_BELOW_BYTES: usize = PAGE_BYTES / 4;
 
 /// Revisions and events that may be routed under the hub's lock, about 0.1 ms.
 const JOIN_REVISIONS: i64 = 32;
 const JOIN_EVENTS: usize = 512;
 
-/// The body of the thread: turns until the hub is dropped.
+/// Runs turns until the hub is dropped.
 pub(super) fn run(shared: &Shared) {
     let mut sweep = Sweep::default();
     while wait_for_work(shared) {
@@ -59,7 +56,7 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Sleeps until a watcher is queued. False when the thread is to end.
+/// Sleeps until a watcher is queued. Returns false if the thread must stop.
 fn wait_for_work(shared: &Shared) -> bool {
     let mut state = shared.state.lock();
     loop {
@@ -73,19 +70,19 @@ fn wait_for_work(shared: &Shared) -> bool {
     }
 }
 
-/// Chooses who is next.
+/// Chooses the watchers for each turn.
 #[derive(Default)]
 pub struct Sweep {
     turns: u64,
-    /// Where the sweep from the oldest upwards goes on.
+    /// The revision at which the sweep continues.
     position: i64,
-    /// Where it starts over. Fixed for each round: slow readers that follow the writer
-    /// would otherwise keep it from ever returning to the oldest watcher.
+    /// At this revision the sweep returns to the oldest watcher. It is fixed for each pass, or slow
+    /// readers that trail the writer would keep the pass from ending.
     end: i64,
 }
 
 impl Sweep {
-    /// One turn. False when nobody was queued.
+    /// Runs one turn. Returns false if no watcher was queued.
     pub(super) fn turn(&mut self, shared: &Shared) -> bool {
         let Some(group) = self.claim(shared) else {
             return false;
@@ -132,20 +129,19 @@ impl Sweep {
 /// The watchers of one turn.
 struct Group {
     members: Vec<Member>,
-    /// From key to positions in `members`.
+    /// Maps keys to indexes into `members`.
     ranges: Ranges,
-    /// Everything below this revision was read.
+    /// The next revision to read.
     reached: i64,
-    /// Some member wants previous values.
+    /// Whether any watcher in the group wants previous values.
     needs_prev: bool,
-    /// Members that got an event of the revision at hand; kept to save an
-    /// allocation for each revision.
+    /// The members that got an event of the current revision. Reused to avoid allocations.
     touched: Vec<u32>,
 }
 
 /// One watcher of a turn, and the response that is being collected for it.
 struct Member {
-    /// `next` is where the watcher stands with all that was queued for it.
+    /// `claim.next` advances with each response that is queued.
     claim: Claim,
     events: Vec<Bytes>,
     bytes: usize,
@@ -189,8 +185,7 @@ impl Group {
         });
     }
 
-    /// Reads for the group until the present or the limits of a turn, and lets
-    /// go of all its watchers.
+    /// Reads history up to the published revision or the turn's limits, then releases the watchers.
     fn read(mut self, shared: &Shared) {
         let stop_at = self.reached.saturating_add(TURN_REVISIONS);
         let mut budget = TURN_BYTES;
@@ -202,7 +197,7 @@ impl Group {
             }
             match self.read_page(shared, compacted) {
                 Ok(Step::More { bytes }) => budget = budget.saturating_sub(bytes),
-                // Compacted between the two calls: the next turn sees it.
+                // A compaction happened after the check above. The next turn handles it.
                 Ok(Step::End) | Err(ReadError::Compacted | ReadError::FutureRevision) => break,
                 Err(ReadError::Storage(error)) => {
                     tracing::error!(%error, revision = self.reached, "failed to read history for watchers; their streams end");
@@ -217,9 +212,8 @@ impl Group {
         self.settle(shared);
     }
 
-    /// Reads one page and routes it. A watcher starting at the compacted
-    /// revision itself still gets that one's events, but their previous values
-    /// lie below it and count as gone (WAT-19, WAT-30).
+    /// Reads one page and routes its events. Events at the compacted revision itself are delivered,
+    /// but without previous values, which are older (WAT-19, WAT-30).
     fn read_page(&mut self, shared: &Shared, compacted: i64) -> Result<Step, ReadError> {
         let before = self.reached;
         let mut bytes = 0;
@@ -250,8 +244,8 @@ impl Group {
                     is_wanted
                 },
             })?;
-            // The store may be ahead of what is published. Progress is of what
-            // is published, and must not come after events of a later revision.
+            // The store may be ahead of the published revision. Stop at the latter, because
+            // progress reports it and must not follow events of a later revision.
             let known = page.revisions.iter();
             for revision in known.take_while(|revision| revision.revision <= published) {
                 bytes += self.route_and_flush(shared, revision, compacted);
@@ -266,8 +260,7 @@ impl Group {
         })
     }
 
-    /// Routes a revision and queues the responses that it has made large
-    /// enough. Returns the revision's bytes.
+    /// Routes a revision and queues the responses that are then full. Returns the revision's size.
     fn route_and_flush(
         &mut self,
         shared: &Shared,
@@ -289,8 +282,8 @@ impl Group {
             .sum()
     }
 
-    /// Adds the events of a revision to the responses of the members that want
-    /// them, and leaves the positions of those in `touched`.
+    /// Adds each event of a revision to the responses of the matching members, and lists those
+    /// members in `touched`.
     fn route(&mut self, revision: &RevisionEvents, compacted: i64) {
         let has_prev = revision.revision > compacted;
         let Group {
@@ -309,7 +302,7 @@ impl Group {
         }
     }
 
-    /// Cancels the watchers whose history is gone (WAT-34, WAT-35).
+    /// Cancels the watchers whose next revision has been compacted (WAT-34, WAT-35).
     fn drop_compacted(&mut self, shared: &Shared, compacted: i64) {
         let reached = self.reached;
         let is_dropped = |member: &&mut Member| member.claim.next.max(reached) < compacted;
@@ -324,8 +317,8 @@ impl Group {
         }
     }
 
-    /// Queues what was collected and lets go of the watchers: they join, or
-    /// wait for another turn.
+    /// Queues the collected events and ends the claims. Each watcher becomes synced or waits for
+    /// another turn.
     fn settle(&mut self, shared: &Shared) {
         for from in (0..self.members.len()).step_by(WATCHERS_PER_LOCK) {
             let to = self.members.len().min(from + WATCHERS_PER_LOCK);
@@ -342,7 +335,7 @@ impl Group {
         }
     }
 
-    /// Routes what was published since, under the lock, if it is little.
+    /// Routes the remaining published revisions under the hub's lock, if they are few and small.
     fn take_the_last(&mut self, shared: &Shared, state: &State) {
         if state.published - self.reached >= JOIN_REVISIONS {
             return;
@@ -369,7 +362,7 @@ impl Group {
         }
     }
 
-    /// What these watchers need cannot be read: their clients must come again.
+    /// Ends the watchers' streams after a read error, so that their clients reconnect.
     fn end_streams(&mut self, shared: &Shared) {
         let mut state = shared.state.lock();
         for member in &self.members {
@@ -404,16 +397,16 @@ impl Member {
         true
     }
 
-    /// Lets go of the pages that few events were read from. Before the hub's lock is
-    /// taken, since it may be a lot to copy.
+    /// Copies a small response's events, so that their pages can be freed. Call this before taking
+    /// the hub's lock, because copying takes time.
     fn copy_out(&mut self) {
         if !self.events.is_empty() && self.bytes < COPIED_BELOW_BYTES {
             self.events = copied_out(&self.events);
         }
     }
 
-    /// Queues the collected events as one response. If there is no room they
-    /// are let go, and read again when there is.
+    /// Queues the collected events as one response. If the queue is full, drops them and parks the
+    /// watcher; they are read again later.
     fn flush(&mut self, state: &mut State, current: i64) {
         if self.events.is_empty() {
             return;
@@ -437,7 +430,7 @@ impl Member {
         if watcher.outbox.offer_or_park(response) {
             watcher.has_had_events = true;
             self.claim.next = self.last + 1;
-            // A suspension may end the claim at any time.
+            // Store the position now, because a suspension may end the claim at any time.
             watcher.next = self.claim.next;
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(count);
         } else {
@@ -446,7 +439,7 @@ impl Member {
         }
     }
 
-    /// Tells the client that the history is gone, and forgets the watcher.
+    /// Sends a `Compacted` response and removes the watcher.
     fn drop_compacted(&mut self, state: &mut State, compact_revision: i64, reached: i64) {
         if !self.is_active {
             return;
@@ -468,7 +461,7 @@ impl Member {
     }
 }
 
-/// The same events in an allocation of their own.
+/// Copies the events into one new allocation.
 fn copied_out(events: &[Bytes]) -> Vec<Bytes> {
     let mut all = Bytes::from(events.concat());
     let events = events.iter();

@@ -1,25 +1,24 @@
-//! What the hub needs of the store, and nothing more.
+//! The hub's interface to the store.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use crate::mvcc::{EventsPage, EventsRequest, ReadError, Store};
 
-/// The revisions of a store, as the hub reads them. The store implements it;
-/// tests put a scripted one in its place.
+/// Read access to a store's revisions. Tests use a scripted implementation.
 pub trait History: Send + Sync + 'static {
     /// The last committed revision. May be ahead of the published one. Called
     /// under the hub's lock: must not block.
     fn revision(&self) -> i64;
 
-    /// The last compacted revision, below every revision when there is none.
-    /// Called under the hub's lock: must not block.
+    /// The compacted revision, or a value below every revision if there was no compaction. Called
+    /// under the hub's lock: must not block.
     fn compacted_revision(&self) -> i64;
 
-    /// Whole revisions, up to about the limits.
+    /// Reads whole revisions, so the result may exceed the requested limits.
     fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError>;
 
-    /// Where the hub counts the watchers that want previous values.
+    /// A counter, kept up to date by the hub, of the watchers that want previous values.
     fn previous_wanted(&self) -> Arc<AtomicUsize>;
 }
 

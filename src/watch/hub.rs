@@ -1,11 +1,10 @@
-//! The hub: who watches what, and the hand-over of changes to them.
+//! The hub registers watchers and delivers events to them.
 //!
-//! [`Hub::publish`] runs on the apply thread. It takes one short lock per
-//! revision, does work for the watchers of the changed keys only, and never
-//! waits for a client: a stream whose queue is full has its watcher marked
-//! behind, and the catch-up thread (`catch_up.rs`) brings it back later. The
-//! lock is never held during I/O, and is taken before a stream's own lock,
-//! never after it.
+//! [`Hub::publish`] runs on the apply thread. It takes the lock briefly for each revision, visits
+//! only the watchers of the changed keys, and never waits for a client. If a stream's queue is
+//! full, the watcher falls behind and `catch_up.rs` serves it later.
+//!
+//! The hub's lock is never held during I/O. Lock order: first the hub, then a stream's queue.
 
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -21,12 +20,10 @@ use super::state::State;
 use super::watcher::{Body, CreateRequest, NO_WATCHER, Response};
 use crate::mvcc::RevisionEvents;
 
-/// Watchers that are visited before the hub's lock is let go of for others, in
-/// work over many of them: about 0.1 ms.
+/// Bulk operations release the hub's lock after this many watchers, or about 0.1 ms.
 pub(super) const WATCHERS_PER_LOCK: usize = 512;
 
-/// Whether somebody may watch a key or range, as a request names it; if not, the
-/// reason for the client.
+/// Decides whether a user may watch the given key and range end. The error is sent to the client.
 pub type MayWatch<'a> = dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), Arc<str>> + 'a;
 
 /// The limits of the hub's memory.
@@ -34,18 +31,18 @@ pub type MayWatch<'a> = dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), Arc<str
 pub struct Settings {
     /// Responses that may wait in one stream's queue.
     pub queue_responses: usize,
-    /// Bytes of responses that may wait there.
+    /// Limit on the total size of those responses.
     pub queue_bytes: usize,
     /// Recent revisions kept for watchers that are a little behind.
     pub ring_revisions: usize,
-    /// Bytes of the same.
+    /// Limit on the total size of those revisions.
     pub ring_bytes: usize,
 }
 
 impl Default for Settings {
-    /// The queue bridges some 50 ms at full write rate, beyond which a reader
-    /// is better served by larger responses. The ring holds several queues, so
-    /// that such a reader does not touch the store.
+    /// A queue holds about 50 ms of writes at full rate. A reader that lags further is better
+    /// served by the larger responses of the catch-up thread. The ring is several times as large,
+    /// so such a reader needs no reads from the store.
     fn default() -> Settings {
         Settings {
             queue_responses: 1024,
@@ -62,20 +59,20 @@ pub struct Hub {
     catch_up: Option<JoinHandle<()>>,
 }
 
-/// What the hub, its streams and the catch-up thread share.
+/// State shared by the hub, its streams and the catch-up thread.
 pub(super) struct Shared {
     pub(super) history: Box<dyn History>,
     pub(super) settings: Settings,
     pub(super) state: Mutex<State>,
-    /// Signalled when a watcher is queued for the catch-up thread, or it shall stop.
+    /// Wakes the catch-up thread when a watcher is queued or the thread must stop.
     pub(super) work: Condvar,
     pub(super) is_stopping: std::sync::atomic::AtomicBool,
-    /// The catch-up thread has ended though it was not to.
+    /// Cancelled if the catch-up thread exits unexpectedly.
     broken: CancellationToken,
 }
 
 impl Hub {
-    /// A hub over `history`, whose present revision counts as published.
+    /// Starts a hub. The current revision of `history` counts as published.
     pub fn new(history: impl History, settings: Settings) -> Arc<Hub> {
         let mut hub = Hub::without_thread(history, settings);
         let shared = Arc::clone(&hub.shared);
@@ -90,13 +87,13 @@ impl Hub {
         Arc::new(hub)
     }
 
-    /// For a simulation: [`Hub::catch_up`] does the thread's work.
+    /// Creates a hub without a thread. The simulation calls [`Hub::catch_up`] instead.
     #[doc(hidden)]
     pub fn stepped(history: impl History, settings: Settings) -> Hub {
         Hub::without_thread(history, settings)
     }
 
-    /// One turn for the watchers that are behind; answers whether there was one.
+    /// Runs one catch-up turn. Returns false if no watcher was queued.
     #[doc(hidden)]
     pub fn catch_up(&self, sweep: &mut catch_up::Sweep) -> bool {
         let is_due = self.shared.state.lock().has_queued();
@@ -122,24 +119,22 @@ impl Hub {
         }
     }
 
-    /// Hands committed revisions to their watchers. The apply thread calls it
-    /// after each commit and before it answers the writers, in order, without
-    /// gaps.
+    /// Delivers committed revisions to their watchers. The apply thread calls this in revision
+    /// order, after each commit and before it replies to the writers.
     pub fn publish(&self, revisions: &[RevisionEvents]) {
         for revision in revisions {
             let mut state = self.shared.state.lock();
             state.publish(revision);
-            // A gap in what is published queues watchers, and so do previous
-            // values that were not read.
+            // A gap in the revisions, or a missing previous value, makes watchers fall behind.
             if state.has_queued() {
                 self.shared.work.notify_one();
             }
         }
     }
 
-    /// Suspends the watchers that `may_watch` refuses, and resumes those that it allows.
-    /// Called by the apply thread when permissions have changed, before the change
-    /// is answered: after that nothing new reaches who may not see it.
+    /// Suspends the watchers that `may_watch` refuses, and resumes those that it allows. The apply
+    /// thread calls this before it acknowledges a change of permissions, so later events reach only
+    /// authorized users.
     pub fn review(&self, may_watch: &MayWatch<'_>) {
         let mut from = Some(0);
         while let Some(slot) = from {
@@ -161,9 +156,8 @@ impl Hub {
         }
     }
 
-    /// The store's state was replaced by a later one, up to `revision`, without
-    /// its revisions having been published: whoever is owed some of them reads
-    /// them from the store (WAT-49). Called by the apply thread, in its turn.
+    /// Called by the apply thread after it has installed a snapshot at `revision`. The skipped
+    /// revisions were never published, so watchers read them from the store (WAT-49).
     pub fn replaced(&self, revision: i64) {
         let mut state = self.shared.state.lock();
         state.replaced(revision);
@@ -172,8 +166,7 @@ impl Hub {
         }
     }
 
-    /// Opens a stream: the one end takes the client's requests, the other
-    /// gives the responses.
+    /// Opens a stream. Returns a handle for the client's requests and a receiver for the responses.
     pub fn open_stream(&self) -> (StreamHandle, Responses) {
         let settings = &self.shared.settings;
         let outbox = Arc::new(Outbox::new(settings.queue_responses, settings.queue_bytes));
@@ -194,14 +187,13 @@ impl Hub {
         )
     }
 
-    /// Ends all streams with [`End::Stopped`], those opened later too: the
-    /// server stops.
+    /// Ends all current and future streams with [`End::Stopped`]. Called at shutdown.
     pub fn close(&self) {
         self.shared.state.lock().end_all(End::Stopped);
     }
 
-    /// Resolves when watchers that are behind will never catch up, because of a
-    /// fault of this process. It should then be stopped.
+    /// Resolves if the catch-up thread dies. Watchers that are behind can then never catch up, so
+    /// the server should stop.
     pub async fn broken(&self) {
         self.shared.broken.cancelled().await;
     }
@@ -212,7 +204,7 @@ impl Hub {
     }
 }
 
-/// Tells when the catch-up thread ends, also by a panic.
+/// A guard that reports an unexpected exit of the catch-up thread, including a panic.
 struct NotedEnd<'a>(&'a Shared);
 
 impl Drop for NotedEnd<'_> {
@@ -257,8 +249,8 @@ impl Shared {
     }
 }
 
-/// The requesting end of a stream. Its methods answer through [`Responses`]
-/// and do nothing once that is gone.
+/// The request side of a stream. Its methods respond through [`Responses`], and do nothing once
+/// that is dropped.
 pub struct StreamHandle {
     shared: Weak<Shared>,
     stream: u64,
@@ -266,7 +258,7 @@ pub struct StreamHandle {
 }
 
 impl StreamHandle {
-    /// Creates a watcher; always answered, by `Created` or `Refused`.
+    /// Creates a watcher and responds with `Created` or `Refused`.
     pub fn create(&self, request: CreateRequest) {
         let Some(shared) = self.shared.upgrade() else {
             return;
@@ -279,7 +271,7 @@ impl StreamHandle {
         }
     }
 
-    /// Answers a request for a watcher that its owner may not have.
+    /// Responds with `Denied` to a create request that is not authorized.
     pub fn refuse(&self, reason: Arc<str>) {
         let Some(shared) = self.shared.upgrade() else {
             return;
@@ -292,7 +284,7 @@ impl StreamHandle {
         });
     }
 
-    /// Cancels a watcher; answered by `Canceled` if there is such a watcher.
+    /// Cancels a watcher and responds with `Canceled`. Ignores an unknown id.
     pub fn cancel(&self, watch_id: i64) {
         let Some(shared) = self.shared.upgrade() else {
             return;
@@ -301,7 +293,7 @@ impl StreamHandle {
         state.cancel(self.stream, watch_id, shared.history.revision());
     }
 
-    /// Asks for progress of all watchers; answered if all of them are synced.
+    /// Requests progress for the whole stream. Responds only if all its watchers are synced.
     pub fn progress(&self) {
         let Some(shared) = self.shared.upgrade() else {
             return;
@@ -309,7 +301,7 @@ impl StreamHandle {
         shared.state.lock().progress(self.stream);
     }
 
-    /// The stream's interval for regular progress has passed.
+    /// Sends periodic progress notifications. Call it once per progress interval.
     pub fn tick(&self) {
         let Some(shared) = self.shared.upgrade() else {
             return;
@@ -320,9 +312,9 @@ impl StreamHandle {
         }
     }
 
-    /// Ready when the answer to another request has room. Whoever reads the
-    /// client's requests waits for this before each, which bounds what a client
-    /// that does not read its answers can pile up. One task at a time.
+    /// Ready when the queue can take the response to another request. Wait for this before reading
+    /// each request, or a client that never reads could queue unlimited responses. Only one task
+    /// may wait at a time.
     pub fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         self.outbox.poll_room(context)
     }

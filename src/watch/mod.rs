@@ -1,4 +1,4 @@
-//! Watchers: who wants to hear of which keys, and the delivery of changes.
+//! Watchers, and the delivery of events to them.
 //!
 //! ```text
 //!  apply thread                          one stream (gRPC)
@@ -12,16 +12,17 @@
 //!  [catch-up thread] <--- ring, or the store's log below it
 //! ```
 //!
-//! A watcher is either synced, and gets every revision the moment it is
-//! published, or behind, and is brought up from the ring or the store by a
-//! thread of its own. What is promised, whatever the phases a watcher goes
-//! through: events in order of (revision, position), none missing, none twice,
-//! those of one revision in one response; progress at revision r only after
-//! every event up to r. A stream costs memory bounded by its queue. The
-//! writer never waits for a reader, and readers do not wait for each other.
+//! A *synced* watcher gets each revision as soon as it is published. A watcher that is *behind* is
+//! served by the catch-up thread, from the ring or the store. In both states:
 //!
-//! Left to others: encoding (events arrive as encoded bytes, shared by all who
-//! get them), response headers, fragments and timers (`rpc::watch`).
+//! - Events arrive in order, without gaps or duplicates.
+//! - A revision is never split across responses.
+//! - Progress at revision r is sent only after every event up to r.
+//! - A stream's memory is bounded by its queue.
+//! - The writer never waits for a reader, and readers do not wait for each other.
+//!
+//! Events arrive here already encoded, and all watchers share the bytes. `rpc::watch` handles
+//! response headers, fragments and timers.
 
 mod catch_up;
 mod history;

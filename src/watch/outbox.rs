@@ -1,14 +1,12 @@
 //! The queue between the hub and one stream's sender.
 //!
-//! Two kinds of responses go through one queue, so that their order is the
-//! order of what happened. Answers to the client's own requests are always
-//! taken: their number is bounded by not reading further requests
-//! ([`Outbox::poll_room`]). Events and progress are only taken while there is
-//! room in entries and bytes; a watcher that is refused falls behind and asks
-//! to be told of room.
+//! Two kinds of responses share the queue, which keeps them in order. *Control* responses answer
+//! the client's requests. They are always accepted, and are bounded by not reading further requests
+//! ([`Outbox::poll_room`]). Events and progress are accepted only while the queue is below its
+//! count and size limits. A watcher whose events do not fit is *parked* until there is room.
 //!
-//! The queue exceeds its limit of bytes by at most one response, which may be
-//! as large as a revision is: a revision is never cut (WAT-22).
+//! The queue can exceed its size limit by one response. That response may be large, because a
+//! revision is never split (WAT-22).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -20,14 +18,14 @@ use super::hub::Shared;
 use super::watcher::Response;
 use crate::metrics;
 
-/// Answers to requests that may wait before requests are no longer read. A
-/// client that sends requests without reading answers gains nothing by more.
+/// With this many control responses queued, no further requests are read. A higher limit would not
+/// help a client that is not reading.
 const CONTROL_LIMIT: usize = 128;
 
 /// Why a stream has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The server stops.
+    /// The server is shutting down.
     Stopped,
     /// The history that a watcher needs could not be read.
     HistoryFailed,
@@ -44,18 +42,18 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct Queue {
     responses: VecDeque<Entry>,
-    /// How many of `responses` are answers to requests.
+    /// Number of control responses in `responses`.
     control: usize,
-    /// Bytes of the responses that are not.
+    /// Total size of the other responses.
     bytes: usize,
-    /// The task that sends responses, while it waits for one.
+    /// Wakes the sending task when a response is queued.
     sender: Option<Waker>,
-    /// The task that reads requests, while it waits for room for the answer.
+    /// Wakes the task that reads requests when a control response is removed.
     reader: Option<Waker>,
-    /// A watcher was refused and waits for room.
+    /// At least one watcher is parked.
     has_parked: bool,
     end: Option<End>,
-    /// Nobody will take responses any more.
+    /// The receiver has been dropped.
     is_abandoned: bool,
 }
 
@@ -117,7 +115,7 @@ impl Queue {
             .for_each(Waker::wake);
     }
 
-    /// Events and progress that wait.
+    /// Number of queued event and progress responses.
     fn bounded(&self) -> usize {
         self.responses.len() - self.control
     }
@@ -132,12 +130,12 @@ impl Outbox {
         }
     }
 
-    /// Queues the answer to a request.
+    /// Queues a control response, regardless of the limits.
     pub(super) fn push_control(&self, response: Response) {
         self.queue.lock().push(response, true);
     }
 
-    /// Queues progress if there is room. Clients ask again (WAT-41).
+    /// Queues a progress response, or drops it if the queue is full. Clients retry (WAT-41).
     pub(super) fn offer(&self, response: Response) {
         let mut queue = self.queue.lock();
         if self.has_room(&queue, 1) {
@@ -145,9 +143,9 @@ impl Outbox {
         }
     }
 
-    /// Queues what `response` makes if there is room. If there is none, the
-    /// caller must park the watcher (before it lets go of the hub's lock, which
-    /// the message that there is room again has to take).
+    /// Builds and queues a response if there is room. Otherwise returns false, and the caller must
+    /// park the watcher before it releases the hub's lock. Unparking takes that lock, so the wakeup
+    /// cannot be lost.
     #[must_use]
     pub(super) fn offer_or_park(&self, response: impl FnOnce() -> Response) -> bool {
         let mut queue = self.queue.lock();
@@ -160,21 +158,21 @@ impl Outbox {
         }
     }
 
-    /// Ends the stream; what waits is dropped.
+    /// Ends the stream and drops the queued responses.
     pub(super) fn end(&self, end: End) {
         let mut queue = self.queue.lock();
         queue.end.get_or_insert(end);
         queue.clear();
     }
 
-    /// The receiving side is gone.
+    /// Called when the receiver is dropped.
     fn abandon(&self) {
         let mut queue = self.queue.lock();
         queue.is_abandoned = true;
         queue.clear();
     }
 
-    /// Ready when the answer to another request would have room.
+    /// Ready when there is room for another control response.
     pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut queue = self.queue.lock();
         if queue.control < CONTROL_LIMIT {
@@ -184,7 +182,7 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// The next response, and whether the parked watchers are to be told of room.
+    /// Returns the next response, and whether to unpark the stream's watchers.
     fn poll_pop(&self, context: &mut Context<'_>) -> Poll<Result<(Response, bool), End>> {
         let mut queue = self.queue.lock();
         if let Some(end) = queue.end {
@@ -194,7 +192,7 @@ impl Outbox {
             queue.sender = Some(context.waker().clone());
             return Poll::Pending;
         };
-        // Half empty, so that a watcher is not called back for each single place.
+        // Wait until the queue is half empty, to avoid unparking for every single free entry.
         let unparks = queue.has_parked && self.has_room(&queue, 2);
         if unparks {
             queue.has_parked = false;
@@ -202,7 +200,7 @@ impl Outbox {
         Poll::Ready(Ok((response, unparks)))
     }
 
-    /// Is less than one `share`-th of the queue in use?
+    /// Whether the queue is less than `1 / share` full.
     fn has_room(&self, queue: &Queue, share: usize) -> bool {
         queue.bounded() < self.limit_responses.div_ceil(share)
             && queue.bytes < self.limit_bytes.div_ceil(share)
@@ -218,7 +216,7 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// The next response, or why there is none any more.
+    /// Returns the next response, or the reason why the stream has ended.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Response, End>> {
         let (response, unparks) = match self.outbox.poll_pop(context) {
             Poll::Ready(Ok(popped)) => popped,

@@ -1,10 +1,8 @@
-//! Which slots watch a key: the index behind every fan-out.
+//! The index that finds the watchers of a key. Watchers are identified by slot numbers.
 //!
-//! Most watchers watch either one key or one prefix, so there are two parts: a
-//! hash table for single keys (ten thousand watchers of ten thousand keys cost
-//! one probe per event) and [`Spans`] for intervals. The hub has one such
-//! index over all watchers, and the catch-up thread builds a small one for
-//! each group it reads history for.
+//! Most watchers watch one key or one prefix. Single keys go into a hash table, where an event
+//! costs one probe, and intervals go into [`Spans`]. The hub has an index of all watchers, and the
+//! catch-up thread builds a small one for each group.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -18,7 +16,7 @@ use crate::mvcc::{KeyRange, RangeEnd};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum WatchRange {
     Single(Bytes),
-    /// Keys from `start` to before `end`; `None` means all that follow.
+    /// The keys in `[start, end)`. `None` means no upper bound.
     Span {
         start: Bytes,
         end: Option<Bytes>,
@@ -26,8 +24,7 @@ pub(super) enum WatchRange {
 }
 
 impl WatchRange {
-    /// Reads the pair of a create request; an empty key stands for the key of
-    /// one zero byte (WAT-5, WAT-6).
+    /// Converts the range of a create request. An empty key means the key `\0` (WAT-5, WAT-6).
     pub(super) fn new(key: Bytes, range_end: Bytes) -> Result<WatchRange, CreateError> {
         let start = if key.is_empty() {
             Bytes::from_static(b"\0")
@@ -40,7 +37,7 @@ impl WatchRange {
         }
         let end = match range.end {
             RangeEnd::Single => return Ok(WatchRange::Single(start)),
-            // Keep one key where look-ups are cheapest.
+            // This range contains one key, and single keys are cheaper to look up.
             RangeEnd::Before(end) if is_successor(end, &start) => {
                 return Ok(WatchRange::Single(start));
             }
@@ -50,7 +47,7 @@ impl WatchRange {
         Ok(WatchRange::Span { start, end })
     }
 
-    /// A key and a range end that name this range.
+    /// Converts back to the `key` and `range_end` of a request.
     pub(super) fn request(&self) -> (&[u8], &[u8]) {
         match self {
             WatchRange::Single(key) => (key, b""),
@@ -59,12 +56,12 @@ impl WatchRange {
     }
 }
 
-/// Is there no key between the two?
+/// Whether `next` is the smallest key greater than `key`.
 fn is_successor(next: &[u8], key: &[u8]) -> bool {
     next.strip_prefix(key).is_some_and(|rest| rest == b"\0")
 }
 
-/// An index from key to the slots whose range holds it.
+/// Maps a key to the slots whose range contains it.
 #[derive(Default)]
 pub(super) struct Ranges {
     keys: HashMap<Bytes, BTreeSet<u32>>,
@@ -95,7 +92,7 @@ impl Ranges {
         }
     }
 
-    /// Calls `visit` once for each slot whose range holds `key`.
+    /// Calls `visit` once for each slot whose range contains `key`.
     pub(super) fn visit(&self, key: &[u8], mut visit: impl FnMut(u32)) {
         if let Some(slots) = self.keys.get(key) {
             slots.iter().for_each(|slot| visit(*slot));
@@ -125,7 +122,7 @@ mod tests {
         slots
     }
 
-    /// The rules again, without an index.
+    /// The reference implementation, without an index.
     fn holds(range: &WatchRange, key: &[u8]) -> bool {
         match range {
             WatchRange::Single(single) => *single == *key,
@@ -176,8 +173,7 @@ mod tests {
     }
 
     proptest! {
-        /// Random ranges over a small alphabet, added and removed, against
-        /// asking every one of them.
+        /// Adds and removes random ranges, and compares each lookup with a linear scan.
         #[test]
         fn agrees_with_brute_force(
             steps in prop::collection::vec(

@@ -1,9 +1,8 @@
-//! The last revisions, in memory.
+//! An in-memory buffer of the latest revisions.
 //!
-//! Most watchers that fall behind are behind by little: the ring lets them
-//! catch up without a read of the store, and lets the last few revisions be
-//! handed over under the hub's lock, where I/O would be out of place. It holds
-//! an unbroken run of revisions that ends with the published one, or nothing.
+//! Most watchers fall only slightly behind, and the ring lets them catch up without reading the
+//! store. It also supplies the last few revisions under the hub's lock, where I/O is not allowed.
+//! The ring is either empty or contains consecutive revisions up to the published one.
 
 use std::collections::VecDeque;
 use std::mem::size_of;
@@ -28,8 +27,8 @@ impl Ring {
         }
     }
 
-    /// Appends the next revision and forgets the oldest ones beyond the limits,
-    /// this one too when it alone is too large.
+    /// Appends a revision and evicts the oldest ones to stay within the limits. A revision that
+    /// exceeds the size limit by itself leaves the ring empty.
     pub(super) fn push(&mut self, revision: &RevisionEvents) {
         let is_next = self
             .revisions
@@ -53,9 +52,8 @@ impl Ring {
         self.bytes = 0;
     }
 
-    /// Up to `max_revisions` revisions from `from` on, as far as they have all
-    /// that is needed; `None` when the ring does not reach back that far or
-    /// lacks a previous value in the first.
+    /// Returns up to `max_revisions` revisions, starting at `from`. With `needs_prev`, stops before
+    /// a revision that lacks previous values. Returns `None` if it cannot supply `from` itself.
     pub(super) fn page(
         &self,
         from: i64,

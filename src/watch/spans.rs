@@ -1,4 +1,4 @@
-//! An index of key intervals that answers "which of them hold this key".
+//! An interval tree that finds all intervals containing a key.
 //!
 //! A treap ordered by (start, end); each node also knows which interval of its
 //! subtree reaches furthest, so a search skips every subtree that ends before
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-/// "No node".
+/// The null node index.
 const NIL: u32 = u32::MAX;
 
 struct Node {
@@ -68,8 +68,7 @@ impl Spans {
         self.root = self.insert_below(self.root, new);
     }
 
-    /// Takes `slot` out of the interval `[start, end)`; nothing happens when
-    /// it is not there.
+    /// Removes `slot` from the interval `[start, end)`, if present.
     pub(super) fn remove(&mut self, start: &Bytes, end: &Option<Bytes>, slot: u32) {
         let Some(at) = self.find(start, end) else {
             return;
@@ -86,7 +85,7 @@ impl Spans {
         self.free.push(at);
     }
 
-    /// Calls `visit` with the slots of every interval that holds `key`.
+    /// Calls `visit` with the slots of every interval that contains `key`.
     pub(super) fn visit(&self, key: &[u8], visit: &mut impl FnMut(u32)) {
         self.visit_below(self.root, key, visit);
     }
@@ -184,7 +183,7 @@ impl Spans {
         at
     }
 
-    /// Joins two subtrees, all of `left` before all of `right`.
+    /// Joins two subtrees. Every node of `left` must sort before every node of `right`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL || right == NIL {
             return if left == NIL { right } else { left };
@@ -202,7 +201,7 @@ impl Spans {
         }
     }
 
-    /// Recomputes `furthest` of a node whose children are right.
+    /// Recomputes a node's `furthest` from its children, which must be up to date.
     fn update(&mut self, at: u32) {
         let node = self.node(at);
         let mut furthest = at;
@@ -248,7 +247,7 @@ fn compare(one: (&Bytes, &Option<Bytes>), other: (&Bytes, &Option<Bytes>)) -> Or
         .then_with(|| compare_ends(one.1, other.1))
 }
 
-/// No end is the greatest of all ends.
+/// An open end (`None`) sorts last.
 fn compare_ends(one: &Option<Bytes>, other: &Option<Bytes>) -> Ordering {
     match (one, other) {
         (Some(one), Some(other)) => one.cmp(other),

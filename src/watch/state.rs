@@ -1,4 +1,4 @@
-//! Everything the hub knows, as it stands under the hub's lock.
+//! The hub's state, which the hub's lock protects.
 //!
 //! # A watcher's life
 //!
@@ -16,16 +16,13 @@
 //!
 //! # Invariants
 //!
-//! - A watcher that is synced has been queued every event it wants up to the
-//!   published revision. Progress may say so, and goes through the same queue.
-//! - A watcher that is behind has been queued every event it wants below its
-//!   `next`, and none from `next` on.
-//! - `next` of a behind watcher is at most the published revision. (`Reading`
-//!   ones may be overtaken meanwhile; they are settled against the revision
-//!   published then.)
-//! - The queue of a stream is only appended to under the hub's lock: hence
-//!   nothing follows the response that cancels a watcher, and nothing comes
-//!   before the one that creates it.
+//! - For a synced watcher, every matching event up to the published revision has been queued.
+//!   Progress goes through the same queue, so it may report that revision.
+//! - For a watcher that is behind, exactly the matching events below `next` have been queued.
+//! - `next` of a queued or parked watcher is at most the published revision. That revision may
+//!   advance while a watcher is `Reading`, so `settle` compares them again.
+//! - Responses are queued only under the hub's lock. So a watcher gets nothing before its `Created`
+//!   response or after its `Canceled` response.
 
 mod denials;
 
@@ -50,7 +47,7 @@ pub(super) struct State {
     /// The last revision that was handed to the synced watchers.
     pub(super) published: i64,
     pub(super) ring: Ring,
-    /// Every watcher, synced or behind, by slot.
+    /// Maps keys to the slots of all watchers, synced or behind.
     ranges: Ranges,
     watchers: Vec<Option<Watcher>>,
     free: Vec<u32>,
@@ -60,25 +57,25 @@ pub(super) struct State {
     suspended: BTreeMap<u32, denials::Suspension>,
     next_stream: u64,
     next_serial: u64,
-    /// Watchers that want previous values.
+    /// Number of watchers that want previous values.
     previous_wanted: Arc<AtomicUsize>,
-    /// Why no stream may be opened any more.
+    /// Once set, new streams end immediately with this reason.
     end: Option<End>,
-    /// Kept to save an allocation for each revision.
+    /// Scratch buffer for `publish`: pairs of slot and event index.
     matches: Vec<(u32, u32)>,
 }
 
 /// One stream's watchers.
 struct Stream {
     outbox: Arc<Outbox>,
-    /// The number that is tried next when the client leaves the choice to us.
+    /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     slots: BTreeMap<i64, u32>,
-    /// Those that asked for progress without asking each time.
+    /// The watchers that have `progress_notify` set.
     notified: BTreeMap<i64, u32>,
     parked: BTreeSet<u32>,
     behind: usize,
-    /// Those that progress says nothing to yet, by the revision they wait for.
+    /// Watchers that start at a future revision, ordered by it. They hold back progress responses.
     future: BTreeSet<(i64, u32)>,
 }
 
@@ -148,14 +145,14 @@ impl State {
         !is_empty
     }
 
-    /// Ends one stream with a reason. Its watchers go when its receiver does.
+    /// Ends one stream. Its watchers are removed when its receiver is dropped.
     pub(super) fn end_stream(&self, number: u64, end: End) {
         if let Some(stream) = self.streams.get(&number) {
             stream.outbox.end(end);
         }
     }
 
-    /// Ends all streams, now and from now on.
+    /// Ends all current and future streams.
     pub(super) fn end_all(&mut self, end: End) {
         self.end.get_or_insert(end);
         for stream in self.streams.values() {
@@ -165,10 +162,9 @@ impl State {
 
     // Requests
 
-    /// Creates a watcher and queues the answer. `current` is the store's
-    /// revision, read under the lock: "from now on" means after it, and the
-    /// created response says so (WAT-7). It may be ahead of the published
-    /// revision; what is published up to it then passes the watcher by.
+    /// Creates a watcher and queues the response. `current` is the store's revision, read under the
+    /// lock, and goes into the response's header. A watcher without a start revision gets only
+    /// events after `current`, even if `current` has not been published yet (WAT-7).
     pub(super) fn create(&mut self, number: u64, request: CreateRequest, current: i64) {
         let Some(stream) = self.streams.get(&number) else {
             return;
@@ -250,7 +246,7 @@ impl State {
         Ok(id)
     }
 
-    /// Cancels a watcher and queues the answer; none for an unknown id (WAT-15).
+    /// Cancels a watcher and queues the response. Ignores an unknown id (WAT-15).
     pub(super) fn cancel(&mut self, number: u64, id: i64, current: i64) {
         let Some(stream) = self.streams.get(&number) else {
             return;
@@ -267,8 +263,8 @@ impl State {
         });
     }
 
-    /// Answers a request for progress of the whole stream, or drops it
-    /// (WAT-39 to WAT-41).
+    /// Responds to a progress request if the stream has watchers and all are synced and have
+    /// reached their start revision. Otherwise drops the request (WAT-39 to WAT-41).
     pub(super) fn progress(&mut self, number: u64) {
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&number) else {
@@ -291,9 +287,8 @@ impl State {
         });
     }
 
-    /// Reports progress to the watchers that want it regularly and have had no
-    /// events since the last time, `max_watchers` of them from id `from` on.
-    /// Returns the id to go on with (WAT-37).
+    /// Sends progress to `progress_notify` watchers that had no events since the last tick
+    /// (WAT-37). Visits at most `max_watchers`, starting at id `from`, and returns the next id.
     pub(super) fn tick(&mut self, number: u64, from: i64, max_watchers: usize) -> Option<i64> {
         let stream = self.streams.get(&number)?;
         let mut rest = stream.notified.range(from..);
@@ -315,7 +310,7 @@ impl State {
         rest.next().map(|(id, _)| *id)
     }
 
-    /// Takes a watcher out of everything.
+    /// Removes a watcher from all indexes and frees its slot.
     fn remove(&mut self, slot: u32) {
         let Some(watcher) = self.watchers[slot as usize].take() else {
             return;
@@ -347,8 +342,7 @@ impl State {
 
     // Fan-out
 
-    /// Hands one revision to the synced watchers that want it. Costs nothing
-    /// for the others.
+    /// Delivers one revision to the matching synced watchers. Watchers of other keys cost nothing.
     pub(super) fn publish(&mut self, revision: &RevisionEvents) {
         if revision.revision > self.published + 1 {
             self.skip_to(revision.revision, |_| true);
@@ -379,13 +373,12 @@ impl State {
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(handed as u64);
         }
         matches.clear();
-        // One huge revision must not keep its memory for ever.
+        // Release the memory that a huge revision needed.
         matches.shrink_to(64 << 10);
         self.matches = matches;
     }
 
-    /// Hands the matched events of one revision to a watcher, in one response.
-    /// Returns how many.
+    /// Queues a revision's matching events for one watcher. Returns the number of events queued.
     fn deliver(&mut self, slot: u32, revision: &RevisionEvents, matches: &[(u32, u32)]) -> usize {
         let watcher = self.watchers[slot as usize]
             .as_mut()
@@ -395,7 +388,7 @@ impl State {
         }
         let lacks_prev = |(_, index): &(u32, u32)| revision.events[*index as usize].lacks_prev;
         if watcher.prev_kv && matches.iter().any(lacks_prev) {
-            // Nobody had wanted them when the change was made: the store has them.
+            // No watcher wanted previous values at the time of the write. Read them from the store.
             self.fall_behind(slot, revision.revision);
             return 0;
         }
@@ -438,9 +431,9 @@ impl State {
         }
     }
 
-    /// Revisions before `revision` were not handed over one by one (the store
-    /// was replaced by a snapshot, or one is too large). Watchers whose range
-    /// `is_affected` fall behind. The others stay synced, so no compaction cancels them.
+    /// Skips the unpublished revisions before `revision`. This happens after a snapshot was
+    /// installed, or when a revision is too large to publish. Watchers whose range `is_affected`
+    /// fall behind. The others stay synced, so a compaction cannot cancel them.
     fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
         for slot in 0..self.watchers.len() {
             let Some(watcher) = &self.watchers[slot] else {
@@ -454,11 +447,11 @@ impl State {
             }
         }
         self.published = revision - 1;
-        // It no longer ends with the published revision.
+        // The ring must end at the published revision or be empty.
         self.ring.clear();
     }
 
-    /// A synced watcher has to read everything from `next` on.
+    /// Queues a synced watcher for the catch-up thread, starting at revision `next`.
     fn fall_behind(&mut self, slot: u32, next: i64) {
         let watcher = self.watchers[slot as usize]
             .as_mut()
@@ -478,15 +471,14 @@ impl State {
         !self.queued.is_empty()
     }
 
-    /// The lowest next revision of a queued watcher, at or above `from` if any
-    /// is, else of all.
+    /// The lowest `next` of any queued watcher at or above `from`. If there is none, wraps around
+    /// to the lowest of all.
     pub(super) fn queued_from(&self, from: i64) -> Option<i64> {
         let above = self.queued.range((from, 0)..).next();
         above.or_else(|| self.queued.first()).map(|(next, _)| *next)
     }
 
-    /// Claims up to `max_watchers` queued watchers whose next revision is from
-    /// `from` to `to`, ascending.
+    /// Claims up to `max_watchers` queued watchers whose `next` is in `from..=to`, lowest first.
     pub(super) fn claim(&mut self, from: i64, to: i64, max_watchers: usize) -> Vec<Claim> {
         let entries: Vec<(i64, u32)> = self
             .queued
@@ -512,14 +504,13 @@ impl State {
         entries.into_iter().map(claim).collect()
     }
 
-    /// The watcher of a claim, unless it was cancelled meanwhile.
+    /// The claim's watcher, unless it has been cancelled or suspended.
     pub(super) fn claimed(&mut self, claim: &Claim) -> Option<&mut Watcher> {
         let watcher = self.watchers[claim.slot as usize].as_mut()?;
         (watcher.serial == claim.serial).then_some(watcher)
     }
 
-    /// Ends a claim because the queue is full: the watcher waits for room,
-    /// having been queued everything below `next`.
+    /// Ends a claim because the stream's queue is full. The watcher will resume at `next`.
     pub(super) fn park(&mut self, claim: &Claim, next: i64) {
         let Some(watcher) = self.claimed(claim) else {
             return;
@@ -533,8 +524,8 @@ impl State {
         }
     }
 
-    /// Ends a claim: the watcher has been queued everything below `next`, so it
-    /// is synced if the published revision lies below that.
+    /// Ends a claim after all events below `next` were queued. The watcher becomes synced if `next`
+    /// is past the published revision. Otherwise it waits for another turn.
     pub(super) fn settle(&mut self, claim: &Claim, next: i64) {
         let published = self.published;
         let Some(watcher) = self.claimed(claim) else {
@@ -555,16 +546,15 @@ impl State {
         }
     }
 
-    /// Ends a claim for good: the watcher's history is gone. The number is free
-    /// again at once, where etcd waits for the client's cancel (WAT-36).
+    /// Removes a watcher whose history has been compacted. Its id can be reused at once, whereas
+    /// etcd waits for the client to cancel it (WAT-36).
     pub(super) fn drop_claimed(&mut self, claim: &Claim) {
         if self.claimed(claim).is_some() {
             self.remove(claim.slot);
         }
     }
 
-    /// There is room again in a stream's queue. Returns whether that makes
-    /// work for the catch-up thread.
+    /// Queues a stream's parked watchers for the catch-up thread. Returns whether there were any.
     pub(super) fn unpark(&mut self, number: u64) -> bool {
         let Some(stream) = self.streams.get_mut(&number) else {
             return false;
@@ -580,7 +570,7 @@ impl State {
         !parked.is_empty()
     }
 
-    /// Watchers, watchers that are behind, streams: for tests.
+    /// Returns the numbers of all watchers, of watchers that are behind, and of streams.
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize, usize) {
         let watchers = || self.watchers.iter().flatten();
@@ -592,7 +582,7 @@ impl State {
 }
 
 impl Stream {
-    /// The id for a new watcher (WAT-3, WAT-4). Fails before anything is used up.
+    /// Chooses the id of a new watcher. A failure consumes no id (WAT-3, WAT-4).
     fn choose_id(&mut self, wanted: i64) -> Result<i64, CreateError> {
         if wanted != 0 {
             let is_free = !self.slots.contains_key(&wanted);

@@ -1,8 +1,7 @@
-//! What goes into the hub and what comes out of it, and the hub's record of
-//! one watcher.
+//! The hub's requests and responses, and its record of one watcher.
 //!
-//! The requests and responses are those of the Watch API, without the wire:
-//! `rpc::watch` adds headers, texts and fragments.
+//! The types mirror the Watch API without depending on its encoding. `rpc::watch` adds headers,
+//! error texts and fragments.
 
 use std::sync::Arc;
 
@@ -34,26 +33,26 @@ impl Filters {
 pub struct CreateRequest {
     pub key: Bytes,
     pub range_end: Bytes,
-    /// 0 for "from now on".
+    /// 0 starts after the current revision.
     pub start_revision: i64,
     pub progress_notify: bool,
     pub filters: Filters,
     pub prev_kv: bool,
-    /// 0 for "choose one".
+    /// 0 lets the server choose an id.
     pub watch_id: i64,
     pub fragment: bool,
-    /// The user whose watcher it is, if anybody has signed in.
+    /// The authenticated user who creates the watcher, if any.
     pub owner: Option<Arc<str>>,
 }
 
-/// Why a watcher was not created. The texts are the ones clients know.
+/// Why a watcher was not created. The texts are etcd's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CreateError {
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
-    /// A revision below zero is as gone as a compacted one (WAT-9).
+    /// A negative start revision is reported as compacted (WAT-9).
     #[error("etcdserver: mvcc: required revision has been compacted")]
     NegativeStart,
 }
@@ -66,7 +65,7 @@ pub const NO_WATCHER: i64 = -1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub watch_id: i64,
-    /// What belongs into the header's `revision`.
+    /// The revision for the response header.
     pub revision: i64,
     pub body: Body,
 }
@@ -74,20 +73,20 @@ pub struct Response {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
     Created,
-    /// In place of `Created`; the watch id is [`NO_WATCHER`].
+    /// Sent instead of `Created`, with the watch id [`NO_WATCHER`].
     Refused(CreateError),
     /// Whole revisions, ascending. An event is an encoded `mvccpb.Event`.
     Events {
         events: Vec<Bytes>,
-        /// The watcher allows large responses to be cut.
+        /// Whether a large response may be split into fragments.
         fragment: bool,
     },
-    /// The owner may not watch these keys, or no longer; with the reason for the
-    /// client. Without a watcher it is in place of `Created`.
+    /// The user lacks permission for the watched keys; contains the reason for the client. It
+    /// either cancels an existing watcher or is sent instead of `Created`.
     Denied(Arc<str>),
-    /// As the client asked.
+    /// Confirms the client's cancel request.
     Canceled,
-    /// The watcher's next revision is gone; the header's revision is 0.
+    /// The watcher's next revision has been compacted. The header's revision is 0.
     Compacted {
         compact_revision: i64,
     },
@@ -96,8 +95,8 @@ pub enum Body {
 }
 
 impl Response {
-    /// What the response counts for in a queue bounded in bytes: the events,
-    /// although they may be shared with other queues, plus a share of overhead.
+    /// The size charged against the queue's limit: the events plus overhead. Events count in full
+    /// even if other queues share them.
     pub(super) fn queued_bytes(&self) -> usize {
         const PER_RESPONSE: usize = 64;
         const PER_EVENT: usize = 32;
@@ -121,14 +120,14 @@ impl Response {
     }
 }
 
-/// Where a watcher stands. All but `Synced` are "behind".
+/// A watcher's delivery state. Every phase except `Synced` counts as behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Gets its events from `publish`.
     Synced,
     /// Waits for the catch-up thread.
     Queued,
-    /// The catch-up thread reads for it.
+    /// Claimed by the catch-up thread.
     Reading,
     /// Waits for room in its stream's queue.
     Parked,
@@ -138,7 +137,7 @@ pub(super) enum Phase {
 
 /// The hub's record of a watcher.
 pub(super) struct Watcher {
-    /// Tells this watcher from a later one in the same slot.
+    /// Distinguishes this watcher from a later one in the same slot.
     pub(super) serial: u64,
     pub(super) id: i64,
     pub(super) stream: u64,
@@ -148,20 +147,18 @@ pub(super) struct Watcher {
     pub(super) filters: Filters,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
-    /// Set by each response with events, cleared by each progress tick, which
-    /// it makes unnecessary (WAT-37).
+    /// Whether events were sent since the last progress tick. If so, the next tick skips this
+    /// watcher (WAT-37).
     pub(super) has_had_events: bool,
-    /// Progress says nothing to this watcher before this revision.
+    /// No progress is reported to this watcher until this revision is published.
     pub(super) progress_from: i64,
-    /// The first revision that it may still be owed. While synced it is not
-    /// kept up to date, so that publishing costs idle watchers nothing: then
-    /// only revisions at or above it and above the published one are owed.
+    /// The next revision to deliver. For a synced watcher this is only a lower bound: it is not
+    /// updated, so that publishing does no work for idle watchers.
     pub(super) next: i64,
     pub(super) phase: Phase,
 }
 
-/// A watcher that was handed to the catch-up thread: what it needs to know to
-/// read for it without the lock.
+/// A copy of the watcher's fields that the catch-up thread needs in order to read without the lock.
 pub(super) struct Claim {
     pub(super) slot: u32,
     pub(super) serial: u64,
@@ -172,7 +169,7 @@ pub(super) struct Claim {
 }
 
 impl Watcher {
-    /// The bytes of `event` as this watcher gets them, `None` when filtered.
+    /// Returns the encoded event for this watcher, or `None` if its filters exclude the event.
     pub(super) fn select(&self, event: &Event) -> Option<Bytes> {
         if !self.filters.lets_pass(event) {
             return None;

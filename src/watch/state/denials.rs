@@ -22,9 +22,9 @@ const OPEN: &str = "a watcher's stream is open";
 
 /// Kept for each suspended watcher, by its slot.
 pub(super) struct Suspension {
-    /// For the client, if the watcher is cancelled.
+    /// Sent to the client if the watcher is cancelled.
     reason: Arc<str>,
-    /// Ticks since it began.
+    /// Ticks since the watcher was suspended.
     ticks: u32,
 }
 
@@ -95,7 +95,7 @@ impl State {
         }
         self.queued.remove(&(watcher.next, slot));
         stream.parked.remove(&slot);
-        // Voids the claim of the catch-up thread, if it has one.
+        // A new serial invalidates any claim that the catch-up thread holds.
         watcher.serial = self.next_serial;
         self.next_serial += 1;
         self.suspended.insert(slot, Suspension { reason, ticks: 0 });

@@ -1,4 +1,4 @@
-//! Watchers whose owners lose the permission, for a moment or for good.
+//! Tests of watchers whose users lose the permission, briefly or permanently.
 
 use super::*;
 
@@ -34,7 +34,7 @@ fn a_denied_watcher_gets_nothing_but_its_cancellation() {
     handle.progress();
     hub.tick_suspended(1);
     expect(&mut responses, &["0 events @3: 3/0/a/Put"]);
-    // Another change of permissions does not extend the time.
+    // Another change of permissions does not extend the grace period.
     permit(&hub, "alice");
     hub.tick_suspended(1);
     expect(

@@ -1,5 +1,5 @@
-//! The hub against a scripted history: single behaviours here, random
-//! schedules beside, and the hub over a real store.
+//! Tests of single behaviours of the hub, against a scripted history. The submodules cover lost
+//! permissions, random schedules and a real store.
 
 mod denials;
 mod schedules;
@@ -23,12 +23,12 @@ const FIRST: i64 = 2;
 
 #[derive(Default)]
 struct Script {
-    /// Revision `FIRST + index`. Nothing is removed by a compaction, so that
-    /// responses can be checked against it.
+    /// Element `i` is revision `FIRST + i`. Compaction removes nothing here, so every response can
+    /// be checked against it.
     log: Vec<RevisionEvents>,
     compacted: i64,
     published: i64,
-    /// Done when history is read next: what happens in the middle of a turn.
+    /// Runs during the next read of history, to simulate activity in the middle of a turn.
     interrupt: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -81,7 +81,7 @@ impl Scripted {
         hub.publish(&self.unpublished());
     }
 
-    /// One put of `key`, published.
+    /// Commits and publishes one put of `key`.
     fn put(&self, hub: &Hub, key: &str) -> i64 {
         let revision = self.commit(&[(key, EventKind::Put)]);
         self.publish(hub);
@@ -197,7 +197,7 @@ fn text(events: &[Bytes]) -> Vec<String> {
         .collect()
 }
 
-/// A response in few words.
+/// Summarizes a response in one line.
 fn brief(response: &Response) -> String {
     let Response {
         watch_id,
@@ -224,7 +224,7 @@ fn expect(responses: &mut Responses, expected: &[&str]) {
 
 // Single behaviours
 
-/// VEC-7, WAT-10.
+/// Covers VEC-7 and WAT-10.
 #[test]
 fn ids_are_chosen_and_refused_as_in_etcd() {
     let script = Scripted::new();
@@ -266,7 +266,7 @@ fn ids_are_chosen_and_refused_as_in_etcd() {
     );
 }
 
-/// WAT-7: what is committed but not yet published belongs before the watch.
+/// A revision that is committed but not yet published precedes the watch (WAT-7).
 #[test]
 fn from_now_on_begins_after_the_header_of_the_created_response() {
     let script = Scripted::new();
@@ -331,8 +331,8 @@ fn revisions_arrive_whole_filtered_and_with_what_was_asked_for() {
     );
 }
 
-/// WAT-25, VEC-6, and the end of the past: the compacted revision (WAT-30,
-/// WAT-34), whose previous values are gone (WAT-19).
+/// Past events come first (WAT-25, VEC-6). A watch can start at the compacted revision but not
+/// before it (WAT-30, WAT-34), and that revision has no previous values (WAT-19).
 #[test]
 fn the_past_comes_first_and_ends_at_the_compacted_revision() {
     let script = Scripted::new();
@@ -368,7 +368,7 @@ fn the_past_comes_first_and_ends_at_the_compacted_revision() {
     expect(&mut responses, &[]);
 }
 
-/// WAT-8, WAT-39: nothing before the start, and no progress before it either.
+/// Neither events nor progress are sent before the start revision (WAT-8, WAT-39).
 #[test]
 fn a_start_in_the_future_waits() {
     let script = Scripted::new();
@@ -397,7 +397,7 @@ fn a_start_in_the_future_waits() {
             "1 Created @1",
             "1 Progress @3",
             "0 events @4: 4/0/a/Put",
-            // The other one has had events since the last tick (WAT-37).
+            // Watcher 0 is skipped because it had events since the last tick (WAT-37).
             "1 Progress @4",
             "-1 Progress @4",
             "0 Progress @4",
@@ -419,7 +419,7 @@ fn a_stream_without_watchers_has_no_progress() {
     expect(&mut responses, &["0 Created @1", "0 Canceled @1"]);
 }
 
-/// WAT-41, WAT-45: no progress while a watcher is behind, none lost after.
+/// A watcher that is behind gets no progress, and loses no events (WAT-41, WAT-45).
 #[test]
 fn a_full_queue_makes_its_watchers_behind_and_no_others() {
     let script = Scripted::new();
@@ -462,7 +462,7 @@ fn a_full_queue_makes_its_watchers_behind_and_no_others() {
     expect(&mut slow_responses, &["-1 Progress @51"]);
 }
 
-/// WAT-35: what a stuck watcher misses is not passed over in silence.
+/// A stuck watcher is cancelled rather than silently missing compacted events (WAT-35).
 #[test]
 fn a_stuck_watcher_learns_that_its_history_is_gone() {
     let script = Scripted::new();
@@ -510,7 +510,7 @@ fn long_histories_come_in_responses_of_a_thousand_revisions() {
     assert_eq!(sizes, [0, 2000, 2000, 1000]);
 }
 
-/// WAT-44c.
+/// Covers WAT-44c.
 #[test]
 fn closing_a_stream_leaves_nothing_behind() {
     let script = Scripted::new();
@@ -575,8 +575,8 @@ fn a_closed_hub_ends_all_streams() {
     handle.progress();
 }
 
-/// A write is in the store before the hub hears of it: a watcher that reads
-/// the store in between is not shown more than the progress that it may get.
+/// A write reaches the store before it is published. A watcher that catches up in between must not
+/// get it yet, or the next progress response would go backwards.
 #[test]
 fn what_is_not_published_yet_is_not_read_from_the_store() {
     let script = Scripted::new();
@@ -604,8 +604,8 @@ fn what_is_not_published_yet_is_not_read_from_the_store() {
     );
 }
 
-/// The store was replaced by a later one: what was missed is read from it, and
-/// progress waits for that (WAT-49).
+/// After a snapshot is installed, watchers read the missed events from the store, and get no
+/// progress until they are done (WAT-49).
 #[test]
 fn watchers_outlive_a_replaced_store() {
     let script = Scripted::new();
@@ -649,7 +649,7 @@ fn watchers_outlive_a_replaced_store() {
     );
 }
 
-/// What the new store has compacted cannot be made up for.
+/// A watcher is cancelled if the installed snapshot has compacted the events that it needs.
 #[test]
 fn a_replaced_store_may_have_compacted_what_is_owed() {
     let script = Scripted::new();
@@ -675,8 +675,7 @@ fn a_replaced_store_may_have_compacted_what_is_owed() {
     );
 }
 
-/// A gap in what is published (a snapshot replaced the store) is read from
-/// the store (WAT-49).
+/// Revisions that were never published, as after a snapshot, are read from the store (WAT-49).
 #[test]
 fn a_gap_in_what_is_published_is_caught_up() {
     let script = Scripted::new();

@@ -15,12 +15,12 @@ struct Client {
     handle: StreamHandle,
     responses: Responses,
     script: Scripted,
-    /// Creations that were not answered yet.
+    /// Create requests that have no response yet.
     pending: VecDeque<CreateRequest>,
     watchers: BTreeMap<i64, Watched>,
-    /// Ids that were ever asked to be cancelled.
+    /// All ids for which a cancel request was sent.
     cancelled: BTreeSet<i64>,
-    /// The revision of the last progress of the whole stream.
+    /// The revision of the last progress response for the whole stream.
     progress: i64,
     received: usize,
 }
@@ -51,7 +51,7 @@ impl Watched {
             }
     }
 
-    /// What should have been received from `next` up to `revision`.
+    /// The expected events from `next` up to `revision`.
     fn owed<'a>(
         &self,
         script: &'a Script,
@@ -98,7 +98,7 @@ impl Client {
         self.handle.cancel(id);
     }
 
-    /// Receives at most `limit` responses. False when none was there.
+    /// Receives at most `limit` responses. Returns false if there were none.
     fn receive(&mut self, limit: usize) -> bool {
         let before = self.received;
         while self.received < before + limit
@@ -250,8 +250,7 @@ fn random_request(rng: &mut StdRng, revision: i64) -> CreateRequest {
             no_delete: rng.random_bool(0.1),
         },
         prev_kv: rng.random(),
-        // Not -1, which etcd takes too, but whose progress looks like that of
-        // the whole stream.
+        // Avoid -1. It is a valid id, but its progress looks like that of the whole stream.
         watch_id: [0, 0, 0, 0, 0, 0, -2, rng.random_range(1..9)][rng.random_range(0..8)],
         fragment: rng.random(),
     }
@@ -285,7 +284,7 @@ fn random_step(
             script.compact(compacted.max(revision));
         }
         94..95 => *client = Client::new(hub, script),
-        // Something happens while the catch-up thread reads history.
+        // Write, and sometimes compact, while the catch-up thread reads history.
         _ => {
             let (hub, inner) = (Arc::clone(hub), script.clone());
             let mut rng = StdRng::seed_from_u64(rng.random());
@@ -303,7 +302,7 @@ fn random_step(
     }
 }
 
-/// Until nothing moves any more.
+/// Catches up and receives until no work is left.
 fn run_dry(hub: &Arc<Hub>, script: &Scripted, sweep: &mut Sweep, clients: &mut [Client]) {
     script.0.lock().interrupt = None;
     script.publish(hub);
@@ -352,8 +351,7 @@ fn random_schedules_keep_every_promise() {
     }
 }
 
-/// The same promises with the real thread, a writer that does not wait, and
-/// readers of different speeds.
+/// Runs the same checks with the real thread, a concurrent writer, and readers of different speeds.
 #[test]
 fn threads_keep_every_promise() {
     const REVISIONS: i64 = 20_000;

@@ -1,5 +1,4 @@
-//! The hub over a real store: events with their previous values, read back
-//! from the log after compactions too.
+//! Tests of the hub over a real store, including previous values and reads after a compaction.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +12,13 @@ use crate::mvcc::{Store, Writer};
 use crate::proto::client::mvccpb;
 use crate::storage::{self, Engine};
 
-/// A store with its writer, and what its watchers should see.
+/// A store, its writer, and the events that watchers should see.
 struct Written {
     hub: Arc<Hub>,
     writer: Writer,
     store: Store,
     live: BTreeMap<Vec<u8>, mvccpb::KeyValue>,
-    /// By revision, with every previous value.
+    /// The events of each revision, with previous values.
     events: BTreeMap<i64, Vec<mvccpb::Event>>,
     applied: u64,
     _dir: TempDir,
@@ -50,7 +49,7 @@ impl Written {
         }
     }
 
-    /// One revision: deletes, then puts, of distinct keys.
+    /// Stages one revision: first the deletes, then the puts. The keys must be distinct.
     fn change(&mut self, deletes: &[&str], puts: &[&str]) {
         let revision = self.writer.revision() + 1;
         let mut events = Vec::new();
@@ -110,7 +109,7 @@ impl Written {
         while self.writer.compaction_step(100).unwrap() {}
     }
 
-    /// All keys' events from `from` on, as they should be read now.
+    /// The expected events from revision `from` on, given the current compacted revision.
     fn expected(&self, from: i64) -> Vec<mvccpb::Event> {
         let compacted = self.store.compacted_revision();
         let mut expected = Vec::new();
@@ -134,7 +133,7 @@ fn decoded(responses: &[Response]) -> Vec<mvccpb::Event> {
     responses.iter().flat_map(events).collect()
 }
 
-/// VEC-6.
+/// Covers VEC-6.
 #[test]
 fn a_key_s_whole_life_comes_in_one_response() {
     let mut written = Written::new(Settings {
@@ -180,7 +179,7 @@ fn a_key_s_whole_life_comes_in_one_response() {
     );
 }
 
-/// VEC-11.
+/// Covers VEC-11.
 #[test]
 fn the_compacted_revision_itself_can_be_watched() {
     let mut written = Written::new(Settings {
@@ -220,8 +219,7 @@ fn any_start_sees_all_that_followed() {
     check_any_start(storage::Settings::default().large_value_bytes);
 }
 
-/// The same where previous values have to be looked for: some that nobody had
-/// wanted when the change was made.
+/// Large previous values must be fetched separately if no watcher wanted them at write time.
 #[test]
 fn any_start_sees_all_that_followed_with_large_values() {
     check_any_start(0);
