@@ -1,5 +1,4 @@
-//! How users prove who they are: the options about passwords and tokens.
-//! Reading keys is left to whoever signs with them.
+//! Options for passwords and tokens. The `auth` module reads the key files.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,34 +10,33 @@ use super::source::Values;
 use super::value::parse_duration;
 use super::{ConfigError, flags, invalid};
 
-/// As etcd words every fault of `--auth-token`.
+/// etcd's error text for any invalid `--auth-token`.
 const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// How long a JWT lasts when its options do not say.
+/// Used when `--auth-token` has no `ttl`.
 const DEFAULT_JWT_TTL: Duration = Duration::from_secs(5 * 60);
 
-/// How long a simple token lasts if its option is 0.
+/// Used when `--auth-token-ttl` is 0.
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
 
-/// The costs that bcrypt knows; another one is replaced by the default, as in
-/// etcd (server/auth/store.go, `NewAuthStore`).
+/// The valid bcrypt costs. As in etcd, any other value is replaced by the default
+/// (server/auth/store.go, `NewAuthStore`).
 const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const DEFAULT_BCRYPT_COST: u32 = 10;
 
-/// How users prove who they are.
+/// Authentication settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Auth {
     pub token: AuthToken,
-    /// The logarithm of the rounds in which a password is hashed, 4 to 31.
+    /// Base-2 logarithm of the number of bcrypt rounds, from 4 to 31.
     pub bcrypt_cost: u32,
     /// How long a simple token lasts after its last use.
     pub token_ttl: Duration,
-    /// With which the user root is made, and authentication turned on, before clients
-    /// are served.
+    /// If set, the user root is created and auth is enabled before clients are served.
     pub root_password: Option<Password>,
 }
 
-/// A password that no log shows.
+/// A password that is hidden in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub Zeroizing<String>);
 
@@ -48,16 +46,16 @@ impl fmt::Debug for Password {
     }
 }
 
-/// What a user gets for a password.
+/// The kind of token that a login returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthToken {
-    /// Nothing: only certificates tell who somebody is.
+    /// No tokens. Users can authenticate only with certificates.
     None,
-    /// A random text that each member remembers.
+    /// A random string that each member keeps in memory.
     Simple,
-    /// A signed text that nobody has to remember.
+    /// A signed token, which needs no state on the server.
     Jwt {
-        /// As JWT names it, such as `RS256`.
+        /// The JWT algorithm, such as `RS256`.
         method: String,
         public_key: Option<PathBuf>,
         private_key: Option<PathBuf>,
@@ -65,7 +63,7 @@ pub enum AuthToken {
     },
 }
 
-/// The signatures of JWT that etcd knows.
+/// The JWT algorithms that etcd supports.
 const SIGN_METHODS: [&str; 13] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "HS256",
     "HS384", "HS512", "EdDSA",
@@ -88,7 +86,7 @@ pub(super) fn auth(values: &Values, notices: &mut Vec<String>) -> Result<Auth, C
             0 => DEFAULT_TOKEN_TTL,
             seconds => Duration::from_secs(seconds),
         },
-        // No flag: it would stand in the list of processes.
+        // There is no flag for this, because the process list would expose it.
         root_password: None,
     })
 }

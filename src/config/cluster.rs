@@ -1,5 +1,4 @@
-//! How this member behaves among others: elections, membership, comparisons of
-//! data, and how much of the log is kept for followers.
+//! Options for elections, membership changes, corruption checks and raft log retention.
 
 use std::time::Duration;
 
@@ -7,34 +6,33 @@ use super::features::{Feature, is_on};
 use super::source::Values;
 use super::{ConfigError, flags, invalid};
 
-/// An election time-out beyond this is taken for a mistake.
+/// etcd's upper limit. A longer election timeout is probably a mistake.
 const MAX_ELECTION_TIMEOUT_MS: u64 = 50_000;
 
-/// How this member behaves among others.
+/// Settings for this member's part in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cluster {
-    /// Whether the first election after a start comes early.
+    /// Whether to shorten the wait for the first election after startup.
     pub advances_first_election: bool,
-    /// Whether a member asks the others before it stands for election.
+    /// Whether raft's pre-vote phase is enabled.
     pub has_pre_vote: bool,
     /// Whether changes of membership that would lose the quorum are refused.
     pub checks_reconfiguration: bool,
-    /// Most members at a time that only learn.
+    /// Maximum number of learners in the cluster.
     pub max_learners: u32,
-    /// Entries applied between two shortenings of the log.
+    /// Number of applied entries between two compactions of the raft log.
     pub snapshot_entries: u64,
-    /// Entries kept for slow followers when the log is shortened.
+    /// Number of entries kept for slow followers when the raft log is compacted.
     pub catch_up_entries: u64,
-    /// Whether the data are compared with the other members' before clients
-    /// are served.
+    /// Whether to compare hashes with the peers before serving clients.
     pub checks_corruption_first: bool,
-    /// How often they are compared; none: never.
+    /// How often the leader compares the members' hashes. `None` means never.
     pub corruption_check_interval: Option<Duration>,
-    /// Whether the leader puts remaining times of long leases on record.
+    /// Whether the leader replicates the remaining time of long leases.
     pub has_lease_checkpoints: bool,
-    /// Whether the leader makes voters of learners that have caught up.
+    /// Whether the leader automatically promotes learners that have caught up.
     pub promotes_learners: bool,
-    /// Makes this member, with its data, a cluster of its own.
+    /// `--force-new-cluster`: keep the data but become a cluster of one member.
     pub is_forced_new: bool,
 }
 
@@ -61,7 +59,7 @@ pub(super) fn cluster(values: &Values, features: &[Feature]) -> Result<Cluster, 
     })
 }
 
-/// The time between two heartbeats, and that without one before an election.
+/// Returns the heartbeat interval and the election timeout.
 pub(super) fn raft_times(values: &Values) -> Result<(Duration, Duration), ConfigError> {
     let heartbeat = values.get(flags::HEARTBEAT_INTERVAL);
     let election = values.get(flags::ELECTION_TIMEOUT);

@@ -1,6 +1,5 @@
-//! The server's options as a command of clap. Nothing is parsed with it: Go's
-//! rules, which clap does not have, are in `source`. It is for the generators of
-//! shell completions and of the man page.
+//! Describes the server's flags as a clap command, to generate shell completions and the man page.
+//! The parser is in `source`, because clap does not follow Go's flag syntax.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, ValueHint};
@@ -13,7 +12,7 @@ pub fn command() -> Command {
     let mut command = Command::new("stele")
         .about("A drop-in replacement for etcd, over RocksDB")
         .version(env!("CARGO_PKG_VERSION"))
-        // Both are among the options.
+        // The table of flags already contains both.
         .disable_help_flag(true)
         .disable_version_flag(true);
     for (group, heading) in Group::SHOWN {
@@ -43,7 +42,7 @@ fn argument(flag: &'static Flag) -> Arg {
     }
 }
 
-/// What a shell should offer as a value.
+/// How a shell should complete the flag's value.
 fn hint(name: &str) -> ValueHint {
     if name.ends_with("-dir") {
         ValueHint::DirPath

@@ -1,6 +1,5 @@
-//! The options by which the founders of a cluster find each other when nobody
-//! lists them: SRV records of a domain, or another etcd that they all reach.
-//! Asking is left to the node.
+//! Options for discovering the initial members without `--initial-cluster`, through DNS SRV records
+//! or another etcd. `node` performs the discovery.
 
 use std::time::Duration;
 
@@ -9,38 +8,38 @@ use super::tls::key_pair;
 use super::{ConfigError, flags, invalid, path};
 use crate::http::tls::{ClientTls, Trust};
 
-/// Where the members to bootstrap with are to be found.
+/// Where to discover the initial members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Discovery {
     Dns(DnsDiscovery),
     Service(ServiceDiscovery),
 }
 
-/// SRV records.
+/// Discovery through SRV records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsDiscovery {
     pub domain: String,
-    /// Added to the names of the services; may be empty.
+    /// Appended to the SRV service names. May be empty.
     pub service_suffix: String,
 }
 
-/// An etcd in which each founder writes down its URLs.
+/// Discovery through another etcd, where each initial member registers its URLs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceDiscovery {
     pub endpoints: Vec<String>,
-    /// Names the new cluster there, and becomes its token.
+    /// Identifies the new cluster in that etcd, and becomes the cluster token.
     pub token: String,
     pub dial_timeout: Duration,
     pub request_timeout: Duration,
     pub ping_interval: Duration,
     pub ping_timeout: Duration,
-    /// None: without TLS.
+    /// `None` means plain text.
     pub tls: Option<ClientTls>,
     /// Name and password.
     pub user: Option<(String, String)>,
 }
 
-/// At most one way to name the members may be chosen.
+/// Rejects a configuration with more than one source of initial members.
 pub(super) fn discovery(values: &Values) -> Result<Option<Discovery>, ConfigError> {
     let domain = values.get(flags::DISCOVERY_SRV);
     let endpoints = values.get(flags::DISCOVERY_ENDPOINTS);
@@ -77,7 +76,7 @@ pub(super) fn discovery(values: &Values) -> Result<Option<Discovery>, ConfigErro
     })))
 }
 
-/// There when TLS is asked for, or a file speaks of it.
+/// TLS is used if insecure transport is off, or if a certificate, a CA or skip-verify is set.
 fn tls(values: &Values) -> Result<Option<ClientTls>, ConfigError> {
     let trusts_anybody = values.get(flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY);
     let ca_file = path(values, flags::DISCOVERY_CACERT);
@@ -98,7 +97,7 @@ fn tls(values: &Values) -> Result<Option<ClientTls>, ConfigError> {
     Ok(Some(ClientTls::new(key_pair, trust)))
 }
 
-/// The password stands by itself or after the name.
+/// The password comes from its own flag or from `name:password`.
 fn user(values: &Values) -> Option<(String, String)> {
     let name = values.get(flags::DISCOVERY_USER);
     let password = values.get(flags::DISCOVERY_PASSWORD);

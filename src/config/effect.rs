@@ -1,12 +1,11 @@
-//! What becomes of options that do nothing here: they are named in a warning,
-//! each with the reason, or refuse the start. None is dropped in silence.
+//! Handles options that have no effect in stele. None is ignored silently: each causes either a
+//! warning with the reason or a startup error.
 
 use super::flags::{FLAGS, Fate, Flag};
 use super::source::Values;
 use super::{ConfigError, flags, invalid};
 
-/// Options that etcd is about to give up, and what it says to whoever gives them:
-/// scripts look for it.
+/// Options that etcd has deprecated, with its exact warnings, because scripts search for them.
 const DEPRECATED: &[(&str, &str)] = &[
     (
         "max-snapshots",
@@ -22,15 +21,14 @@ const DEPRECATED: &[(&str, &str)] = &[
 /// An option that is accepted and has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WithoutEffect {
-    /// Without dashes.
+    /// The name without leading dashes.
     pub flag: &'static str,
-    /// Whether it has no counterpart here, as opposed to one that comes later.
+    /// True if the option does not apply to stele, false if it is just not implemented.
     pub is_for_good: bool,
     pub reason: &'static str,
 }
 
-/// All options without effect, but those that etcd has ignored since its
-/// release 2.0.
+/// All options without effect, except those that etcd itself has ignored since 2.0.
 pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
     let without = |flag: &'static Flag| {
         let (is_for_good, reason) = match flag.fate {
@@ -49,8 +47,7 @@ pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
     FLAGS.iter().filter_map(without)
 }
 
-/// Refuses the options that must not be passed over, and writes the line about
-/// those that have no effect.
+/// Rejects the options that cannot safely be ignored, and adds a warning for the ignored ones.
 pub(super) fn check(values: &Values, notices: &mut Vec<String>) -> Result<(), ConfigError> {
     for flag in FLAGS.iter().filter(|flag| values.is_moved(flag)) {
         if let Fate::Refused(why) = flag.fate {
@@ -78,7 +75,7 @@ pub(super) fn check(values: &Values, notices: &mut Vec<String>) -> Result<(), Co
     Ok(())
 }
 
-/// What is passed over must be right all the same, as in etcd.
+/// As in etcd, even an ignored option must have a valid value.
 fn check_unused(values: &Values) -> Result<(), ConfigError> {
     match values.get(flags::DISCOVERY_FALLBACK).as_str() {
         "proxy" => invalid(

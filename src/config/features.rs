@@ -1,14 +1,13 @@
-//! Feature gates: the switches of `--feature-gates`.
+//! Parses `--feature-gates`.
 //!
-//! All of etcd 3.7's names are known, because an unknown one stops the start
-//! and manifests name them (kubeadm passes `InitialCorruptCheck=true`). Those
-//! that switch nothing here are named in a warning if they are moved from
-//! their default.
+//! All of etcd 3.7's gates are accepted, because an unknown gate is a startup error and manifests
+//! use them (kubeadm passes `InitialCorruptCheck=true`). A gate that has no effect in stele causes
+//! a warning if it differs from its default.
 //!
-//! One default differs from etcd's: leases have checkpoints, which always
-//! persist. One feature is not etcd's.
+//! Unlike in etcd, lease checkpoints are on by default and always persist. `AutoPromoteLearners`
+//! exists only in stele.
 
-/// How settled a feature is; as the label `stage` of the metric has it.
+/// A feature's maturity, shown in the metric's `stage` label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     Alpha,
@@ -28,7 +27,7 @@ pub(super) struct Gate {
     pub(super) name: &'static str,
     pub(super) stage: Stage,
     pub(super) is_on_by_default: bool,
-    /// Whether it switches anything here.
+    /// Whether the gate has an effect in stele.
     is_built: bool,
 }
 
@@ -74,7 +73,7 @@ const GATES: &[Gate] = &[
     alpha("PriorityRequest"),
     // From etcd 3.8. Defragmentation never blocks here.
     alpha("NonBlockingDefrag"),
-    // Only here.
+    // Only in stele.
     alpha("AutoPromoteLearners").built(),
 ];
 
@@ -82,7 +81,7 @@ pub(super) fn find(name: &str) -> Option<&'static Gate> {
     GATES.iter().find(|gate| gate.name == name)
 }
 
-/// A feature as it was set.
+/// A feature gate with its effective value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Feature {
     pub name: &'static str,
@@ -90,9 +89,8 @@ pub struct Feature {
     pub is_on: bool,
 }
 
-/// Applies `switches`, in their order, to the defaults. `AllAlpha` and
-/// `AllBeta` set what no switch names by itself, and are features as well: metrics
-/// show them.
+/// Applies `switches` to the defaults; the last value wins. `AllAlpha` and `AllBeta` set the gates
+/// that are not named explicitly. Both are in the result, because the metrics show them.
 pub(super) fn resolve(switches: &[(String, bool)]) -> Result<Vec<Feature>, String> {
     const GROUPS: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
     let last = |name: &str| {
@@ -136,8 +134,7 @@ pub(super) fn is_on(features: &[Feature], name: &str) -> bool {
     features.any(|feature| feature.name == name && feature.is_on)
 }
 
-/// The names of `features` that are not as they are by default and switch
-/// nothing.
+/// The features that differ from their default but have no effect in stele.
 pub(super) fn moved(features: &[Feature]) -> Vec<&'static str> {
     let is_moved = |feature: &&Feature| {
         let gate = find(feature.name);

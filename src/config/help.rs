@@ -1,21 +1,21 @@
-//! The help text, out of the table of flags.
+//! Generates the help text from the table of flags.
 
 use std::fmt::Write as _;
 
 use super::flags::{FLAGS, Group};
 
-/// Where help texts begin, unless a flag's name reaches further.
+/// The column where descriptions start. After a longer flag they start on the next line.
 const HELP_COLUMN: usize = 42;
 
-/// Where help texts are wrapped.
+/// The column at which descriptions wrap.
 const WIDTH: usize = 110;
 
-/// What is shown after a command line that could not be read.
+/// The hint printed after an invalid command line.
 pub fn usage() -> String {
     "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n".to_owned()
 }
 
-/// All flags in groups, and what they share.
+/// The flag syntax, followed by all flags by group.
 pub fn help() -> String {
     let mut text = String::from(
         "A server's flag is written with one dash or two, its value after a blank or an equals sign\n\

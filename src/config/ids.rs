@@ -1,20 +1,18 @@
-//! The ids of a bootstrap's members and of its cluster. They are computed from
-//! the options, so that members that start apart agree on them, and they are
-//! etcd's to the bit: clients and dashboards know a default server by its id
-//! (CLU-4, CLU-5; etcd's `membership/member.go`, `membership/cluster.go`).
+//! Computes member and cluster ids at bootstrap. They depend only on the options, so members that
+//! start independently agree on them. They match etcd's exactly, because clients and dashboards
+//! recognise a default server by its id (CLU-4, CLU-5; etcd's `membership/member.go` and
+//! `membership/cluster.go`).
 
 use sha1::{Digest, Sha1};
 
 use crate::http::Url;
 
-/// Id of a member with these peer URLs in a cluster with this token.
 pub(super) fn member_id(peer_urls: &[Url], cluster_token: &str) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(Url::as_str).collect();
     urls.sort_unstable();
     first_bytes(&(urls.concat() + cluster_token).into_bytes())
 }
 
-/// Id of a cluster of these members.
 pub(super) fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
@@ -25,7 +23,7 @@ pub(super) fn cluster_id(member_ids: &[u64]) -> u64 {
     )
 }
 
-/// The first eight bytes of the digest, as a number.
+/// The first eight bytes of the SHA-1 digest, as a big-endian number.
 fn first_bytes(input: &[u8]) -> u64 {
     let digest = Sha1::digest(input);
     u64::from_be_bytes(std::array::from_fn(|position| digest[position]))

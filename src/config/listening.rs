@@ -1,5 +1,4 @@
-//! Where to accept connections, how they are kept, who may use the plain HTTP
-//! paths, and what clients are told to dial.
+//! Options for listen and advertise URLs, connection keep-alives, and allowed origins and hosts.
 
 use super::flags::{self, Key};
 use super::source::Values;
@@ -46,7 +45,7 @@ pub(super) fn listen(values: &Values) -> Result<Listen, ConfigError> {
 }
 
 pub(super) fn advertise_client_urls(values: &Values) -> Result<Vec<Url>, ConfigError> {
-    // A file may leave it out; that is how etcd reads files.
+    // As in etcd, a configuration file may omit the advertise URLs.
     if values.is_given(flags::LISTEN_CLIENT_URLS)
         && !values.is_given(flags::ADVERTISE_CLIENT_URLS)
         && !values.is_from_file()
@@ -58,7 +57,7 @@ pub(super) fn advertise_client_urls(values: &Values) -> Result<Vec<Url>, ConfigE
     advertised(values, flags::ADVERTISE_CLIENT_URLS)
 }
 
-/// URLs that others are to dial.
+/// Reads and validates a list of advertise URLs.
 pub(super) fn advertised(values: &Values, key: Key<Vec<Url>>) -> Result<Vec<Url>, ConfigError> {
     let (urls, name) = (values.get(key), key.flag.name);
     if urls.is_empty() {
@@ -81,7 +80,7 @@ pub(super) fn connections(values: &Values) -> listener::Settings {
     }
 }
 
-/// Origins are URLs without a path, or the star.
+/// Each CORS origin must be `*` or a URL without a path.
 pub(super) fn access(values: &Values) -> Result<Access, ConfigError> {
     let origins = values.get(flags::CORS);
     for origin in &origins {

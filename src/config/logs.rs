@@ -1,4 +1,4 @@
-//! The options about logging.
+//! Options for logging.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) fn logs(
     })
 }
 
-/// The log of calls, if there is to be one. It is always rotated.
+/// Settings of the audit log, if it is enabled. It is always rotated.
 pub(super) fn audit(
     values: &Values,
     notices: &mut Vec<String>,
@@ -73,13 +73,13 @@ pub(super) fn audit(
     }))
 }
 
-/// In any case, as etcd's logger reads it.
+/// Parses a log level, ignoring case as etcd does.
 fn level(text: &str) -> Result<Level, ConfigError> {
     match text.to_ascii_lowercase().as_str() {
         "debug" => Ok(Level::Debug),
         "info" | "" => Ok(Level::Info),
         "warn" | "warning" => Ok(Level::Warn),
-        // There is no level above errors here; what is fatal is an error.
+        // `Error` is our highest level and includes fatal errors.
         "error" | "dpanic" | "panic" | "fatal" => Ok(Level::Error),
         _ => invalid(format!(
             "--log-level is {text:?}, must be one of: debug, info, warn, error, panic, fatal"
@@ -87,15 +87,15 @@ fn level(text: &str) -> Result<Level, ConfigError> {
     }
 }
 
-/// The options of the library that rotates etcd's logs. Others are ignored.
+/// The keys of `--log-rotation-config-json`. Unknown keys are ignored.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RotationOptions {
-    /// In megabytes; 0 is 100.
+    /// In megabytes. 0 means 100.
     maxsize: u64,
-    /// In days; 0 is for ever.
+    /// In days. 0 means forever.
     maxage: u64,
-    /// 0 is all.
+    /// 0 keeps all files.
     maxbackups: usize,
     localtime: bool,
     compress: bool,
@@ -127,7 +127,7 @@ fn rotation(values: &Values, notices: &mut Vec<String>) -> Result<Rotation, Conf
             return invalid(format!("improperly formatted log rotation config: {error}"));
         }
     };
-    // Go takes the keys of JSON in any case.
+    // Go matches JSON keys case-insensitively.
     let options = options.into_iter();
     let options = options.map(|(key, value)| (key.to_ascii_lowercase(), value));
     let options: RotationOptions = match serde_json::from_value(Value::Object(options.collect())) {

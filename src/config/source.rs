@@ -1,10 +1,11 @@
-//! Where values come from: the command line, variables, or one file.
+//! Reads option values from the command line, environment variables or a configuration file.
 //!
-//! The rules are etcd's, which are Go's: one dash or two; a boolean takes its
-//! value only after `=`; the first word that is no flag ends the flags, and is
-//! an error. A variable fills a flag that was not given, but the same option
-//! in both places stops the start, since nobody could say which is meant. With
-//! a file, flags and variables are parsed but not used.
+//! The rules are those of etcd and Go's `flag` package:
+//!
+//! - A flag starts with one or two dashes. A boolean takes a value only after `=`.
+//! - A positional argument is an error.
+//! - Setting both a flag and its environment variable is an error, because it is ambiguous.
+//! - With a configuration file, flags and variables are parsed but ignored.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -23,8 +24,7 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Reads a command line without the name of the program. The last of
-    /// several values of a flag counts.
+    /// Parses the arguments after the program name. If a flag is repeated, the last value wins.
     pub(super) fn from_args(args: impl IntoIterator<Item = String>) -> Result<Values, ConfigError> {
         let mut values = Values::default();
         let mut args = args.into_iter();
@@ -34,7 +34,7 @@ impl Values {
                 Some(body) => body.strip_prefix('-').unwrap_or(body),
             };
             if body.is_empty() {
-                // Two dashes end the flags; whatever follows is left over.
+                // `--` ends the flags. Any argument after it is an error.
                 return args
                     .next()
                     .map_or(Ok(values), |arg| Err(ConfigError::Leftover(arg)));
@@ -67,8 +67,8 @@ impl Values {
         Ok(values)
     }
 
-    /// Fills what was not given from variables. Variables that name no flag
-    /// are left, with a notice, since images set such (`ETCD_VER`).
+    /// Adds values from environment variables. An unknown `ETCD_` variable causes only a warning,
+    /// because container images set some, such as `ETCD_VER`.
     pub(super) fn add_variables(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -107,15 +107,14 @@ impl Values {
         Ok(())
     }
 
-    /// Reads a file in YAML, or JSON, which is YAML. Keys may be in any case, and
-    /// those that name no option are ignored.
+    /// Reads a YAML or JSON file. Keys are case-insensitive, and unknown keys are ignored.
     pub(super) fn from_file(path: &Path) -> Result<Values, ConfigError> {
         let error = |reason: String| ConfigError::BadFile {
             path: path.to_owned(),
             reason,
         };
         let text = std::fs::read_to_string(path).map_err(|e| error(e.to_string()))?;
-        // Editors of another system begin a text with this mark.
+        // Skip the byte order mark that Windows editors add.
         let text = text.trim_start_matches('\u{feff}');
         let root: Json = serde_norway::from_str(text).map_err(|e| error(e.to_string()))?;
         if !matches!(root, Json::Object(_) | Json::Null) {
@@ -140,8 +139,8 @@ impl Values {
         Ok(values)
     }
 
-    /// Moves values under older names to the newer ones, if those were not
-    /// given themselves, and takes the feature gates among them out.
+    /// Moves the value of each renamed flag to its new name, unless that is set too. Removes and
+    /// returns the old flags that have become feature gates.
     pub(super) fn take_old_names(&mut self, notices: &mut Vec<String>) -> Vec<(String, bool)> {
         let mut gates = Vec::new();
         for flag in FLAGS {
@@ -186,21 +185,20 @@ impl Values {
         T::take(value).expect("a row's kind is that of its type")
     }
 
-    /// Whether the option was given a value that is not its default. Manifests
-    /// spell out defaults; those need no warning.
+    /// Whether the option differs from its default. Manifests often spell out defaults, which
+    /// should cause no warning.
     pub(super) fn is_moved(&self, flag: &Flag) -> bool {
         self.given
             .get(flag.name)
             .is_some_and(|value| flag.kind.parse(flag.default).as_ref() != Ok(value))
     }
 
-    /// Whether the option was given at all, whatever the value.
+    /// Whether the option was set, even to its default.
     pub(super) fn is_named(&self, flag: &Flag) -> bool {
         self.given.contains_key(flag.name)
     }
 
-    /// All that were given, as on a command line, in the order of the table.
-    /// What is secret is not in it.
+    /// Formats the given options as a command line, in table order, with secrets hidden.
     pub(super) fn to_line(&self) -> String {
         let given = FLAGS.iter().filter_map(|flag| {
             let value = self.given.get(flag.name)?;
@@ -213,14 +211,14 @@ impl Values {
     }
 }
 
-/// The value of an environment variable. An empty one is as good as none.
+/// The value of an environment variable. An empty value counts as unset.
 pub(super) fn value_of<'a>(variables: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let found = variables.iter().find(|(other, _)| other == name);
     let value = found.map(|(_, value)| value.as_str());
     value.filter(|value| !value.is_empty())
 }
 
-/// The value under `key` of a mapping: as written, or else in another case.
+/// Looks up `key` in a mapping: first exactly, then ignoring case.
 fn entry<'a>(json: &'a Json, key: &str) -> Option<&'a Json> {
     let entries = json.as_object()?;
     let other_case = || {

@@ -1,9 +1,8 @@
-//! The options about TLS, made into the settings of the listeners.
+//! Converts the TLS options into settings for listeners and peer connections.
 //!
-//! Certificates that the server is to make for itself (`--auto-tls`,
-//! `--peer-auto-tls`) are named by the files they will be in; making them is
-//! left to the node. Who has them asks nobody else for certificates, as in
-//! etcd (server/embed/config.go, `ClientSelfCert`).
+//! With `--auto-tls` or `--peer-auto-tls`, the settings name the files that `node` will generate.
+//! As in etcd, such a port does not require client certificates (server/embed/config.go,
+//! `ClientSelfCert`).
 
 use std::path::Path;
 
@@ -15,11 +14,11 @@ use crate::http::tls::{
     ClientAuth, ClientTls, KeyPair, SelfMade, Settings, Trust, Version, is_cipher_suite,
 };
 
-/// Below the data directory, as in etcd.
+/// Generated certificates go into this subdirectory of the data directory, as in etcd.
 const SELF_MADE_DIRECTORY: &str = "fixtures";
 
-/// TLS of the listeners that speak it. Options of TLS without such a listener
-/// get a notice, because whoever gave them may believe to be protected.
+/// TLS settings for the client and metrics listeners. Warns if TLS options are set but no listener
+/// uses TLS, because the operator may believe that the port is protected.
 pub(super) fn settings(
     values: &Values,
     listen: &Listen,
@@ -94,14 +93,14 @@ pub(super) fn settings(
     }))
 }
 
-/// Those of `flags` that were given another value than their default.
+/// Lists those of `flags` that differ from their defaults.
 fn moved(values: &Values, flags: &[&Flag]) -> Option<String> {
     let moved = flags.iter().filter(|flag| values.is_moved(flag));
     let moved: Vec<&str> = moved.map(|flag| flag.name).collect();
     (!moved.is_empty()).then(|| format!("--{}", moved.join(", --")))
 }
 
-/// Says which demands on the other side a self-made certificate takes away.
+/// Warns about the verification options that are ignored with a generated certificate.
 fn note_unasked(values: &Values, flag: &str, demands: &[&Flag], notices: &mut Vec<String>) {
     if let Some(unused) = moved(values, demands) {
         notices.push(format!(
@@ -110,16 +109,16 @@ fn note_unasked(values: &Values, flag: &str, demands: &[&Flag], notices: &mut Ve
     }
 }
 
-/// The certificates that the server is to make for itself.
+/// The self-signed certificates to generate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SelfMades {
-    /// Of the client port.
+    /// For the client port.
     pub client: Option<SelfMade>,
-    /// Of the peer port, and for dialing.
+    /// For the peer port and for dialing peers.
     pub peer: Option<SelfMade>,
 }
 
-/// Which certificates are to be made. Those that were given come first.
+/// Decides which certificates to generate. Explicit certificate files take precedence.
 pub(super) fn self_made(
     values: &Values,
     listen: &Listen,
@@ -160,7 +159,7 @@ pub(super) fn self_made(
     })
 }
 
-/// The hosts of `urls`, each once. A socket file is dialed as localhost.
+/// The distinct hosts of `urls`. A Unix socket counts as localhost.
 fn hosts(urls: &[&Url]) -> Vec<String> {
     let mut hosts: Vec<String> = Vec::new();
     for url in urls {
@@ -174,7 +173,7 @@ fn hosts(urls: &[&Url]) -> Vec<String> {
 
 fn validity_years(values: &Values) -> Result<u32, ConfigError> {
     let years = match values.get(flags::SELF_SIGNED_CERT_VALIDITY) {
-        // In a file it is as if it were not there, as in etcd.
+        // As in etcd, 0 in a configuration file means the default.
         0 if values.is_from_file() => 1,
         years => years,
     };
@@ -190,14 +189,14 @@ fn validity_years(values: &Values) -> Result<u32, ConfigError> {
 /// TLS between members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerTls {
-    /// Of the peer port. There if one of its URLs speaks it.
+    /// For the peer port, if any of its URLs uses TLS.
     pub listen: Option<Settings>,
-    /// For dialing others.
+    /// For dialing peers.
     pub dial: Option<ClientTls>,
 }
 
-/// TLS of the peer port and of the connections to other members. One pair of
-/// files serves both, unless there is one for dialing of its own.
+/// TLS settings for the peer port and for dialing peers. Both use the same certificate unless
+/// `--peer-client-cert-file` is set.
 pub(super) fn peer_settings(
     values: &Values,
     listen: &Listen,
@@ -283,7 +282,7 @@ pub(super) fn peer_settings(
     })
 }
 
-/// A certificate with its key, or neither.
+/// Requires the certificate and its key to be given together.
 pub(super) fn key_pair(
     values: &Values,
     cert: Key<String>,
@@ -320,8 +319,7 @@ fn versions(values: &Values) -> Result<(Version, Version), ConfigError> {
     Ok((min, max))
 }
 
-/// Certificates of clients are demanded when asked for, and also when their
-/// authorities are named.
+/// Client certificates are required if a trusted CA is set, even without `--client-cert-auth`.
 fn client_auth(values: &Values) -> Result<Option<ClientAuth>, ConfigError> {
     let crl_file = path(values, flags::CLIENT_CRL_FILE);
     let allowed_hostnames = values.get(flags::CLIENT_CERT_ALLOWED_HOSTNAME);
@@ -333,8 +331,7 @@ fn client_auth(values: &Values) -> Result<Option<ClientAuth>, ConfigError> {
             allowed_common_names: Vec::new(),
             names_users: values.get(flags::CLIENT_CERT_AUTH),
         })),
-        // etcd would trust every authority of the system then, which nobody
-        // can want of a database.
+        // etcd would trust all of the system's CAs here, which is unsafe for a database.
         None if values.get(flags::CLIENT_CERT_AUTH) => {
             invalid("--client-cert-auth needs --trusted-ca-file")
         }

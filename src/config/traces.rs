@@ -1,10 +1,10 @@
-//! The options about traces.
+//! Options for distributed tracing.
 
 use super::source::Values;
 use super::{ConfigError, flags, invalid};
 use crate::traces::{MILLION, TraceSettings};
 
-/// None unless traces are to be exported; then the other options must be right.
+/// Returns `None` if tracing is disabled. The other options are validated only if it is enabled.
 pub(super) fn settings(values: &Values) -> Result<Option<TraceSettings>, ConfigError> {
     if !values.get(flags::ENABLE_DISTRIBUTED_TRACING) {
         return Ok(None);

@@ -1,8 +1,6 @@
-//! Values of options: how each kind is written on a command line, and how in
-//! a configuration file.
+//! Parses option values from the command line and from configuration files.
 //!
-//! Texts follow Go's `flag`, `strconv` and `time` packages, because the flags
-//! of existing installations do.
+//! The syntax follows Go's `flag`, `strconv` and `time` packages, so existing flags keep working.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +9,7 @@ use serde_json::Value as Json;
 
 use crate::http::Url;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,
@@ -23,7 +21,7 @@ pub(super) enum Kind {
     Urls,
     List,
     Choice(&'static [&'static str]),
-    /// A flag that never takes a value and means nothing.
+    /// An obsolete flag that needs no value and has no effect.
     Switch,
 }
 
@@ -38,15 +36,15 @@ pub(super) enum Value {
     List(Vec<String>),
 }
 
-/// A type that values of options have, with the kind of its texts.
+/// Links a Rust type to the kind of option value that it represents.
 pub(super) trait Typed: Sized {
     const KIND: Kind;
 
-    /// None for a value of another kind.
+    /// Returns `None` for a value of another kind.
     fn take(value: Value) -> Option<Self>;
 }
 
-/// One [`Typed`] for each kind of value.
+/// Implements [`Typed`] for each kind of value.
 macro_rules! typed {
     ($($kind:ident: $type:ty = $value:ident;)*) => {
         $(impl Typed for $type {
@@ -73,7 +71,7 @@ typed! {
     List: Vec<String> = List;
 }
 
-/// As on a command line.
+/// Formats the value as on a command line.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -92,13 +90,12 @@ impl fmt::Display for Value {
 }
 
 impl Kind {
-    /// Whether the flag may stand alone, and takes a value only after `=`.
+    /// Whether the flag needs no value, and takes one only after `=`.
     pub(super) fn is_switch(self) -> bool {
         matches!(self, Kind::Bool | Kind::Switch)
     }
 
-    /// Reads a value as given on a command line or in a variable. The error
-    /// says what is wrong with it.
+    /// Parses a value from the command line or an environment variable.
     pub(super) fn parse(self, text: &str) -> Result<Value, String> {
         match self {
             Kind::Text => Ok(Value::Text(text.to_owned())),
@@ -121,13 +118,13 @@ impl Kind {
                 "invalid value {text:?}, must be one of: {}",
                 choices.join(", ")
             )),
-            // Whatever it was meant to say, it goes unheard.
+            // The value is ignored.
             Kind::Switch => Ok(Value::Bool(true)),
         }
     }
 
-    /// Reads a value as given in a configuration file, where durations are
-    /// integers in nanoseconds and lists may be lists. Null means not given.
+    /// Converts a value from a configuration file, where durations are integer nanoseconds and
+    /// lists may be arrays. Null counts as unset.
     pub(super) fn read_from_file(self, json: &Json) -> Result<Option<Value>, String> {
         let value = match (self, json) {
             (_, Json::Null) => return Ok(None),
@@ -171,8 +168,8 @@ impl Kind {
     }
 }
 
-/// An integer in Go's notation: decimal, or with a prefix 0x, 0o, 0b or 0, and
-/// with single underscores between digits or behind the prefix.
+/// Parses an integer in Go's notation: decimal, or with the prefix 0x, 0o, 0b or 0. Single
+/// underscores are allowed between digits and after the prefix.
 fn parse_uint(text: &str) -> Result<u64, String> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&text[2..], 16),
@@ -208,9 +205,8 @@ fn parse_int(text: &str) -> Result<i64, String> {
         .ok_or_else(|| "not an integer".to_owned())
 }
 
-/// A duration in Go's notation: numbers with units, such as `1h30m` or
-/// `1.5s`, and a bare `0`. A negative one becomes zero, since no option tells
-/// the two apart.
+/// Parses a duration in Go's notation, such as `1h30m`, `1.5s` or `0`. A negative duration becomes
+/// zero, since every option treats them alike.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration (such as 100ms, 5s or 1h30m)");
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -243,7 +239,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }))
 }
 
-/// One number with its unit. Exact, which floating point would not be.
+/// Converts one number with its unit to nanoseconds. Uses integers to avoid rounding errors.
 fn part_nanos(number: &str, unit: &str) -> Option<i128> {
     let unit_nanos: i128 = match unit {
         "ns" => 1,
@@ -265,7 +261,7 @@ fn part_nanos(number: &str, unit: &str) -> Option<i128> {
             text.parse::<i128>().ok()
         }
     };
-    // Digits beyond nanoseconds of an hour cannot count.
+    // Further digits are worth less than a nanosecond, even if the unit is hours.
     let fraction = &fraction[..fraction.len().min(18)];
     let scale = 10_i128.pow(fraction.len() as u32);
     digits(whole)?
@@ -277,7 +273,7 @@ fn from_nanos(nanos: i128) -> Duration {
     Duration::from_nanos(u64::try_from(nanos.max(0)).unwrap_or(u64::MAX))
 }
 
-/// Sorted, each once. An empty text is an empty list.
+/// Parses a possibly empty list of URLs, then sorts and deduplicates it.
 fn parse_urls(text: &str) -> Result<Vec<Url>, String> {
     let mut urls = split_list(text)
         .iter()
@@ -288,7 +284,7 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// Items between commas, without blanks around them and without empty ones.
+/// Splits at commas, trims whitespace and drops empty items.
 pub(super) fn split_list(text: &str) -> Vec<String> {
     text.split(',')
         .map(str::trim)
@@ -339,7 +335,7 @@ mod tests {
             ("1h5", None),
         ] {
             let result = nanos(text);
-            // Go truncates the last case of a long fraction by one nanosecond.
+            // A long fraction may differ from Go's result by one nanosecond.
             if text.starts_with("0.333") {
                 assert!(result.unwrap().abs_diff(expected.unwrap()) <= 1, "{text:?}");
             } else {
