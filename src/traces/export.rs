@@ -1,5 +1,5 @@
-//! The way of spans to the collector: in batches, over a connection that is made
-//! when there is something to send, and again after a failure.
+//! Sends spans to the collector in batches. Connects when the first batch is ready, and reconnects
+//! after a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,15 +19,15 @@ use super::{Span, TraceSettings, otlp};
 use crate::http::dial::{self, DialError, Dialer, Link};
 use crate::http::{Url, UrlError};
 
-/// A batch is sent when it is full, or when its first span has waited so long;
-/// both as OpenTelemetry's libraries do.
+/// As in OpenTelemetry's SDKs, a batch is sent when it is full or its first span has waited for
+/// `BATCH_DELAY`.
 const BATCH_SPANS: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 
-/// How long a batch may take. The queue holds what comes meanwhile.
+/// Timeout for sending a batch. New spans wait in the queue meanwhile.
 const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Failures are reported at most so often: a collector may be away for days.
+/// Minimum time between two logged failures, because a collector may be down for days.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Error)]
@@ -42,7 +42,7 @@ enum ExportError {
     Silent(Duration),
 }
 
-/// Sends what comes through the queue until nobody can put anything into it.
+/// Exports spans until all senders of the queue are dropped.
 pub(super) async fn run(
     settings: TraceSettings,
     mut queue: mpsc::Receiver<Span>,
@@ -82,7 +82,7 @@ async fn next_batch(queue: &mut mpsc::Receiver<Span>) -> Option<Vec<Span>> {
 
 struct Collector {
     settings: TraceSettings,
-    /// While the last batch went well.
+    /// The connection, kept only if the last export succeeded.
     link: Option<Link<Body>>,
 }
 
@@ -94,7 +94,7 @@ impl Collector {
         };
         let mut client = Grpc::new(link.clone());
         let mut request = tonic::Request::new(request(&self.settings, &batch));
-        // This only tells the collector; nothing below enforces it.
+        // This only sets a header for the collector. `timeout` enforces the limit on our side.
         request.set_timeout(limit);
         let codec = ProstCodec::<otlp::ExportRequest, otlp::ExportResponse>::default();
         let path = PathAndQuery::from_static(otlp::EXPORT);
@@ -114,7 +114,7 @@ impl Collector {
         });
         let url: Url = format!("http://{}", self.settings.address).parse()?;
         let (link, connection) = dialer.dial(&url, HeaderMap::new()).await?;
-        // Ends with the link, or breaks, which the next batch tells.
+        // The task ends when the link is dropped. The next export reports any connection error.
         tokio::spawn(async move { drop(connection.await) });
         Ok(link)
     }

@@ -1,8 +1,7 @@
-//! The messages of OpenTelemetry's protocol for traces, as far as they are sent.
-//! Numbers and types are those of `opentelemetry/proto/trace/v1/trace.proto` and of
-//! the files that it uses.
+//! The subset of OpenTelemetry's trace messages that we send. Field numbers and types come from
+//! `opentelemetry/proto/trace/v1/trace.proto` and its imports.
 
-/// The method that takes them.
+/// The collector's gRPC method.
 pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 /// `SPAN_KIND_SERVER`.
@@ -51,7 +50,7 @@ pub(super) struct Scope {
     pub(super) version: String,
 }
 
-/// Times are in nanoseconds since the beginning of Unix time.
+/// Times are Unix time in nanoseconds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Span {
     #[prost(bytes = "vec", tag = "1")]
