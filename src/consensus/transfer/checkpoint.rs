@@ -1,4 +1,4 @@
-//! A copy of the state that is kept for sending.
+//! A RocksDB checkpoint of the state, kept for sending as a snapshot.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,19 +25,19 @@ pub(super) enum CheckpointError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Its files go when the last transfer has let go of it.
+/// Dropping the checkpoint removes its files.
 pub(super) struct StateCheckpoint {
     pub(super) key: TransferKey,
     pub(super) made_at: Instant,
     pub(super) files: Vec<SnapshotFile>,
     description: Description,
     dir: PathBuf,
-    /// How many there are, this one included.
+    /// Includes this checkpoint in the count of checkpoints on disk.
     _count: Counted,
 }
 
 impl StateCheckpoint {
-    /// Takes as long as a flush, in the caller's thread.
+    /// Blocks the calling thread for a flush.
     pub(super) fn make(
         engine: &Engine,
         parent: &Path,
@@ -52,7 +52,7 @@ impl StateCheckpoint {
         };
         fs::create_dir_all(parent).map_err(io_error(parent))?;
         remove_dir(&dir).map_err(io_error(&dir))?;
-        // From here on the folder goes with the value.
+        // Create the value first, so that its `Drop` removes the directory on failure.
         let mut made = StateCheckpoint {
             key,
             made_at: Instant::now(),
@@ -75,7 +75,7 @@ impl StateCheckpoint {
         self.description.applied.0
     }
 
-    /// Whether the state has that member.
+    /// Whether the checkpoint's membership includes `id`.
     pub(super) fn is_of_member(&self, id: u64) -> bool {
         let conf = &self.description.conf;
         conf.voters.contains(&id) || conf.learners.contains(&id)
@@ -85,7 +85,7 @@ impl StateCheckpoint {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// What raft is told.
+    /// Describes the checkpoint to raft.
     pub(super) fn snapshot(&self) -> Snapshot {
         let mut metadata = SnapshotMetadata::default();
         (metadata.index, metadata.term) = self.description.applied;
@@ -100,8 +100,7 @@ impl StateCheckpoint {
         snapshot
     }
 
-    /// The bytes of a file from `offset` on. They are there: the files of a
-    /// checkpoint never change.
+    /// Reads exactly `len` bytes at `offset`. The files of a checkpoint never change.
     pub(super) fn read(&self, file: usize, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
         File::open(self.dir.join(&self.files[file].name))?.read_exact_at(&mut bytes, offset)?;
@@ -111,7 +110,7 @@ impl StateCheckpoint {
 
 impl Drop for StateCheckpoint {
     fn drop(&mut self) {
-        // Whatever stays is removed by the next start.
+        // The next startup removes any leftovers.
         let _ = remove_dir(&self.dir);
     }
 }
@@ -130,7 +129,7 @@ fn list(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
     Ok(files)
 }
 
-/// One of a number of things that exist.
+/// A guard that increments a counter for as long as it exists.
 struct Counted(Arc<AtomicUsize>);
 
 impl Counted {

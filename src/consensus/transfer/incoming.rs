@@ -1,12 +1,11 @@
-//! The receiving end: another member's state on its way to the disk, and from
-//! there into the machine.
+//! Receives a snapshot from another member and installs it in the machine.
 //!
-//! One state is received at a time. Each chunk is checked before it is written,
-//! each file is synced when it is complete, and raft is told only after that.
+//! One snapshot is received at a time. Each chunk is verified before it is written, and each file
+//! is synced when it is complete. Only then does raft get the `MsgSnapshot`.
 //!
-//! The call owns the state's directory until the state is complete. Then raft's
-//! message owns it, as the data of its snapshot. So the files are removed when the
-//! call breaks, and also when raft drops a snapshot that it has no use for.
+//! The call owns the snapshot's directory until the transfer is complete. Then the `data` field of
+//! raft's message owns it. So the files are removed both when the call fails and when raft discards
+//! the snapshot.
 
 use std::ffi::OsStr;
 use std::io;
@@ -40,14 +39,14 @@ use crate::proto::peer::{
 use crate::storage::StorageError;
 use crate::storage::data_dir::FORMAT_VERSION;
 
-/// RocksDB makes files of 32 MB or more: this is far beyond any state.
+/// RocksDB's files are 32 MB or larger, so no real snapshot comes close to this limit.
 const MAX_FILES: usize = 1 << 20;
 
-/// How long raft's full inbox is waited for.
+/// Delay between attempts while raft's inbox is full.
 const INBOX_RETRY: Duration = Duration::from_millis(100);
 const INBOX_RETRIES: usize = 50;
 
-/// Receives the state of other members, and puts it in place. Cheap to clone.
+/// Receives and installs snapshots. Cheap to clone.
 #[derive(Clone)]
 pub struct IncomingStates {
     inner: Arc<IncomingInner>,
@@ -56,7 +55,7 @@ pub struct IncomingStates {
 struct IncomingInner {
     dir: PathBuf,
     inbox: PeerInbox,
-    /// Not where calls come in: that one carries raft's messages.
+    /// Transfers run here, not on the runtime that accepts the calls and carries raft's messages.
     runtime: Handle,
     latest: Mutex<Option<AdmittedCall>>,
 }
@@ -64,11 +63,11 @@ struct IncomingInner {
 struct AdmittedCall {
     /// The sender's term.
     term: u64,
-    /// Cancelled when the call has ended, or to end it.
+    /// Cancelled when the call ends. Cancelling it also aborts the call.
     ended: CancellationToken,
 }
 
-/// Why a state was not received.
+/// Why a snapshot was not received.
 #[derive(Debug, Error)]
 pub(super) enum ReceiveError {
     #[error("{0}")]
@@ -114,7 +113,7 @@ impl From<io::Error> for ReceiveError {
 }
 
 impl ReceiveError {
-    /// What the sender hears.
+    /// The status that the sender gets.
     fn to_status(&self) -> Status {
         let text = self.to_string();
         match self {
@@ -143,7 +142,7 @@ impl IncomingStates {
         }
     }
 
-    /// Answers a call of the member `from`.
+    /// Serves a `Snapshot` call from the member `from`.
     pub(super) fn answer<S>(&self, from: u64, parts: S) -> SnapshotReplies
     where
         S: Stream<Item = Result<SnapshotPart, Status>> + Send + Unpin + 'static,
@@ -156,7 +155,7 @@ impl IncomingStates {
                 Ok(()) => Ok(reply(Reply::Done(SnapshotDone {}))),
                 Err(error) => Err(error.to_status()),
             };
-            // A sender that is gone will call again.
+            // If the sender has disconnected, it will retry.
             let _ = replies.send(last).await;
         });
         Box::pin(ReceiverStream::new(receiver))
@@ -223,7 +222,7 @@ impl IncomingStates {
         let _ending = ended.clone().drop_guard();
         let parent = self.inner.dir.clone();
         let mut state = blocking(move || Ok(ReceivingState::begin(&parent, header.files)?)).await?;
-        // Room for two, and this is the first.
+        // The channel cannot be full: this is the first reply.
         let _ = replies.try_send(Ok(reply(Reply::Accepted(SnapshotAccepted {}))));
         while !state.is_complete() {
             let part = ended.run_until_cancelled(next(parts)).await;
@@ -239,8 +238,8 @@ impl IncomingStates {
         self.tell_raft(message).await
     }
 
-    /// Admits a call if no other is running, or ends one of an earlier term. Two
-    /// calls of the same term could otherwise keep ending each other.
+    /// Admits a call if no other is running, or aborts the running one if its term is lower. With
+    /// equal terms the new call is refused, or two calls could keep aborting each other.
     fn admit(&self, term: u64) -> Result<CancellationToken, ReceiveError> {
         let mut latest = self.inner.latest.lock();
         if let Some(other) = &*latest {
@@ -277,7 +276,7 @@ impl SnapshotReceiver for IncomingStates {
 
 impl SnapshotInstaller for IncomingStates {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        // Set by `try_take`: the transport lets no other snapshot reach raft.
+        // `try_take` has stored the path here. The transport lets no other snapshot reach raft.
         let dir = Path::new(OsStr::from_bytes(&snapshot.data));
         assert_eq!(dir.parent(), Some(&*self.inner.dir));
         let metadata = snapshot.get_metadata();
@@ -285,7 +284,7 @@ impl SnapshotInstaller for IncomingStates {
     }
 }
 
-/// What raft will be told, if the header makes sense.
+/// Validates the header and returns its `MsgSnapshot`.
 fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveError> {
     if header.data_format > FORMAT_VERSION {
         return Err(ReceiveError::Format(header.data_format));
@@ -323,7 +322,7 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     Ok(message)
 }
 
-/// A name that stays in its folder, as RocksDB's files have.
+/// Whether this is a simple file name, which cannot escape its directory.
 fn is_plain(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=255).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(is_allowed)
@@ -347,7 +346,7 @@ where
     }
 }
 
-/// Runs what waits for the disk, off the threads of the runtime.
+/// Runs disk I/O on the blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, ReceiveError> {

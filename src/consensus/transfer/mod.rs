@@ -1,9 +1,8 @@
-//! The whole state on its way from one member to another.
+//! Transfers raft snapshots between members. A snapshot is a copy of a member's whole state.
 //!
-//! Owns the copies of the state that are sent ([`OutgoingStates`]) and received
-//! ([`IncomingStates`]), and their way over one call between two members. Raft says
-//! who needs a state (`MsgSnapshot`) and hears how it went; it never sees the
-//! bytes.
+//! [`OutgoingStates`] sends snapshots and [`IncomingStates`] receives them, over one gRPC call
+//! each. Raft decides which member needs one (`MsgSnapshot`) and is told the outcome, but never
+//! sees the data.
 //!
 //! ```text
 //!  raft: who? -> offer -> checkpoint (hard links) ---+
@@ -17,15 +16,15 @@
 //!                 apply thread: install (see machine::Machine::install)
 //! ```
 //!
-//! Promised: the message of raft names exactly the state that was sent, and
-//! reaches the receiver's raft only when that state is complete, checked and
-//! durable there. A transfer takes a few megabytes of memory whatever the state
-//! takes, and leaves time for what is being written meanwhile. When a call breaks,
-//! raft asks again and the transfer starts over, as in etcd. Raft always hears the
-//! outcome of its latest `MsgSnapshot` to a member.
+//! Guarantees:
 //!
-//! Nothing of this outlives the process: what lies in the two folders at a
-//! start is removed.
+//! - The `MsgSnapshot` describes exactly the data that was sent. It reaches the receiver's raft
+//!   only after that data is complete, verified and durable.
+//! - A transfer uses a few megabytes of memory at any size, and slows down while clients write.
+//! - If a call fails, raft asks again and the transfer starts over, as in etcd.
+//! - Raft is always told the outcome of its latest `MsgSnapshot` to a member.
+//!
+//! Transfers do not survive a restart: both directories are removed at startup.
 
 mod checkpoint;
 mod incoming;
@@ -55,24 +54,22 @@ pub use incoming::IncomingStates;
 pub use outgoing::OutgoingStates;
 pub use snapshot::{NoSnapshots, SnapshotInstaller, SnapshotSource};
 
-/// Bytes of a file in one message. Small enough that a few of them on their way
-/// are nothing, large enough that their overhead is not seen.
+/// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A call without progress for this long counts as broken, at both ends. Longer
 /// than the receiver's disk needs to sync a file.
 const STALL_LIMIT: Duration = Duration::from_secs(20);
 
-/// What a member needs to know.
 #[derive(Debug, Clone)]
 pub struct TransferSettings {
-    /// Both on the file system of the state, or nothing could be linked.
+    /// Both directories must be on the state's file system, for hard links and renames.
     pub outgoing_dir: PathBuf,
     pub incoming_dir: PathBuf,
     pub member_id: u64,
 }
 
-/// Names a checkpoint at the sender, and a transfer on the wire.
+/// Identifies a checkpoint on the sender, or a transfer on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TransferKey {
     from: u64,
@@ -80,7 +77,7 @@ struct TransferKey {
 }
 
 impl TransferKey {
-    /// What raft carries as the snapshot's data.
+    /// Encodes the key for the `data` field of raft's snapshot.
     fn to_bytes(self) -> Vec<u8> {
         [self.from.to_be_bytes(), self.number.to_be_bytes()].concat()
     }
@@ -96,10 +93,9 @@ impl TransferKey {
 
 type Calling = Pin<Box<dyn Future<Output = Result<SnapshotReplies, Status>> + Send>>;
 
-/// Makes the calls; tests do without a network.
+/// Opens `Snapshot` calls. Tests implement it without a network.
 trait SnapshotCalls: Send + Sync + 'static {
-    /// Calls `Snapshot` of the member `to`. Backpressure of the connection is
-    /// felt at the sending end of `parts`.
+    /// Calls `Snapshot` on the member `to`. A slow connection applies backpressure to `parts`.
     fn snapshot(&self, to: u64, parts: mpsc::Receiver<SnapshotPart>) -> Calling;
 }
 
@@ -114,9 +110,8 @@ impl SnapshotCalls for Peers {
     }
 }
 
-/// The two ends at one member. Removes what an earlier process has left.
-/// `runtime` is where transfers run; `connect` of the sending end is to be called
-/// before the first.
+/// Creates a member's sender and receiver, and removes the leftovers of an earlier process.
+/// Transfers run on `runtime`. Call `connect` on the sender before the first transfer.
 pub fn open(
     settings: TransferSettings,
     engine: Arc<Engine>,
@@ -137,7 +132,7 @@ pub fn open(
     ))
 }
 
-/// Removes a folder that may not be there.
+/// Removes a directory if it exists.
 fn remove_dir(path: &std::path::Path) -> io::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

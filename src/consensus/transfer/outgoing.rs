@@ -1,10 +1,8 @@
-//! The sending end: checkpoints of the state, and their way to those who need
-//! them.
+//! Creates checkpoints of the state and sends them as snapshots.
 //!
-//! Raft's question for a state must be answered at once, and a checkpoint takes
-//! a flush. So the first question starts making one and is answered "not now";
-//! raft asks again with the next heartbeat. One checkpoint serves all who ask
-//! while it is young.
+//! Raft's request for a snapshot must not block, but a checkpoint needs a flush. So the first
+//! request starts one in the background and returns nothing, and raft asks again at the next
+//! heartbeat. A recent checkpoint is reused for all followers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,28 +34,26 @@ use crate::proto::peer::{
 use crate::storage::Engine;
 use crate::storage::data_dir::FORMAT_VERSION;
 
-/// A younger checkpoint is sent again rather than made anew, if the log still
-/// has the entries after it.
+/// A checkpoint younger than this is reused, if the log still has the entries that follow it.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// A checkpoint that nobody has asked for this long goes, with what it keeps on
-/// disk.
+/// A checkpoint is removed after this long without a request.
 const KEEP_UNUSED: Duration = Duration::from_secs(30);
 
-/// Checkpoints on disk: one that is still being sent and one that is fresh.
-/// Each keeps the files alive that have been compacted away since.
+/// Allows one checkpoint that is still being sent and one fresh one. Each pins the files that
+/// RocksDB has compacted away since it was made.
 const MAX_CHECKPOINTS: usize = 2;
 
-/// After a checkpoint could not be made: raft asks ten times a second.
+/// Backoff after a failed checkpoint. Without it, raft would trigger ten attempts a second.
 const MAKE_RETRY: Duration = Duration::from_secs(10);
 
-/// Chunks that were read and wait for the connection.
+/// Number of chunks that are read ahead of the connection.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Raft hears of a failure this much later, because it asks again at once.
+/// Delay before a failure is reported, because raft then retries immediately.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Sends the state to other members. Cheap to clone.
+/// Sends snapshots to other members. Cheap to clone.
 #[derive(Clone)]
 pub struct OutgoingStates {
     inner: Arc<OutgoingInner>,
@@ -77,7 +73,6 @@ struct OutgoingInner {
 #[derive(Default)]
 struct OutgoingState {
     is_making: bool,
-    /// The last one made.
     latest: Option<Arc<StateCheckpoint>>,
     asked_at: Option<Instant>,
     failed_at: Option<Instant>,
@@ -87,7 +82,8 @@ struct OutgoingState {
 }
 
 impl OutgoingState {
-    /// A key that no earlier process has used either: a receiver may remember those.
+    /// Returns a new key. It is based on the time because a receiver may remember keys from before
+    /// this member's restart.
     fn next_key(&mut self, from: u64) -> TransferKey {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let millis = since_epoch.map_or(0, |time| time.as_millis() as u64);
@@ -99,7 +95,7 @@ impl OutgoingState {
     }
 }
 
-/// Why a receiver did not get the state.
+/// Why a snapshot was not delivered.
 #[derive(Debug, Error)]
 enum SendError {
     #[error("this member stops")]
@@ -110,7 +106,7 @@ enum SendError {
     Gone,
     #[error("reading the checkpoint: {0}")]
     Read(#[from] std::io::Error),
-    /// The receiver said no, or the connection broke.
+    /// The receiver refused the snapshot, or the connection broke.
     #[error("{0}")]
     Call(#[from] Status),
     #[error("no answer within {} s", STALL_LIMIT.as_secs())]
@@ -142,18 +138,18 @@ impl OutgoingStates {
         }
     }
 
-    /// Tells by which way the members are reached. Once: the transport, which
-    /// knows, is made with this as a part of it.
+    /// Supplies the connections to the peers. This is a separate step because the transport is
+    /// constructed from this sender.
     pub fn connect(&self, peers: Peers) {
         self.call_by(Box::new(peers));
     }
 
     pub(super) fn call_by(&self, calls: Box<dyn SnapshotCalls>) {
-        // The first stays.
+        // Later calls are ignored.
         let _ = self.inner.calls.set(calls);
     }
 
-    /// Ends what is under way: the store is about to close.
+    /// Aborts all transfers. Call this before closing the store.
     pub fn close(&self) {
         self.inner.closing.cancel();
     }
@@ -165,7 +161,7 @@ impl OutgoingStates {
         in_flight.inc();
         let began = Instant::now();
         let outgoing = self.clone();
-        // In a task of its own, so that raft hears the outcome even after a panic.
+        // Use a separate task, so that the outcome is reported even after a panic.
         let sending = tokio::spawn(async move {
             tokio::select! {
                 sent = outgoing.try_deliver(message, key) => sent,
@@ -196,7 +192,7 @@ impl OutgoingStates {
                 self.inner.closing.run_until_cancelled(pause).await;
             }
         }
-        // Raft would take the outcome of an earlier transfer for that of the latest.
+        // Report only the latest transfer, because raft cannot tell the outcomes apart.
         let mut state = self.inner.state.lock();
         if state.sending.get(&to) == Some(&key.number) {
             state.sending.remove(&to);
@@ -227,15 +223,14 @@ impl OutgoingStates {
         Ok(checkpoint)
     }
 
-    /// The checkpoint that a message of raft is about.
+    /// The checkpoint that a `MsgSnapshot` refers to.
     fn checkpoint_of(&self, message: &Message) -> Option<Arc<StateCheckpoint>> {
         let key = TransferKey::from_bytes(&message.get_snapshot().data)?;
         let latest = self.inner.state.lock().latest.clone();
         latest.filter(|latest| latest.key == key)
     }
 
-    /// Makes a checkpoint, off the threads of the runtime, and drops it
-    /// when nobody wants it any more.
+    /// Creates a checkpoint on the blocking pool, and drops it once it is unused.
     fn start_making(&self, state: &mut OutgoingState) {
         state.is_making = true;
         let key = state.next_key(self.inner.settings.member_id);
@@ -249,7 +244,7 @@ impl OutgoingStates {
             // A panic has been reported by the panic hook.
             outgoing.made(making.await.ok());
             let inner = Arc::downgrade(&outgoing.inner);
-            // Not held while asleep: the store closes with its last owner.
+            // A strong reference would keep the store open during the sleep.
             drop(outgoing);
             loop {
                 sleep(KEEP_UNUSED / 4).await;
@@ -274,8 +269,7 @@ impl OutgoingStates {
         }
     }
 
-    /// Whether the checkpoint is still the latest and was asked for lately.
-    /// Drops it if it was not.
+    /// Whether the checkpoint is still the latest and is in use. Drops it if it is unused.
     fn is_wanted(&self, key: TransferKey) -> bool {
         let mut state = self.inner.state.lock();
         if state.latest.as_ref().is_none_or(|latest| latest.key != key) {
@@ -293,8 +287,7 @@ impl OutgoingStates {
 }
 
 impl SnapshotOutbox for OutgoingStates {
-    /// Sends a `MsgSnapshot` and the state it speaks of. Returns at once; raft
-    /// hears through the inbox how it went.
+    /// Starts sending a `MsgSnapshot` with its data. The outcome reaches raft through the inbox.
     fn send(&mut self, message: Message) {
         let mut state = self.inner.state.lock();
         let key = state.next_key(self.inner.settings.member_id);
@@ -311,12 +304,12 @@ impl SnapshotSource for OutgoingStates {
         state.asked_at = Some(Instant::now());
         if let Some(latest) = &state.latest {
             let is_fresh = latest.made_at.elapsed() < FRESH;
-            // Raft takes no state from before its member was one.
+            // Raft ignores a snapshot whose membership does not include the receiver.
             if is_fresh && latest.index() >= truncated && latest.is_of_member(to) {
                 return Some(latest.snapshot());
             }
             let old = state.latest.take();
-            // Its files go with it, and this is the drive thread.
+            // Dropping it removes files, which must not block the drive thread.
             self.inner.runtime.spawn_blocking(move || drop(old));
         }
         let is_full = self.inner.checkpoints.load(Ordering::Relaxed) >= MAX_CHECKPOINTS;
@@ -345,7 +338,7 @@ impl Transfer<'_> {
         let header = SnapshotPart {
             part: Some(Part::Header(header)),
         };
-        // There is room: it is the first.
+        // The channel is still empty, so this cannot fail.
         let _ = sender.try_send(header);
         let mut replies = timeout(STALL_LIMIT, calls.snapshot(self.to, parts))
             .await
@@ -354,8 +347,7 @@ impl Transfer<'_> {
             return Err(SendError::Ended);
         };
         let last = tokio::select! {
-            // A refusal in the middle comes as the reply; it says more than the
-            // closed channel that it leaves behind.
+            // Check the reply first: if the receiver aborts, it contains the reason.
             biased;
             reply = replies.next() => unpack(reply)?,
             sent = self.send_chunks(sender) => {
@@ -381,7 +373,8 @@ impl Transfer<'_> {
                 match timeout(STALL_LIMIT, sender.send(part)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(_)) => {
-                        // The call has ended. Its reply says why, and ends this.
+                        // The call has ended. Wait for `run` to get the reason and drop this
+                        // future.
                         sleep(STALL_LIMIT).await;
                         return Err(SendError::Stalled);
                     }

@@ -1,24 +1,23 @@
-//! How fast a state may leave.
+//! Throttles snapshot transfers.
 //!
-//! A transfer shares disk, network and processor with the entries that must go on
-//! being replicated. How much they carry differs from machine to machine, so no
-//! number of bytes is right: while the store is being written to, a transfer rests
-//! as long as it has worked; while nobody writes it does not rest at all.
+//! A transfer competes with replication for disk, network and CPU, and no fixed rate suits every
+//! machine. So while the store is being written to, the sender pauses after each chunk for as long
+//! as the chunk took. With an idle store it does not pause.
 
 use std::time::Duration;
 
-/// A chunk that took very long has waited for the receiver, and not used much.
+/// Limit on one pause. A very slow chunk was mostly waiting for the receiver, not using resources.
 const MAX_REST: Duration = Duration::from_millis(100);
 
-/// Of one transfer.
+/// The throttle of one transfer.
 #[derive(Default)]
 pub(super) struct Pace {
     seen_bytes: u64,
 }
 
 impl Pace {
-    /// How long to rest after a chunk that took `worked`. `unflushed_bytes` changes
-    /// whenever the store is written to.
+    /// How long to pause after a chunk that took `worked`. A change of `unflushed_bytes` shows that
+    /// the store is being written to.
     pub(super) fn rest(&mut self, worked: Duration, unflushed_bytes: u64) -> Duration {
         let seen_bytes = std::mem::replace(&mut self.seen_bytes, unflushed_bytes);
         match seen_bytes == unflushed_bytes {

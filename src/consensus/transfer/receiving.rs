@@ -1,4 +1,4 @@
-//! The files of a state that is being received, and their directory.
+//! Writes the files of an incoming snapshot.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -15,8 +15,8 @@ use super::{CHUNK_BYTES, remove_dir};
 use crate::metrics;
 use crate::proto::peer::{SnapshotChunk, SnapshotFile};
 
-/// A state that is not complete yet. Everything before `file` and `offset` is on
-/// disk, and synced for all files but the open one.
+/// An incomplete snapshot. Everything before `file` and `offset` has been written, and all files
+/// except the open one are synced.
 pub(super) struct ReceivingState {
     files: Vec<SnapshotFile>,
     file: usize,
@@ -25,8 +25,8 @@ pub(super) struct ReceivingState {
     dir: ReceivedDir,
 }
 
-/// The directory of one transfer. Dropping this removes it, unless an install has
-/// moved it away. As bytes it is its path.
+/// The directory of one transfer. It is removed on drop, unless an install has moved it. `as_ref`
+/// returns the bytes of its path.
 pub(super) struct ReceivedDir {
     path: PathBuf,
     runtime: Handle,
@@ -47,7 +47,7 @@ impl ReceivingState {
             open: None,
             dir,
         };
-        // Files without content at the beginning.
+        // Create any leading empty files.
         receiving.close_complete()?;
         Ok(receiving)
     }
@@ -87,7 +87,7 @@ impl ReceivingState {
         Ok(self.close_complete()?)
     }
 
-    /// Makes a complete state durable.
+    /// Makes a complete snapshot durable.
     pub(super) fn finish(self) -> io::Result<ReceivedDir> {
         let began = Instant::now();
         // The directory, then its parent.
@@ -98,8 +98,7 @@ impl ReceivingState {
         Ok(self.dir)
     }
 
-    /// Syncs and closes the file that is complete, and creates those after it
-    /// that have no content.
+    /// Syncs and closes the current file if it is complete, and creates any empty files after it.
     fn close_complete(&mut self) -> io::Result<()> {
         while let Some(SnapshotFile { name, bytes }) = self.files.get(self.file)
             && self.offset == *bytes

@@ -1,8 +1,7 @@
-//! Where the state of a whole member is asked for and put in place.
+//! The traits through which raft obtains and installs snapshots.
 //!
-//! Owns the two sides that raft has of a snapshot. How the state travels is
-//! `transfer`'s business: raft's message says only which state it is, and
-//! reaches the receiver after the state itself.
+//! Raft's message only identifies a snapshot. The rest of `transfer` moves the data, and delivers
+//! the message afterwards.
 
 use raft::eraftpb::{Snapshot, SnapshotMetadata};
 
@@ -12,26 +11,23 @@ use crate::storage::StorageError;
 /// The sending side: asked by the drive thread when a member needs entries
 /// that the log no longer has. Must not block.
 pub trait SnapshotSource: Send {
-    /// What to tell raft about a snapshot for `to`; `None` when none can be
-    /// sent now (then raft asks again, with the next heartbeat).
+    /// Returns a snapshot for the member `to`, or `None` if none is ready. Raft then asks again at
+    /// the next heartbeat.
     ///
-    /// `current` is what is applied here at least: its index, its term and the
-    /// members as of it. The log has the entries after `truncated`: a state
-    /// before that would leave its receiver with a gap. The state that is sent
-    /// may be of a later index; the message that reaches the receiver's
-    /// [`PeerInbox`](crate::consensus::PeerInbox) must carry the metadata of the
-    /// very state that was sent.
+    /// `current` describes an entry that is already applied here; the snapshot may be newer. It
+    /// must not be older than `truncated`, because the log has only the entries after that index.
+    /// The message that reaches the receiver's [`PeerInbox`](crate::consensus::PeerInbox) must
+    /// describe exactly the data that was sent.
     fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot>;
 }
 
 /// The receiving side: called by the apply thread, which owns the machine.
 pub trait SnapshotInstaller: Send {
-    /// Puts the received state in the place of the present one and makes
-    /// `machine` read it. Durable on return: after it the log is cut off. May
-    /// block; nothing is staged in `machine`, nothing is applied meanwhile.
+    /// Replaces the state of `machine` with the snapshot. The result must be durable on return,
+    /// because the log is discarded next. May block. Nothing is staged or applied during the call.
     ///
-    /// A crash at any point must leave the old state or the new one. After it,
-    /// `machine.applied()` is the index and term of `snapshot`.
+    /// A crash at any point must leave either the old state or the new one. On success,
+    /// `machine.applied()` returns the snapshot's index and term.
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError>;
 }
 

@@ -1,5 +1,4 @@
-//! Both ends against each other, without a network: over a pipe that can break,
-//! stall and damage what it carries.
+//! Tests the sender against the receiver, over a pipe that can break, stall and corrupt data.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -34,7 +33,7 @@ struct Member {
     store: Store,
     outgoing: OutgoingStates,
     incoming: IncomingStates,
-    /// What came to its raft.
+    /// The events sent to this member's raft.
     events: Receiver<DriveEvent>,
     data_dir: DataDir,
     _root: TempDir,
@@ -114,7 +113,7 @@ impl Member {
         self.store.hash_kv(0).unwrap()
     }
 
-    /// Asks as raft does, until there is a state to send.
+    /// Polls as raft does, until a snapshot is ready.
     async fn offer(&self) -> Message {
         self.offer_to(RECEIVER).await
     }
@@ -134,7 +133,7 @@ impl Member {
         panic!("no state was offered");
     }
 
-    /// Whether raft was told that the state has reached its receiver.
+    /// Waits for the report to raft and returns whether the transfer succeeded.
     async fn outcome(&self) -> bool {
         match self.event().await {
             DriveEvent::SnapshotSent { id: RECEIVER, ok } => ok,
@@ -142,7 +141,7 @@ impl Member {
         }
     }
 
-    /// The message of raft that came with a state.
+    /// Waits for the `MsgSnapshot` of a received snapshot.
     async fn message(&self) -> Message {
         match self.event().await {
             DriveEvent::Received(received) => received.take(),
@@ -160,7 +159,7 @@ impl Member {
         panic!("nothing came");
     }
 
-    /// Waits until so many received states are on disk; they are removed in the background.
+    /// Waits until `count` received snapshots are on disk. Removal happens in the background.
     async fn keeps_states(&self, count: usize) {
         for _ in 0..6000 {
             if Member::entries_of(&self.data_dir.incoming_dir()) == count {
@@ -188,17 +187,17 @@ fn bytes_below(dir: &std::path::Path) -> u64 {
 
 type Damage = fn(&mut SnapshotPart);
 
-/// What happens to the parts on their way.
+/// The faults that the pipe injects, and its counters.
 #[derive(Default)]
 struct Faults {
-    /// The call breaks after so many chunks, this often.
+    /// The next `breaks_left` calls break after this many chunks.
     break_after: usize,
     breaks_left: AtomicUsize,
     /// Which part is damaged, and how; the header is part 0.
     damage: Option<(usize, Damage)>,
     calls: AtomicUsize,
     chunks: AtomicUsize,
-    /// Of chunks that have left the sender.
+    /// Total size of the chunks that have left the sender.
     sent_bytes: AtomicU64,
 }
 
@@ -257,7 +256,7 @@ fn connect(sender: &Member, receiver: &Member, faults: Faults) -> Arc<Faults> {
     faults
 }
 
-/// Raft would ignore it, ask again, and get the same again.
+/// The new member would ignore such a snapshot, and be sent the same one again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_from_before_a_member_joined_is_not_for_it() {
     let mut sender = Member::new(SENDER);
@@ -278,7 +277,7 @@ async fn a_state_from_before_a_member_joined_is_not_for_it() {
     let metadata = state.get_snapshot().get_metadata();
     assert!(metadata.get_conf_state().voters.contains(&3));
     assert!(metadata.index > before.get_snapshot().get_metadata().index);
-    // One that both can use is made once.
+    // Both receivers share the new checkpoint.
     assert_eq!(sender.offer().await.get_snapshot(), state.get_snapshot());
 }
 
@@ -296,7 +295,7 @@ async fn a_member_gets_the_state_of_another() {
     let metadata = message.get_snapshot().get_metadata().clone();
     assert_eq!((metadata.index, metadata.term), applied);
     assert_eq!(metadata.get_conf_state().voters, [SENDER, RECEIVER]);
-    // Later changes are not part of it.
+    // Later changes are not in the snapshot.
     let hash = sender.hash();
     sender.fill(10, 100);
     sender.outgoing.send(message);
@@ -315,7 +314,7 @@ async fn a_member_gets_the_state_of_another() {
     assert_eq!(reloaded.revision, receiver.store.revision());
     assert_eq!(reloaded.leases.len(), 1);
     assert_eq!(receiver.machine.conf().voters, [SENDER, RECEIVER]);
-    // It still knows who it is.
+    // The receiver keeps its own identity.
     let state_dir = receiver.data_dir.state_dir();
     assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 0);
     let again = receiver
@@ -558,7 +557,7 @@ async fn one_state_is_received_at_a_time() {
         sender.send(Ok(header(from, term, number))).await.unwrap();
         let mut replies = receiver.incoming.answer(from, ReceiverStream::new(parts));
         let reply = tokio_stream::StreamExt::next(&mut replies).await.unwrap();
-        // It stays open.
+        // Keep the call open.
         calls.push((sender, replies));
         reply.map(|_| ()).map_err(|status| status.code())
     };
@@ -571,7 +570,7 @@ async fn one_state_is_received_at_a_time() {
     receiver.keeps_states(1).await;
 }
 
-/// Some 100 MB, of which only a few are in memory at any time.
+/// Sends about 100 MB, with only a few chunks in flight at any time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_state_takes_little_memory() {
     fn resident_bytes() -> u64 {
@@ -603,7 +602,7 @@ async fn a_large_state_takes_little_memory() {
     assert_eq!(outcome, Some(true));
     let sent = faults.sent_bytes.load(Ordering::Relaxed);
     assert!(sent > 100 << 20, "{sent}");
-    // What the process takes depends on the tests beside this one.
+    // Resident memory is only printed, because concurrent tests affect it.
     let grown = most.saturating_sub(before) >> 20;
     println!("sent {} MB, resident memory grew by {grown} MB", sent >> 20);
     let chunks = most_on_the_way / CHUNK_BYTES as u64;

@@ -1,10 +1,8 @@
-//! The handle by which everybody else reaches the other members.
+//! The public handle for calls to other members.
 //!
-//! A call goes over the connection that raft's messages use, so it costs no
-//! handshake and fails at once when that peer is out of reach. Statuses of the
-//! peer come back as it gave them. Bounding how long a call may take is left
-//! to the caller; a peer that falls silent ends its calls only when a ping times
-//! out, after five seconds or more.
+//! Calls share the connection of raft's messages, so they need no new handshake and fail at once if
+//! the peer is disconnected. The peer's statuses are returned unchanged. Callers must set their own
+//! timeout: a call to a silent peer fails only when a ping times out, after five seconds or more.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,11 +26,11 @@ use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
 use crate::proto::peer::{MembersRequest, VersionRequest, VersionResponse};
 
-/// How long one URL may take to answer a member that wants to join.
+/// How long a joining member waits for a response from each URL.
 const JOIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// The largest response of a peer: as much as gRPC lets a client receive, since
-/// the keys of a lease are passed on to one.
+/// Limit on a peer's response. It is gRPC's maximum, because a response may carry all keys of a
+/// lease for a client.
 const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
 /// The other members. Cheap to clone.
@@ -42,8 +40,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Extends a lease on the leader; answers its time to live in seconds, 0
-    /// for a lease that does not exist.
+    /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
         let response = self.client(leader)?.lease_keep_alive(request).await;
@@ -59,7 +56,7 @@ impl Peers {
         answered(response)
     }
 
-    /// Answers all members as they are after the promotion.
+    /// Returns the member list after the promotion.
     pub async fn member_promote(&self, leader: u64, id: u64) -> Result<Vec<Member>, Status> {
         let request = MemberPromoteRequest { id };
         let response = self.client(leader)?.member_promote(request).await;
@@ -77,36 +74,35 @@ impl Peers {
         answered(response)
     }
 
-    /// For how long a peer has been connected. None: it is not.
+    /// How long the peer has been connected, or `None` if it is disconnected.
     pub fn is_connected(&self, id: u64) -> Option<Duration> {
         let since = self.group.remote(id)?.connected_since()?;
         Some(since.elapsed())
     }
 
-    /// As last measured.
+    /// The last measured round-trip time.
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
         self.group.remote(id)?.round_trip()
     }
 
-    /// A client on a connection of its own, for sending a whole state.
+    /// Opens a separate connection for sending a snapshot.
     pub async fn snapshot_client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
         let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
         remote.separate_client(&self.group.local).await
     }
 
-    /// Resolves when another member has refused this one because it has been
-    /// removed. This one should then be stopped (CLU-8).
+    /// Resolves when a peer reports that this member has been removed. The server should then stop
+    /// (CLU-8).
     pub async fn removed(&self) {
         self.group.local.removed.cancelled().await;
     }
 
-    /// Ends all connections, and the calls that peers hold open: they would
-    /// hold up the stop of the listener.
+    /// Closes all connections and the peers' open calls, which would delay the listener's shutdown.
     pub fn close(&self) {
         self.group.local.closing.cancel();
     }
 
-    /// What the peer port serves. `snapshots` is none where nobody takes any.
+    /// The routes of the peer port. Without `snapshots`, incoming snapshots are refused.
     pub fn routes(
         &self,
         calls: Arc<dyn PeerCalls>,
@@ -126,9 +122,8 @@ impl Peers {
     }
 }
 
-/// What the peer has answered. A failure on the way there or back, which the
-/// library has words of its own for, is told from a status of the peer by the
-/// error behind it.
+/// Unwraps a response and maps transport failures to `Unavailable`. Unlike a status that the peer
+/// sent, a transport failure has a source error.
 fn answered<T>(response: Result<Response<T>, Status>) -> Result<T, Status> {
     match response {
         Ok(response) => Ok(response.into_inner()),
@@ -143,11 +138,11 @@ fn no_member(id: u64) -> Status {
     Status::unavailable(format!("member {id:x} is not known"))
 }
 
-/// Asks the members behind `urls` for their cluster: its id and its members. The
-/// first answer counts. For a member that has no identity yet.
+/// Asks all `urls` for the cluster id and the member list, and returns the first response. Used by
+/// a joining member, which has no identity yet.
 ///
 /// # Errors
-/// When none of them answers; says what each had to say.
+/// Fails if no URL responds. The error lists each failure.
 pub async fn members_of(
     urls: &[String],
     tls: Option<&ClientTls>,
@@ -160,7 +155,7 @@ pub async fn members_of(
         ping_interval: JOIN_LIMIT,
         ping_timeout: JOIN_LIMIT,
     });
-    // One that accepts connections and does not answer holds up none of the others.
+    // Ask concurrently, so that a silent URL does not delay the others.
     let mut asking = JoinSet::new();
     for url in urls {
         let (dialer, url) = (dialer.clone(), url.clone());
@@ -186,7 +181,7 @@ async fn ask_members(dialer: &Dialer, url: &str) -> Result<(u64, Vec<Member>), S
     let url: Url = url.parse().map_err(|error: UrlError| error.to_string())?;
     let dialed = dialer.dial(&url, HeaderMap::new()).await;
     let (link, connection) = dialed.map_err(|error| error.to_string())?;
-    // Ends with the link.
+    // The task ends when the link is dropped.
     tokio::spawn(connection);
     let answer = PeerClient::new(link).members(MembersRequest {}).await;
     let answer = answer.map_err(|status| format!("{url}: {}", status.message()))?;

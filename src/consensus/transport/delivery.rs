@@ -1,9 +1,8 @@
-//! What a peer says, on its way to raft.
+//! Checks a peer's raft messages and delivers them to the inbox.
 //!
-//! The same rules hold for what comes in a call of the peer's own and for what
-//! it answers in one of this member's: a message is of that peer, or one that it
-//! may pass on, and is meant for this member. Raft's inbox never blocks; what it
-//! has no room for is dropped.
+//! A message must be addressed to this member. It must come from that peer or be of a type that
+//! peers forward. These rules apply regardless of which side opened the call. Delivery never
+//! blocks: if the inbox is full, the message is dropped.
 
 use std::sync::Weak;
 
@@ -20,17 +19,15 @@ use super::wire::from_wire;
 use crate::metrics;
 use crate::proto::peer::{RaftFrame, RaftMessage};
 
-/// Messages that come from another member than the one they speak for. A
-/// follower passes proposals and questions for the commit index on to the member
-/// it takes for the leader, and their origin stays in them; a request for a
-/// transfer of leadership names the member that is to lead.
+/// Message types whose `from` may differ from the sending peer. Forwarded proposals and read index
+/// requests keep their origin there. In a leader transfer request, `from` is the transferee.
 const PASSED_ON: [MessageType; 3] = [
     MessageType::MsgPropose,
     MessageType::MsgReadIndex,
     MessageType::MsgTransferLeader,
 ];
 
-/// The frames of one call, put together again.
+/// Reassembles and delivers the messages of one call.
 pub(super) struct Delivery {
     from: u64,
     pieces: Pieces,
@@ -48,7 +45,7 @@ impl Delivery {
     }
 
     /// # Errors
-    /// When no member would send this: the call is to be ended.
+    /// Fails on an invalid frame or message. The caller must then end the call.
     pub(super) fn take(&mut self, group: &PeerGroup, frame: RaftFrame) -> Result<(), Status> {
         self.received_bytes.inc_by(frame.encoded_len() as u64);
         for message in self.pieces.take(frame)? {
@@ -58,7 +55,7 @@ impl Delivery {
     }
 }
 
-/// Takes what a peer answers in a call of this member's, until that ends.
+/// Delivers the messages that a peer sends back on one of our calls, until the call ends.
 pub(super) async fn take_all(
     group: &Weak<PeerGroup>,
     from: u64,
@@ -95,7 +92,7 @@ impl PeerGroup {
             )));
         }
         if message.from != from && message.from != to && !self.knows(message.from) {
-            // Its origin may have been removed on the way.
+            // The original sender may have been removed since it sent the message.
             debug!(
                 from = message.from,
                 "a message of a member that is not known was passed on"
@@ -109,7 +106,7 @@ impl PeerGroup {
                 "a snapshot comes with the state it speaks of",
             ));
         }
-        // Dropped if there is no room; raft makes up for it.
+        // Raft tolerates the loss of a message if the inbox is full.
         if self.local.inbox.step(message).is_err() {
             self.count_failure(from);
         }
@@ -122,8 +119,8 @@ impl PeerGroup {
             .inc();
     }
 
-    /// A caller's label in metrics. Callers can claim any id, and each label
-    /// stays, so only those that are known have one of their own.
+    /// The metrics label of a caller. Unknown ids share one label, because a caller can claim any
+    /// id and labels are never removed.
     fn label(&self, from: u64) -> String {
         match self.knows(from) {
             true => format!("{from:x}"),

@@ -1,11 +1,10 @@
-//! Finding a connection to a peer, and watching over it.
+//! Connects to a peer and monitors the connection.
 //!
-//! The peer's URLs are dialed in turn, with growing pauses. A connection counts
-//! when the peer has answered a ping with the handshake: then it would talk to
-//! this member.
+//! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
+//! the peer has answered a ping, which shows that it accepts our handshake.
 //!
-//! Scripts around etcd wait for some of its log lines about connections (Bitnami's
-//! image, `is_membership_intact`): those have its words here.
+//! Some log lines use etcd's exact words, because scripts wait for them (for example
+//! `is_membership_intact` in Bitnami's image).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,25 +20,24 @@ use crate::http::dial::Connection;
 use crate::proto::peer::PingRequest;
 use crate::proto::peer::peer_client::PeerClient;
 
-/// Pauses between rounds of dialing: short, because a member that restarts
-/// should be back before an election, and doubled up to half a second, because
-/// a refused connection costs next to nothing.
+/// Bounds of the backoff. It starts low so that a restarted member is reached before an election,
+/// and stays low because a refused connection costs almost nothing.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_millis(500);
 
-/// Between attempts to reach a cluster that has removed this member.
+/// Backoff after a peer has reported that this member was removed.
 const REMOVED_PAUSE: Duration = Duration::from_secs(5);
 
 /// How often the round trip is measured.
 const PING_PERIOD: Duration = Duration::from_secs(3);
 
-/// Clocks further apart than this are worth a warning, as in etcd: leases
-/// survive it, but logs can no longer be compared.
+/// As in etcd, a larger clock difference causes a warning. It does not affect leases, but it makes
+/// the members' logs hard to compare.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
-/// Why there is no connection, or no longer one.
+/// Why a connection failed or ended.
 pub(super) enum Ended {
-    /// In words for the log.
+    /// Contains the reason for the log.
     Failed(String),
     /// The peer says that this member has been removed.
     Removed,
@@ -59,7 +57,7 @@ impl From<Status> for Ended {
     }
 }
 
-/// A connection over which the peer has agreed to talk.
+/// A connection on which the peer has accepted our handshake.
 pub(super) struct Dialed {
     pub(super) url: Url,
     pub(super) link: PeerLink,
@@ -70,10 +68,10 @@ pub(super) struct Dialing {
     local: Arc<Local>,
     remote: Arc<Remote>,
     urls: watch::Receiver<Vec<Url>>,
-    /// Before the next round of dialing, and the least before the one after.
+    /// The delay before the next round of dialing. `pause` bounds the delay after that.
     rest: Duration,
     pause: Duration,
-    /// The last failure that was logged: the next equal one is not.
+    /// The last logged error. Repeats are not logged.
     said: String,
 }
 
@@ -93,7 +91,7 @@ impl Dialing {
         }
     }
 
-    /// Dials until a connection counts. Can be dropped at any time.
+    /// Dials until a connection is established. Cancel safe.
     pub(super) async fn connect(&mut self) -> Dialed {
         loop {
             tokio::select! {
@@ -117,7 +115,7 @@ impl Dialing {
         }
     }
 
-    /// Members that restart together should not dial together.
+    /// Doubles the backoff. Jitter keeps members that restart together from dialing together.
     fn lengthen_pause(&mut self) {
         self.rest = self.pause.mul_f64(rand::random_range(0.5..1.0));
         self.pause = (2 * self.pause).min(LAST_PAUSE);
@@ -139,7 +137,7 @@ impl Dialing {
         })
     }
 
-    /// Notes that a connection has ended, after so long.
+    /// Records the end of a connection. Resets the backoff if the connection had been stable.
     pub(super) fn ended(&mut self, url: &Url, ended: Ended, lasted: Duration) {
         if lasted > LAST_PAUSE {
             self.pause = FIRST_PAUSE;
@@ -175,8 +173,7 @@ impl Dialing {
         }
     }
 
-    /// Pings over a connection, until it fails or the peer is no longer reached
-    /// at `url`.
+    /// Pings until the connection fails or `url` is removed from the peer's URLs.
     pub(super) async fn watch(&self, url: &Url, link: &PeerLink) -> Ended {
         let mut urls = self.urls.clone();
         tokio::select! {
@@ -190,14 +187,14 @@ impl Dialing {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
             match self.ping(link).await {
-                // Slow is not gone: that the pings of HTTP/2 find out.
+                // A slow ping is not a failure. HTTP/2 keep-alives detect a dead peer.
                 Err(status) if status.code() != Code::DeadlineExceeded => return status,
                 _ => {}
             }
         }
     }
 
-    /// Asks whether the peer would talk, and measures how long that takes.
+    /// Checks that the peer accepts us, and measures the round trip and the clock difference.
     async fn ping(&self, link: &PeerLink) -> Result<(), Status> {
         let limit = 2 * self.local.settings.election_timeout;
         let mut client = PeerClient::new(link.clone());
@@ -220,7 +217,7 @@ impl Dialing {
     }
 }
 
-/// A connection that is watched for its end.
+/// Drives a connection and reports why it ended.
 pub(super) struct Watched(Connection);
 
 impl Watched {

@@ -1,17 +1,17 @@
-//! Who speaks to whom: metadata of each call between members.
+//! The metadata that identifies both sides of each call between members.
 //!
 //! | key | value |
 //! |---|---|
-//! | `stele-cluster-id` | the caller's cluster, hexadecimal |
+//! | `stele-cluster-id` | the caller's cluster id, hexadecimal |
 //! | `stele-from`, `stele-to` | member ids, hexadecimal |
-//! | `stele-peer-version` | of what this folder speaks, decimal |
-//! | `stele-peer-urls` | where the caller is reached, with commas between |
-//! | `stele-lane` | of a call for raft's messages: `fast` or `bulk` |
-//! | `stele-refusal` | in an answer: `removed` or `other-cluster` |
+//! | `stele-peer-version` | version of the peer protocol, decimal |
+//! | `stele-peer-urls` | the caller's peer URLs, separated by commas |
+//! | `stele-lane` | on a call for raft's messages: `fast` or `bulk` |
+//! | `stele-refusal` | in a response: `removed` or `other-cluster` |
 //!
-//! A call to the wrong cluster or member comes from a wrong URL or a data
-//! directory that was exchanged; stepping its messages would mix two groups
-//! (etcd server/etcdserver/api/rafthttp, `checkClusterCompatibility`).
+//! A wrong URL or a replaced data directory can send a call to the wrong cluster or member.
+//! Accepting its messages would mix two raft groups (see `checkClusterCompatibility` in etcd's
+//! server/etcdserver/api/rafthttp).
 
 use http::{HeaderMap, HeaderValue};
 use thiserror::Error;
@@ -22,7 +22,7 @@ use super::TransportSettings;
 use super::lane::LaneKind;
 use crate::http::Url;
 
-/// Raised when members of two releases can no longer talk.
+/// Raise this when a release becomes incompatible with members of earlier releases.
 pub(super) const VERSION: u32 = 1;
 
 const CLUSTER_ID: &str = "stele-cluster-id";
@@ -36,7 +36,7 @@ const REFUSAL: &str = "stele-refusal";
 const REMOVED: &str = "removed";
 const OTHER_CLUSTER: &str = "other-cluster";
 
-/// URLs that a stranger is believed to be reached at.
+/// Limit on the URLs that are accepted from an unknown peer.
 const MAX_URLS: usize = 8;
 
 /// The member that has made a call.
@@ -45,7 +45,7 @@ pub(super) struct Caller {
     pub(super) urls: Vec<String>,
 }
 
-/// Why a call is not taken.
+/// Why a call is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum HandshakeRefusal {
     #[error("the call has no readable {0}: only members may call")]
@@ -79,7 +79,7 @@ pub(super) fn is_removal(status: &Status) -> bool {
     is_refusal(status, REMOVED)
 }
 
-/// Whether a call was refused because its caller is of another cluster.
+/// Whether a call was refused because its caller belongs to another cluster.
 pub(super) fn is_of_other_cluster(status: &Status) -> bool {
     is_refusal(status, OTHER_CLUSTER)
 }
@@ -89,7 +89,7 @@ fn is_refusal(status: &Status, kind: &str) -> bool {
     refusal.is_some_and(|value| value.as_bytes() == kind.as_bytes())
 }
 
-/// What each call to `to` carries.
+/// The headers for every call to the member `to`.
 pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let urls = settings.peer_urls.join(",");
@@ -101,8 +101,7 @@ pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
         (PEER_URLS, urls),
     ];
     for (name, value) in values {
-        // URLs that no header can carry are left out: nobody needs them who
-        // has the members table.
+        // Omit URLs that are not a valid header value. A peer that knows us does not need them.
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
@@ -126,7 +125,7 @@ pub(super) fn lane_of(metadata: &MetadataMap) -> LaneKind {
     }
 }
 
-/// Reads and checks what came with a call.
+/// Validates the metadata of an incoming call and returns the caller.
 pub(super) fn check(
     settings: &TransportSettings,
     metadata: &MetadataMap,

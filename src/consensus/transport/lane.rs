@@ -1,10 +1,9 @@
-//! Messages on their way to one peer, bounded in number and bytes.
+//! Queues of outgoing messages for one peer, bounded in count and bytes.
 //!
-//! A peer has two lanes. What raft's clock depends on (heartbeats, votes,
-//! answers, reads) goes over the fast one; appends and proposals, which may be
-//! megabytes, over the other. Within a lane order is kept, so a successor is
-//! told to take over only after the appends that it must know. A full lane
-//! drops what comes: raft makes up for it, and the sender is told.
+//! Each peer has two *lanes*. The fast lane carries time-critical messages: heartbeats, votes,
+//! responses and reads. The bulk lane carries appends and proposals, which may be megabytes. Each
+//! lane keeps its order, so `MsgTimeoutNow` uses the bulk lane to arrive after the appends that the
+//! transferee needs. A full lane drops new messages and tells the sender; raft tolerates the loss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,28 +18,27 @@ use tonic::Status;
 use super::wire::to_wire;
 use crate::proto::peer::{RaftFrame, RaftMessage};
 
-/// Messages that wait in a lane. Raft has some tens of appends under way to one
-/// member; the rest is small.
+/// Limit on queued messages per lane. Raft has only tens of appends in flight to one member, and
+/// the other messages are small.
 const MAX_MESSAGES: usize = 4096;
 
-/// And their bytes: as much as the receiver's inbox holds.
+/// Limit on queued bytes per lane. It matches the capacity of the receiver's inbox.
 pub(in crate::consensus) const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// A frame takes messages until it is about so large.
+/// Messages are added to a frame until it reaches this size.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// A message above this goes in pieces of a frame each.
+/// A larger message is split into pieces, one per frame.
 const WHOLE_BYTES: usize = 2 << 20;
 
-/// What a receiver takes for a frame: one that was almost full and got a large
-/// message, and some for what is around them.
+/// The receiver's limit: an almost full frame, one more unsplit message, and encoding overhead.
 pub(super) const MAX_FRAME_BYTES: usize = FRAME_BYTES + WHOLE_BYTES + (1 << 20);
 
-/// The largest message that is put together from pieces. It holds at least one
-/// entry, so this bounds what `--max-request-bytes` can be used for.
+/// Limit on a reassembled message. An entry must fit in one message, so this is also the largest
+/// usable `--max-request-bytes`.
 const MAX_MESSAGE_BYTES: usize = 512 << 20;
 
-/// What an entry costs besides its data, about.
+/// Approximate size of an entry without its data.
 const ENTRY_OVERHEAD: usize = 64;
 
 pub(super) struct LaneSender {
@@ -74,7 +72,6 @@ pub(super) enum LaneKind {
 }
 
 impl LaneKind {
-    /// The lane that a message goes over.
     pub(super) fn of(message: &Message) -> LaneKind {
         match message.msg_type {
             MessageType::MsgAppend | MessageType::MsgPropose | MessageType::MsgTimeoutNow => {
@@ -92,11 +89,11 @@ fn weight(message: &Message) -> usize {
 }
 
 impl LaneSender {
-    /// Whether there was room.
+    /// Queues a message. Returns false if the lane is full.
     pub(super) fn push(&self, message: Message) -> bool {
         let weight = weight(&message);
         let before = self.bytes.fetch_add(weight, Ordering::Relaxed);
-        // A message that is larger than the limit gets through alone.
+        // An empty lane accepts even a message that exceeds the limit.
         let has_room = before == 0 || before + weight <= MAX_WAITING_BYTES;
         if has_room && self.messages.try_send(message).is_ok() {
             return true;
@@ -107,8 +104,8 @@ impl LaneSender {
 }
 
 impl LaneReceiver {
-    /// Waits for messages and puts them into frames: one, or the pieces of one
-    /// that is too large. None when nothing will come any more.
+    /// Waits for messages and packs them into one frame, followed by the pieces of an oversized
+    /// message if there is one. Returns `None` once the lane is closed.
     pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
         let mut next = Some(self.messages.recv().await?);
         let mut frames = Vec::new();
@@ -119,7 +116,7 @@ impl LaneReceiver {
             let message = to_wire(message);
             let bytes = message.encoded_len();
             if bytes > WHOLE_BYTES {
-                // Whatever came before it is sent before it.
+                // Send the earlier messages first, to keep the order.
                 frames.push(std::mem::take(&mut frame));
                 frames.extend(pieces(&message));
                 return Some(frames);
@@ -135,7 +132,7 @@ impl LaneReceiver {
         Some(frames)
     }
 
-    /// Throws away what waits.
+    /// Drops all queued messages.
     pub(super) fn clear(&mut self) {
         while let Ok(message) = self.messages.try_recv() {
             self.bytes.fetch_sub(weight(&message), Ordering::Relaxed);
@@ -157,7 +154,7 @@ fn pieces(message: &RaftMessage) -> Vec<RaftFrame> {
     frames
 }
 
-/// Why pieces do not make a message.
+/// Why a message could not be reassembled.
 #[derive(Debug, Error)]
 pub(super) enum BadPieces {
     #[error("a message of {0} bytes, more than any member sends")]
@@ -174,7 +171,7 @@ impl From<BadPieces> for Status {
     }
 }
 
-/// Puts messages together again on the receiving side.
+/// Reassembles split messages on the receiving side.
 #[derive(Default)]
 pub(super) struct Pieces {
     start: BytesMut,
@@ -183,7 +180,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// All whole messages of a frame.
+    /// Consumes a frame and returns the messages that are complete.
     pub(super) fn take(&mut self, frame: RaftFrame) -> Result<Vec<RaftMessage>, BadPieces> {
         let mut messages = frame.messages;
         let is_within = !self.start.is_empty();
@@ -202,7 +199,7 @@ impl Pieces {
         if !is_within && total > MAX_MESSAGE_BYTES as u64 {
             return Err(BadPieces::TooLarge(total));
         }
-        // Grows as bytes come, whatever was announced.
+        // Do not preallocate: the announced size is untrusted.
         self.start.extend_from_slice(&frame.piece);
         self.rest = frame.piece_rest;
         if self.rest == 0 {

@@ -1,26 +1,25 @@
 //! Messages and calls between members.
 //!
-//! Owns the connections to the other members and the service they call. It
-//! promises to raft what raft needs and no more: messages of a lane arrive in
-//! order or not at all as long as a connection lasts, never twice, never from another cluster or for another
-//! member; sending never blocks, and what waits for a peer is bounded. What it
-//! cannot send it drops and says so.
+//! Owns the connections to the peers and the service that they call. While a connection lasts, the
+//! messages of a lane arrive in order, though some may be lost. No message arrives twice, from
+//! another cluster or at the wrong member. Sending never blocks: queues are bounded, and raft is
+//! told when messages are dropped.
 //!
 //! | file | owns |
 //! |---|---|
-//! | `outbox` | what the drive loop sends through |
-//! | `inbox` | where messages of peers wait for the drive loop |
-//! | `remote` | one peer, and the task that keeps in touch with it |
-//! | `dialing` | finding a connection to it, and watching over that |
-//! | `way_back` | the calls of a peer, over which it can be answered |
-//! | `lane` | what waits for a peer; frames of it |
-//! | `delivery` | what a peer says, on its way to the inbox |
-//! | `service` | the serving side |
-//! | `handshake` | who may talk to whom |
-//! | `wire` | raft's messages as bytes |
-//! | `calls` | calls that are no messages of raft |
+//! | `outbox` | the drive loop's interface for sending |
+//! | `inbox` | the queue of received messages for the drive loop |
+//! | `remote` | one peer, and the task that sends to it |
+//! | `dialing` | connecting to a peer and monitoring the connection |
+//! | `way_back` | sending over the calls that the peer has opened |
+//! | `lane` | outgoing queues and framing |
+//! | `delivery` | checking received messages |
+//! | `service` | the gRPC service of the peer port |
+//! | `handshake` | cluster, member and version checks |
+//! | `wire` | the encoding of raft's messages |
+//! | `calls` | calls to peers other than raft's messages |
 //!
-//! Left to others: what the calls mean, and the content of snapshots.
+//! `rpc` implements those other calls, and `transfer` handles the data of snapshots.
 
 mod calls;
 mod delivery;
@@ -60,56 +59,54 @@ pub use remote::PeerLink;
 use remote::Remote;
 pub use service::{PeerCalls, SnapshotReceiver, SnapshotReplies};
 
-/// Callers that are taken for members without being known as such, at a time.
-/// More than a cluster has members; each costs a task and two empty queues.
+/// Limit on *strangers*: peers that have called us but are not in our member list yet. It exceeds
+/// the size of a real cluster. Each stranger costs a task and two empty queues.
 const MAX_STRANGERS: usize = 16;
 
-/// How long a removed peer is still sent what was on its way, so that it hears
-/// of its removal.
+/// How long queued messages are still sent to a removed peer, so that it learns of its removal.
 const LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct TransportSettings {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Where this member is reached.
+    /// This member's advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// Also settles how soon a silent peer is given up.
+    /// Also determines the timeouts for connecting and for pings.
     pub election_timeout: Duration,
     /// For dialing `https`.
     pub tls: Option<ClientTls>,
-    /// Where connections to others come from; none: the system chooses.
+    /// The source address of outgoing connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
 }
 
-/// Sends the state of this member to others.
+/// Sends snapshots to other members.
 pub trait SnapshotOutbox: Send {
-    /// Takes a `MsgSnapshot`. Must not block, and must lead to
-    /// [`PeerInbox::snapshot_sent`].
+    /// Sends a `MsgSnapshot` without blocking, and later calls [`PeerInbox::snapshot_sent`].
     fn send(&mut self, message: Message);
 }
 
-/// What raft's drive loop sends through.
+/// The network implementation of `Transport`.
 pub struct PeerTransport {
     group: Arc<PeerGroup>,
     snapshots: Option<Box<dyn SnapshotOutbox>>,
 }
 
-/// What this member needs to talk to any other.
+/// Local state shared by the connections to all peers.
 struct Local {
     settings: TransportSettings,
     dialer: Dialer,
     inbox: PeerInbox,
     runtime: Handle,
-    /// Another member has said that this one was removed.
+    /// Cancelled when a peer reports that this member was removed.
     removed: CancellationToken,
-    /// This member stops.
+    /// Cancelled at shutdown.
     closing: CancellationToken,
 }
 
-/// This member and those it knows.
+/// This member and its known peers.
 struct PeerGroup {
-    /// For the tasks that keep in touch, which must not keep it alive.
+    /// Given to the peers' tasks, which must not keep the group alive.
     itself: Weak<PeerGroup>,
     local: Arc<Local>,
     remotes: RwLock<Remotes>,
@@ -118,14 +115,14 @@ struct PeerGroup {
 #[derive(Default)]
 struct Remotes {
     known: HashMap<u64, Arc<Remote>>,
-    /// Those of `known` that are there only because they have called.
+    /// The entries of `known` that have called us but are not in the member list.
     strangers: HashSet<u64>,
-    /// Since this process has started.
+    /// Members removed since this process started.
     removed: HashSet<u64>,
 }
 
 impl PeerTransport {
-    /// Connections live on `runtime`.
+    /// The connections run on `runtime`.
     pub fn new(
         settings: TransportSettings,
         inbox: PeerInbox,
@@ -213,7 +210,7 @@ impl PeerGroup {
         let gone: Vec<u64> = known.keys().copied().collect();
         for id in gone {
             let is_peer = peers.iter().any(|peer| peer.id == id);
-            // Strangers stay until they are met as members or removed.
+            // Keep strangers: our member list may still be out of date.
             if is_peer || strangers.contains(&id) {
                 continue;
             }
@@ -241,7 +238,7 @@ impl PeerGroup {
         }
     }
 
-    /// Makes it possible to answer a caller that is not known as a member.
+    /// Registers an unknown caller as a stranger, so that raft can respond to it.
     fn meet(&self, id: u64, urls: &[String]) {
         if urls.is_empty() || self.knows(id) {
             return;
@@ -264,7 +261,7 @@ impl Drop for PeerGroup {
     }
 }
 
-/// The URLs that can be dialed.
+/// Parses the URLs. Logs and skips invalid ones.
 fn readable(id: u64, urls: &[String]) -> Vec<Url> {
     let mut readable = Vec::with_capacity(urls.len());
     for text in urls {

@@ -1,13 +1,13 @@
-//! What the drive loop sends through.
+//! The interface through which the drive loop sends messages.
 //!
-//! Messages leave at the moments raft asks for: a leader's at once, everybody
-//! else's after the entries they speak of are durable.
+//! As raft requires, a leader sends at once, and other members send only after the entries that a
+//! message refers to are durable.
 
 use raft::eraftpb::Message;
 
 use crate::machine::Published;
 
-/// Another member and where it is reached.
+/// Another member and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     pub id: u64,
@@ -26,19 +26,18 @@ pub(in crate::consensus) fn peers_of(published: &Published, id: u64) -> Vec<Peer
     peers.collect()
 }
 
-/// Takes messages to peers. Never blocks; a message may be lost, but must not
-/// arrive twice: a proposal on its way to the leader would be carried out
-/// twice.
+/// Sends messages to peers without blocking. A message may be lost but must not arrive twice,
+/// because a duplicate of a forwarded proposal would be applied twice.
 pub trait Transport: Send {
-    /// `MsgSnapshot` among them goes out with the state it speaks of, see
+    /// A `MsgSnapshot` is sent together with its data; see
     /// [`SnapshotSource`](crate::consensus::SnapshotSource).
     fn send(&mut self, messages: Vec<Message>);
 
-    /// All members but this one; told at the start and after each change.
+    /// Sets the list of other members. Called at startup and after each membership change.
     fn set_peers(&mut self, peers: &[Peer]);
 }
 
-/// For a member that is alone.
+/// The transport of a single-member cluster.
 pub struct NoPeers;
 
 impl Transport for NoPeers {

@@ -1,12 +1,11 @@
-//! One peer, and the task that keeps in touch with it.
+//! One peer, and the task that sends messages to it.
 //!
-//! Messages leave over a connection of this member's own (`dialing`), by one
-//! call for each lane. Until there is one, they go back over the calls that the
-//! peer has made (`way_back`): it may be reached by no URL that is known here, or
-//! refuse the address that this member comes from. With neither, messages are
-//! dropped rather than kept: raft repeats what still matters, and an old message
-//! helps nobody. What was on its way when a connection broke is never sent
-//! again, so nothing arrives twice.
+//! Messages normally go over our own connection (`dialing`), with one call per lane. We may have no
+//! working URL for the peer, or it may refuse our source address. Messages then go back over the
+//! calls that the peer has opened (`way_back`).
+//!
+//! With neither route, messages are dropped: they would go stale, and raft resends the important
+//! ones. Messages in flight on a broken connection are never resent, so none arrives twice.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,8 +36,8 @@ use crate::proto::peer::peer_client::PeerClient;
 /// Sends requests to a peer; each carries the handshake.
 pub type PeerLink = Link<Body>;
 
-/// How often raft is told that messages to a peer are dropped. It stops
-/// sending appends at once, until it hears from the peer.
+/// Minimum time between two reports that a peer is unreachable. After one report, raft already
+/// pauses appends until it hears from the peer.
 const REPORT_PERIOD: Duration = Duration::from_millis(100);
 
 /// Shared by the task, the drive loop and the handles.
@@ -51,16 +50,15 @@ pub(super) struct Remote {
     live: RwLock<Option<Live>>,
     pub(super) ways_back: watch::Sender<WaysBack>,
     last_report: Mutex<Option<Instant>>,
-    /// 0: never measured.
+    /// 0 until the first measurement.
     round_trip_nanos: AtomicU64,
     closing: CancellationToken,
     metrics: PeerMetrics,
 }
 
-/// A way for messages to the peer.
+/// A working route to the peer.
 struct Live {
-    /// None while they go back over the peer's own calls: those carry nothing
-    /// else.
+    /// `None` while we use the peer's own calls, which can carry only raft's messages.
     link: Option<PeerLink>,
     since: Instant,
 }
@@ -122,7 +120,7 @@ impl Remote {
         remote
     }
 
-    /// Connects anew unless the URL in use stays among them.
+    /// Updates the URLs. Reconnects only if the URL in use was removed.
     pub(super) fn set_urls(&self, urls: Vec<Url>) {
         self.urls.send_if_modified(|current| {
             let is_new = *current != urls;
@@ -159,7 +157,7 @@ impl Remote {
     }
 
     /// # Errors
-    /// `Unavailable` while there is no connection.
+    /// Returns `Unavailable` if we have no connection of our own.
     pub(super) fn client(&self) -> Result<PeerClient<PeerLink>, Status> {
         let live = self.live.read();
         let link = live.as_ref().and_then(|live| live.link.clone());
@@ -168,11 +166,11 @@ impl Remote {
         Ok(PeerClient::new(link))
     }
 
-    /// Messages leave from now on: over `link`, or over the peer's own calls.
+    /// Marks the peer as reachable: over `link` or, with `None`, over the peer's own calls.
     fn set_live(&self, link: Option<PeerLink>) {
         let mut live = self.live.write();
         let since = match &*live {
-            // It was in touch before, by another way.
+            // The peer was already reachable by another route.
             Some(before) => before.since,
             None => {
                 self.metrics.active.inc();
@@ -182,7 +180,7 @@ impl Remote {
         *live = Some(Live { link, since });
     }
 
-    /// Whether there was a way for messages.
+    /// Marks the peer as unreachable, and returns whether it was reachable before.
     fn set_lost(&self) -> bool {
         let was_live = self.live.write().take().is_some();
         if was_live {
@@ -192,14 +190,13 @@ impl Remote {
         was_live
     }
 
-    /// What a ping has taken.
     pub(super) fn set_round_trip(&self, spent: Duration) {
         self.metrics.round_trip.observe(spent.as_secs_f64());
         let nanos = u64::try_from(spent.as_nanos()).unwrap_or(u64::MAX);
         self.round_trip_nanos.store(nanos.max(1), Ordering::Relaxed);
     }
 
-    /// A connection of its own, for what would hold up everything else.
+    /// Opens a separate connection, so that a snapshot does not delay raft's messages.
     pub(super) async fn separate_client(
         &self,
         local: &Local,
@@ -210,7 +207,7 @@ impl Remote {
             let headers = handshake::headers(&local.settings, self.id);
             match local.dialer.dial(&url, headers).await {
                 Ok((link, connection)) => {
-                    // Ends when the last clone of the link is gone.
+                    // The task ends when the last clone of the link is dropped.
                     tokio::spawn(connection);
                     return Ok(PeerClient::new(link));
                 }
@@ -228,7 +225,7 @@ impl Remote {
     }
 }
 
-/// What keeps in touch with the peer.
+/// The task that connects to the peer and drains its lanes.
 struct RemoteTask {
     group: Weak<PeerGroup>,
     remote: Arc<Remote>,
@@ -282,7 +279,7 @@ impl RemoteTask {
     }
 }
 
-/// There is no way to the peer: what waits for it is thrown away.
+/// Handles the loss of the route: drops the queued messages and tells raft.
 fn lost(remote: &Remote, fast: &mut LaneReceiver, bulk: &mut LaneReceiver) {
     if remote.set_lost() {
         fast.clear();
@@ -291,14 +288,14 @@ fn lost(remote: &Remote, fast: &mut LaneReceiver, bulk: &mut LaneReceiver) {
     }
 }
 
-/// Sends over the calls that the peer has made, as long and as often as there
-/// are some.
+/// Sends over the peer's own calls whenever they are open.
 async fn answer(remote: &Remote, fast: &mut LaneReceiver, bulk: &mut LaneReceiver) -> Infallible {
     let mut ways = remote.ways_back.subscribe();
     loop {
-        // Both or none: heartbeats alone would keep a follower that gets nothing.
+        // Require both lanes. With heartbeats alone, a follower would look healthy but get no
+        // entries.
         let Some((fast_way, bulk_way)) = ways.borrow_and_update().open() else {
-            // The sender is part of `remote`.
+            // This cannot fail, because `remote` owns the sender.
             let _ = ways.changed().await;
             continue;
         };
@@ -312,8 +309,8 @@ async fn answer(remote: &Remote, fast: &mut LaneReceiver, bulk: &mut LaneReceive
     }
 }
 
-/// Holds a lane's call open and feeds it; answers why it has ended. What comes
-/// back is the peer's, which has no connection of its own.
+/// Opens a lane's call, sends its messages, and returns why the call ended. Also delivers the
+/// messages that the peer sends back if it has no connection of its own.
 async fn send_lane(
     link: &PeerLink,
     kind: LaneKind,
@@ -321,7 +318,7 @@ async fn send_lane(
     group: &Weak<PeerGroup>,
     remote: &Remote,
 ) -> Status {
-    // One frame that is being sent, one that waits for it.
+    // Buffer one frame while another is being sent.
     let (frames, stream) = mpsc::channel::<RaftFrame>(1);
     let feed = async {
         while let Some(next) = queue.next().await {

@@ -1,8 +1,7 @@
-//! The serving side of what members say to each other.
+//! The gRPC service of the peer port.
 //!
-//! Each call is checked for who makes it before its messages are looked at.
-//! Calls for raft's messages stay open in both directions, see `way_back`. What
-//! the other calls mean is [`PeerCalls`]'s business.
+//! The caller's handshake is checked before its messages are read. Calls for raft's messages are
+//! bidirectional streams; see `way_back`. The other calls are passed to [`PeerCalls`].
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -32,14 +31,13 @@ use crate::proto::peer::{
     SnapshotReply, VersionRequest, VersionResponse,
 };
 
-/// Callers whose last refusal is remembered, so that it is logged once. More
-/// are forgotten together.
+/// Capacity of the map that prevents repeated log lines about refusals. It is cleared when full.
 const MAX_REFUSED: usize = 64;
 
-/// What a member answers to others, besides raft's messages.
+/// The calls that a member serves for its peers, besides raft's messages.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync + 'static {
-    /// Answers the time to live, 0 for a lease that does not exist.
+    /// Returns the lease's TTL, or 0 if it does not exist.
     async fn lease_keep_alive(&self, id: i64) -> Result<i64, Status>;
 
     async fn lease_time_to_live(
@@ -56,17 +54,17 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     fn version(&self) -> VersionResponse;
 
-    /// Whether a member of this id has been removed. What this process has
-    /// seen itself need not be remembered here.
+    /// Whether the member has been removed. Needed only for removals before this process started;
+    /// the transport remembers later ones.
     fn is_removed(&self, _id: u64) -> bool {
         false
     }
 }
 
-/// Replies to a member that sends its state.
+/// The replies of a `Snapshot` call.
 pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send>>;
 
-/// Takes the states that other members send.
+/// Receives snapshots from other members.
 #[tonic::async_trait]
 pub trait SnapshotReceiver: Send + Sync + 'static {
     async fn receive(
@@ -99,11 +97,10 @@ impl PeerService {
         }
     }
 
-    /// Answers the id of the caller, if it may call.
+    /// Checks the handshake and returns the caller's id.
     ///
-    /// A caller that this member does not know is let in: this one may be
-    /// behind, and the caller a leader that has joined since. Its URLs came
-    /// with the call, so that it can be answered.
+    /// An unknown caller is admitted, because we may be behind and it may be a leader that joined
+    /// since. The handshake contains its URLs, so we can respond.
     fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let caller = handshake::check(&self.group.local.settings, metadata);
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
@@ -119,7 +116,7 @@ impl PeerService {
         Ok(())
     }
 
-    /// Logs a refusal unless it is the caller's last one again.
+    /// Logs a refusal unless it repeats the caller's previous one.
     fn refuse(&self, caller: u64, refusal: HandshakeRefusal) -> Status {
         let mut refused = self.refused.lock();
         if refused.get(&caller) != Some(&refusal) {
@@ -127,7 +124,7 @@ impl PeerService {
                 refused.clear();
             }
             match refusal {
-                // In etcd's words, for which scripts wait.
+                // Scripts wait for this log line of etcd's.
                 HandshakeRefusal::Receiver { .. } => {
                     warn!(%refusal, "ignored streaming request; ID mismatch");
                 }
@@ -138,7 +135,7 @@ impl PeerService {
         refusal.into()
     }
 
-    /// Steps raft's messages until the caller ends the call, or must.
+    /// Delivers raft's messages until the call ends or fails.
     async fn receive(&self, from: u64, mut frames: Streaming<RaftFrame>) -> Status {
         let mut delivery = Delivery::new(&self.group, from);
         let closing = &self.group.local.closing;
@@ -149,7 +146,7 @@ impl PeerService {
             };
             let taken = match frame {
                 Ok(None) => return Status::cancelled("the caller has ended the call"),
-                // It may have been removed since it was let in.
+                // The caller may have been removed since the handshake.
                 Ok(Some(frame)) => self
                     .check_removed(from)
                     .and_then(|()| delivery.take(&self.group, frame)),
@@ -173,7 +170,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::RaftStream>, Status> {
         let from = self.admit(request.metadata())?;
         let lane = handshake::lane_of(request.metadata());
-        // One frame that is being sent, one that waits for it.
+        // Buffer one frame while another is being sent.
         let (answers, stream) = mpsc::channel(1);
         if let Some(remote) = self.group.remote(from) {
             let way = WayBack(answers.clone());
@@ -182,7 +179,7 @@ impl Peer for PeerService {
         let service = self.clone();
         tokio::spawn(async move {
             let status = service.receive(from, request.into_inner()).await;
-            // A caller that is gone need not know.
+            // Sending fails only if the caller has disconnected.
             let _ = answers.send(Err(status)).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))

@@ -1,5 +1,4 @@
-//! Members that talk over loopback, over socket files, with certificates, and
-//! with somebody between them who is up to no good.
+//! Tests of the transport over loopback, Unix sockets, TLS and a proxy that can stall.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -33,7 +32,7 @@ const CLUSTER: u64 = 0xc1;
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Answers with its own id.
+/// A mock that puts its member id into its responses.
 struct Calls {
     member_id: u64,
 }
@@ -53,7 +52,7 @@ impl PeerCalls for Calls {
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         Ok(LeaseTimeToLiveResponse {
             id: request.id,
-            // More than tonic takes by default.
+            // Exceeds tonic's default message limit.
             keys: vec![vec![b'k'; 1 << 20].into(); 5],
             ..LeaseTimeToLiveResponse::default()
         })
@@ -90,7 +89,7 @@ impl PeerCalls for Calls {
     }
 }
 
-/// A member as far as the network sees it.
+/// A member's transport and listener, without raft.
 struct Endpoint {
     transport: PeerTransport,
     events: Events,
@@ -99,7 +98,7 @@ struct Endpoint {
     serving: JoinHandle<()>,
 }
 
-/// What an endpoint is made of; tests change what they are about.
+/// An endpoint's settings, which each test adjusts.
 struct Setup {
     settings: TransportSettings,
     listen: String,
@@ -183,7 +182,7 @@ impl Endpoint {
         self.transport.send(vec![message]);
     }
 
-    /// The next message; what else happens meanwhile is passed over.
+    /// Waits for the next message and skips other events.
     async fn receive(&self) -> Message {
         within("a message", || match self.events.receiver.try_recv() {
             Ok(DriveEvent::Received(received)) => Some(received.take()),
@@ -202,20 +201,20 @@ impl Endpoint {
         .await;
     }
 
-    /// By a connection of its own.
+    /// Waits until this endpoint has its own connection to the peer.
     async fn connected(&self, id: u64) {
         let group = &self.transport.group;
         let client = || group.remote(id)?.client().ok();
         within("a connection", client).await;
     }
 
-    /// By whichever way.
+    /// Waits until the peer is reachable by either route.
     async fn in_touch(&self, id: u64) {
         let peers = self.transport.peers();
         within("a way for messages", || peers.is_connected(id)).await;
     }
 
-    /// It may still be in touch by the other's.
+    /// Waits until this endpoint's own connection ends. The peer's connection may remain.
     async fn lost_connection(&self, id: u64) {
         let group = &self.transport.group;
         let is_lost = || group.remote(id)?.client().err();
@@ -240,7 +239,7 @@ async fn within<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Two members that know each other; the first is connected to the second.
+/// Starts two members that are connected to each other.
 async fn pair() -> (Endpoint, Endpoint) {
     let (mut one, mut two) = (setup(1).start(), setup(2).start());
     one.transport.set_peers(&[two.peer()]);
@@ -261,7 +260,7 @@ fn message(kind: MessageType, from: u64, to: u64, index: u64) -> Message {
     }
 }
 
-/// An append of one entry of so many bytes.
+/// An append with one entry of the given size.
 fn append(from: u64, to: u64, index: u64, bytes: usize) -> Message {
     let mut message = message(MessageType::MsgAppend, from, to, index);
     let entry = Entry {
@@ -277,7 +276,7 @@ fn append(from: u64, to: u64, index: u64, bytes: usize) -> Message {
 #[tokio::test]
 async fn messages_of_a_lane_arrive_once_and_in_order() {
     let (mut one, two) = pair().await;
-    // Together less than the inbox holds.
+    // All these messages fit in the inbox.
     for index in 0..2000 {
         let beat = message(MessageType::MsgHeartbeat, 1, 2, index);
         one.transport.send(vec![append(1, 2, index, 100), beat]);
@@ -310,7 +309,7 @@ fn of_kind(kind: MessageType, mut message: Message) -> Message {
     message
 }
 
-/// A leader that has moved on hears through others what was meant for it.
+/// A forwarded proposal or read keeps its original sender.
 #[tokio::test]
 async fn what_a_member_passes_on_for_another_is_heard() {
     let (mut one, mut two) = pair().await;
@@ -324,16 +323,16 @@ async fn what_a_member_passes_on_for_another_is_heard() {
         let heard = two.receive().await;
         assert_eq!((heard.msg_type, heard.from), (kind, 3));
     }
-    // Nobody knows 4: it is not heard, and the connection stays.
+    // Member 4 is unknown. Its message is dropped, but the connection stays open.
     one.send(of_kind(MessageType::MsgPropose, append(4, 2, 7, 10)));
     one.send(of_kind(MessageType::MsgPropose, append(3, 2, 8, 10)));
     assert_eq!(two.receive().await.index, 8);
-    // What only the member itself can say, nobody says for it.
+    // Other message types must not be forwarded.
     one.send(message(MessageType::MsgAppendResponse, 3, 2, 9));
     one.told_unreachable(2).await;
 }
 
-/// A member whose address the others refuse, or that they know at another URL.
+/// This happens if the peer refuses our address, or if we have the wrong URL for it.
 #[tokio::test]
 async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     let (mut one, mut two) = (setup(1).start(), setup(2).start());
@@ -357,7 +356,7 @@ async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     }
     two.send(message(MessageType::MsgHeartbeatResponse, 2, 1, 7));
     assert_eq!(one.receive().await.index, 7);
-    // It goes, and is there again.
+    // The peer restarts.
     two.transport.peers().close();
     two.shutdown.cancel();
     two.serving.await.unwrap();
@@ -367,14 +366,14 @@ async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     one.in_touch(2).await;
     one.send(append(1, 2, 1, 10));
     assert_eq!(two.receive().await.index, 1);
-    // Found at last, it is reached directly.
+    // With the right URL, the peer is dialed directly.
     one.transport.set_peers(&[two.peer()]);
     one.connected(2).await;
     one.send(append(1, 2, 2, 10));
     assert_eq!(two.receive().await.index, 2);
 }
 
-/// Just a frame's worth.
+/// Just small enough not to be split.
 const WHOLE: usize = (2 << 20) - 100;
 
 #[tokio::test]
@@ -433,7 +432,7 @@ async fn another_cluster_and_another_member_are_refused() {
     assert!(two.events.receiver.is_empty());
 }
 
-/// What a call of `from` to the member `to`, believed at `url`, comes to.
+/// Calls the member `to` at `url` and returns the refusal.
 async fn refusal(from: &Endpoint, url: &str, to: u64) -> Status {
     let local = &from.transport.group.local;
     let headers = handshake::headers(&local.settings, to);
@@ -457,7 +456,7 @@ async fn a_removed_member_is_told_so() {
     let (mut one, mut two) = pair().await;
     let peers = one.transport.peers();
     two.transport.set_peers(&[]);
-    // It learns of it as soon as it says something.
+    // The member learns of its removal as soon as it sends a message.
     let removed = peers.removed();
     tokio::pin!(removed);
     let deadline = Instant::now() + PATIENCE;
@@ -488,7 +487,7 @@ async fn a_leader_that_is_not_known_yet_is_heard_and_answered() {
 #[tokio::test]
 async fn a_peer_that_does_not_read_costs_bounded_memory() {
     let (mut one, two) = (setup(1), setup(2).start());
-    // So that the connection is not given up meanwhile.
+    // Keep the connection from timing out during the test.
     one.settings.election_timeout = Duration::from_secs(600);
     let mut one = one.start();
     let proxy = Proxy::start(&two.url).await;
@@ -509,11 +508,11 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
         taken += usize::from(failures() == failed);
         tokio::task::yield_now().await;
     }
-    // The lane's 64, and what sockets and frames hold.
+    // The lane holds 64 MB. Sockets and frames hold the rest.
     assert!((60..=80).contains(&taken), "{taken} MB were taken");
     assert!(failures() > before + 100);
     one.told_unreachable(2).await;
-    // The other lane is open still.
+    // The fast lane still accepts messages.
     let failed = failures();
     for index in 0..1000 {
         one.send(message(MessageType::MsgHeartbeat, 1, 2, index));
@@ -552,7 +551,7 @@ async fn a_silent_partition_is_noticed_but_not_too_early() {
     let began = Instant::now();
     proxy.is_stalled.store(true, Ordering::Relaxed);
     one.lost_connection(2).await;
-    // Not after one election timeout: on a thin link a ping takes longer than that.
+    // The limit must exceed an election timeout, because pings take that long on a slow link.
     assert!(
         began.elapsed() > Duration::from_secs(2),
         "given up too early"
@@ -624,7 +623,7 @@ async fn a_call_whose_connection_breaks_says_that_the_peer_is_out_of_reach() {
 async fn the_first_member_that_answers_tells_of_the_cluster() {
     let two = setup(2).start();
     let nobody = "http://127.0.0.1:1".to_owned();
-    // As a proxy does whose member has not started.
+    // Accepts connections but never responds, like a proxy whose member has not started.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
     let urls = ["no url".to_owned(), silent, nobody.clone(), two.url.clone()];
@@ -661,7 +660,7 @@ async fn a_snapshot_nobody_sends_has_failed() {
     .await;
 }
 
-/// Passes bytes on, or holds them back in the direction of the server.
+/// A TCP proxy that can stall the traffic towards the server.
 struct Proxy {
     url: String,
     is_stalled: Arc<AtomicBool>,
@@ -725,7 +724,7 @@ async fn bytes_that_are_no_calls_hurt_nobody() {
         let noise: Vec<u8> = (0..length).map(|_| rand::random()).collect();
         let _ = stream.write_all(&noise).await;
     }
-    // Whole calls with messages that no member sends.
+    // Well-formed calls with invalid messages.
     for wire in [
         RaftMessage {
             msg_type: 99,
@@ -843,7 +842,7 @@ fn garbage_is_refused_and_never_panics() {
     assert!(taken(vec![piece(&[0xff; 9], 0)]).is_err());
 }
 
-/// An authority, and a folder with what it has signed.
+/// A CA, and a directory for the certificates that it signs.
 struct Authority {
     issuer: CertifiedIssuer<'static, RcgenKey>,
     dir: tempfile::TempDir,
@@ -864,7 +863,7 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// A pair of files whose certificate has this common name.
+    /// Writes a key and a certificate with this common name.
     fn sign(&self, common_name: &str) -> KeyPair {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         let name = &mut params.distinguished_name;

@@ -1,7 +1,6 @@
-//! The way back to a peer: the calls that it has made to this member.
+//! The fallback route to a peer: the response streams of the calls that it has opened.
 //!
-//! Its calls for raft's messages stay open in both directions, and what comes
-//! back in them is as good as what comes over a connection of this member's own.
+//! The peer treats messages on these streams like messages on a connection that we have dialed.
 
 use prometheus::IntCounter;
 use prost::Message as _;
@@ -11,11 +10,11 @@ use tonic::Status;
 use super::lane::{LaneKind, LaneReceiver};
 use crate::proto::peer::RaftFrame;
 
-/// The answering side of one call. A failure sent through it ends the call.
+/// The response stream of one call. Sending an error ends the call.
 #[derive(Clone)]
 pub(super) struct WayBack(pub(super) mpsc::Sender<Result<RaftFrame, Status>>);
 
-/// The last call of each lane.
+/// The peer's latest call for each lane.
 #[derive(Default)]
 pub(super) struct WaysBack {
     fast: Option<WayBack>,
@@ -30,7 +29,7 @@ impl WaysBack {
         }
     }
 
-    /// Both, if both calls last.
+    /// Returns both streams if both are open.
     pub(super) fn open(&self) -> Option<(WayBack, WayBack)> {
         let is_open = |way: &&WayBack| !way.0.is_closed();
         let fast = self.fast.as_ref().filter(is_open)?;
@@ -40,11 +39,11 @@ impl WaysBack {
 }
 
 impl WayBack {
-    /// Sends a lane's messages until the call ends. Can be dropped at any time,
-    /// and loses nothing by that but the rest of a message that goes in pieces.
+    /// Sends a lane's messages until the call ends. Dropping the future loses at most the remaining
+    /// pieces of a split message.
     pub(super) async fn feed(&self, queue: &mut LaneReceiver, sent_bytes: &IntCounter) {
         loop {
-            // The place first: nothing leaves the queue that has none.
+            // Reserve capacity first, so that cancellation cannot lose a dequeued message.
             let Ok(place) = self.0.reserve().await else {
                 return;
             };

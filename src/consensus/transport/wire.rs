@@ -1,9 +1,7 @@
-//! Raft's messages and their twins on the wire.
+//! Converts between raft's message types and the prost types, which have the same encoding.
 //!
-//! What comes from a peer is decoded by prost, bounded in size and depth, and
-//! then checked here for what raft itself takes for granted: [`from_wire`]
-//! lets nothing through that raft would meet with a panic of its own, as far
-//! as a single message shows. The two encodings are the same.
+//! prost decodes a peer's messages with limits on size and depth. [`from_wire`] then rejects those
+//! that would make raft panic, as far as a single message can show that.
 
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{
@@ -15,7 +13,7 @@ use crate::proto::peer::{
     RaftConfState, RaftEntry, RaftMessage, RaftSnapshot, RaftSnapshotMetadata,
 };
 
-/// No message of raft that could have been sent.
+/// Why a raft message is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Garbage {
     #[error("a message of kind {0}, which members do not send")]
@@ -28,7 +26,7 @@ pub enum Garbage {
     NoEntry,
 }
 
-/// Copies nothing: what is long is shared.
+/// Moves the payloads without copying them.
 pub fn to_wire(mut message: Message) -> RaftMessage {
     RaftMessage {
         msg_type: message.msg_type.value(),
@@ -82,7 +80,7 @@ fn snapshot_out(mut snapshot: Snapshot) -> RaftSnapshot {
 }
 
 /// # Errors
-/// When no member could have sent it.
+/// Fails if no correct member could have sent the message.
 pub fn from_wire(wire: RaftMessage) -> Result<Message, Garbage> {
     let msg_type = MessageType::from_i32(wire.msg_type)
         .filter(|kind| !is_local(*kind))
@@ -122,7 +120,7 @@ pub fn from_wire(wire: RaftMessage) -> Result<Message, Garbage> {
     Ok(message)
 }
 
-/// Kinds that a member sends to itself only.
+/// Whether raft uses this message type only locally.
 fn is_local(kind: MessageType) -> bool {
     matches!(
         kind,
