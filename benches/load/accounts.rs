@@ -1,9 +1,8 @@
-//! What users and roles cost: the same requests without auth and then with it, as
-//! a user who may use these keys and no others.
+//! Measures the cost of auth. The same requests run first without auth, and then as a user who may
+//! access only these keys.
 //!
-//! Both are measured in one round, one after the other, on the same server with
-//! the same data, and the sample says how they compare: on a machine that does
-//! something else, numbers of two rounds would not. Auth is off again afterwards.
+//! Both run in the same round, on the same server and data, and the sample reports their ratio. On
+//! a busy machine, separate rounds would not be comparable. Auth is disabled again afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +25,7 @@ const ROOT: &str = "root";
 const USER: &str = "user";
 const PASSWORD: &str = "password";
 
-/// By what factor a rate, the CPU time of an operation or a p99 changes.
+/// Names of the ratios to the baseline: rate, CPU time per operation, and p99.
 pub const RATE_CHANGE: &str = "rate_of_that_without";
 pub const CPU_CHANGE: &str = "cpu_of_that_without";
 pub const P99_CHANGE: &str = "p99_of_that_without";
@@ -39,7 +38,7 @@ pub async fn run(target: &mut Target, point: Point, clients: usize, timing: Timi
     compared(with, &without)
 }
 
-/// One client's puts, alone and then beside logins with a wrong password.
+/// Measures one client's puts, first alone and then while others log in with a wrong password.
 pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Timing) -> Sample {
     enable(target).await;
     let alone = points::run(target, fairness::PUT, 1, timing).await;
@@ -84,7 +83,7 @@ async fn enable(target: &mut Target) {
     target.token = Some(log_in(&mut wire, USER).await);
 }
 
-/// With a role of the same name.
+/// Adds a user and grants it a new role of the same name.
 async fn add_user(wire: &mut Wire, name: &str) {
     let request = AuthUserAddRequest {
         name: name.to_owned(),

@@ -1,7 +1,7 @@
-//! Processors for the servers, and others for the clients.
+//! Pins servers and clients to separate CPUs.
 //!
-//! Usually both share all of them. What the clients take is lost to the server then, and
-//! the faster a server, the more that is.
+//! By default they share all CPUs, so the clients take time from the server. This affects a fast
+//! server most.
 
 use std::io;
 use std::sync::LazyLock;
@@ -9,18 +9,18 @@ use std::thread::available_parallelism;
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// As many as this process had at first.
+/// The number of CPUs before this process was pinned.
 static ALL: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(1, usize::from));
 
-/// The first half, as `taskset` reads it.
+/// The first half of the CPUs, in the syntax of `taskset`.
 pub fn for_servers() -> String {
     format!("0-{}", *ALL / 2 - 1)
 }
 
-/// Keeps this thread, and those that it will start, to the second half.
+/// Pins this thread, and the threads that it starts later, to the second half.
 ///
 /// # Errors
-/// When there is nothing to be halved.
+/// Fails if there is only one CPU.
 pub fn stay_with_clients() -> io::Result<()> {
     if *ALL < 2 {
         return Err(io::Error::other("there is one processor only"));

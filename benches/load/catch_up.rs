@@ -1,7 +1,7 @@
-//! A watcher that starts far in the past while writes go on: how fast it gets
-//! all that happened since, in order and complete, and what writers notice.
+//! Measures how fast a watcher catches up from an old revision, and how that affects concurrent
+//! writers.
 //!
-//! An operation is an event of the past; the latencies are those of the puts.
+//! An operation is one past event. The latencies are those of the puts.
 
 use stele::proto::etcdserverpb::WatchCreateRequest;
 
@@ -11,8 +11,7 @@ use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 use crate::wire::put_record;
 
-/// Needs a data set of which the last `events` changes came from
-/// [`crate::load`].
+/// The last `events` changes of the data set must come from [`crate::load`].
 pub async fn run(target: &Target, events: usize, writers: usize) -> Sample {
     let last = target.loaded_revision;
     let revisions = i64::try_from(events / BATCH).expect("a count of revisions");
@@ -33,8 +32,7 @@ pub async fn run(target: &Target, events: usize, writers: usize) -> Sample {
 
     let mut past = 0;
     let mut newest = first;
-    // The first event of what is written meanwhile shows that all of the past
-    // was there.
+    // The first event of a concurrent put shows that the watcher has caught up.
     while newest <= last {
         let (_, events) = stream.events().await;
         for event in &events {

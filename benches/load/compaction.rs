@@ -1,4 +1,4 @@
-//! What writers notice of a compaction that drops a million versions.
+//! Measures puts during a compaction that drops a million versions.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,8 @@ use crate::measure::{Running, Sample, Timing};
 use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 
-/// Compacts the first `versions` puts of a data set whose every key was put
-/// again since, and measures puts until that is done, and for the interval of
-/// other scenarios at least. The call answers when what it dropped is gone.
+/// Compacts the first `versions` puts, all of which have been overwritten since. Measures puts
+/// until the physical compaction finishes, and at least for the usual interval.
 pub async fn run(target: &Target, versions: usize, writers: usize, timing: Timing) -> Sample {
     // Revision 1 is the empty store; each transaction of the load is one more.
     let revision = 1 + i64::try_from(versions / BATCH).expect("a count of revisions");

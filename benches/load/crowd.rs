@@ -1,9 +1,8 @@
-//! A crowd that lists the whole store at once, over and over, beside one client that puts
-//! and leases that are kept alive: a member that is asked for more than it can give.
+//! Overloads a member. A crowd of clients lists the whole store repeatedly, while one client puts
+//! and others keep leases alive.
 //!
-//! The crowd has a thread of its own and throws away what it gets as it comes. etcd holds
-//! every answer whole and outgrows the machine, so it is only measured if it is named, best
-//! below an `ulimit -d`.
+//! The crowd runs on its own thread and discards data as it arrives. etcd buffers each response
+//! completely and runs out of memory, so it runs only if named in `--target`. Use `ulimit -d` then.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,10 +33,10 @@ const VALUE_BYTES: usize = 4 << 10;
 const LEASES: usize = 100;
 const TTL_SECONDS: u8 = 6;
 
-/// How long a client waits that was refused.
+/// How long a client waits after a refusal.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What the crowd has got.
+/// Counters of the crowd's responses.
 #[derive(Default)]
 struct Answers {
     whole: AtomicU64,
@@ -64,10 +63,10 @@ pub async fn run(target: &Target, crowd: usize, timing: Timing) -> Sample {
     let listing = on_own_thread(async move {
         let mut tasks = JoinSet::new();
         for _ in 0..crowd {
-            // Each has a connection of its own.
+            // Each client has its own connection.
             tasks.spawn(list(channel(&url), everything.clone(), Arc::clone(&got)));
         }
-        // Lists that are on their way end with their tasks.
+        // Dropping the tasks cancels the lists in flight.
         let _ = ended.await;
     });
     let mut kept = JoinSet::new();
@@ -87,7 +86,7 @@ pub async fn run(target: &Target, crowd: usize, timing: Timing) -> Sample {
         .with("listed_mb", count(&answers.bytes) / 1e6)
 }
 
-/// A lease that ends if a keep-alive is late by two thirds of its time.
+/// Renews a lease at every third of its TTL, and panics if it expires.
 async fn keep_alive(mut wire: Wire, measured: Duration) -> Latencies {
     let ttl = Duration::from_secs(TTL_SECONDS.into());
     let id = grant(&mut wire, TTL_SECONDS.into()).await;
@@ -107,7 +106,7 @@ async fn keep_alive(mut wire: Wire, measured: Duration) -> Latencies {
     latencies
 }
 
-/// A request as gRPC sends it: not compressed, with its length.
+/// Encodes a request as an uncompressed, length-prefixed gRPC message.
 fn framed(request: &RangeRequest) -> Bytes {
     let length = u32::try_from(request.encoded_len()).expect("a request is short");
     let mut message = BytesMut::new();
@@ -127,7 +126,7 @@ async fn list(mut channel: Channel, message: Bytes, answers: Arc<Answers>) {
             .expect("the request is well formed");
         let connected = channel.ready().await.expect("the server is there");
         let response = connected.call(request).await.expect("the server answers");
-        // A refusal has no body, and its status among the first headers.
+        // A refusal has no body, and its status is in the headers instead of the trailers.
         let mut headers = response.headers().clone();
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {

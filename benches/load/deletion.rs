@@ -1,5 +1,5 @@
-//! One request that deletes very many keys: how long it takes, how much memory, and
-//! what it leaves to be done.
+//! Measures one request that deletes very many keys: its time, its memory, and the background work
+//! that follows.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::target::Target;
 
 const PREFIX: &str = "/registry/events/default/";
 
-/// Within this time a server has written what it owes to the disk.
+/// Long enough for a server to finish its background writes.
 const AFTERWARDS: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
@@ -24,22 +24,21 @@ pub struct Deletion {
     pub by: By,
 }
 
-/// The request that deletes them.
+/// The kind of request that deletes the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By {
     Prefix,
-    /// All that is deleted comes with the answer.
+    /// The response contains all deleted pairs.
     PrefixWithPrevious,
-    /// They hang on one lease, which is revoked.
+    /// The keys are attached to one lease, which is revoked.
     Lease,
 }
 
-/// Puts so many keys below a prefix of their own and deletes them with one
-/// request. An operation is a key, the latency that of the request, and the peak
-/// memory that since it was sent.
+/// Puts the keys under their own prefix and deletes them with one request. An operation is one key.
+/// Latency and peak memory are measured from the moment the request is sent.
 ///
-/// A server may give up on a request that goes on (etcd does after 7 s). Then the
-/// latency is the time until the keys are gone.
+/// The request may time out while the deletion continues (after 7 s in etcd). The latency is then
+/// the time until the keys are gone.
 pub async fn run(target: &mut Target, deletion: Deletion) -> Sample {
     let keys = KeySpace::new(PREFIX, deletion.keys);
     let lease = match deletion.by {
@@ -75,7 +74,7 @@ pub async fn run(target: &mut Target, deletion: Deletion) -> Sample {
         .with("cpu_ms_with_what_follows", cpu_us as f64 / 1e3)
 }
 
-/// False when the server has given up on the request.
+/// Returns false if the request timed out on the server.
 async fn delete(target: &Target, keys: &KeySpace, lease: i64, deletion: Deletion) -> bool {
     let mut wire = target.wire();
     if deletion.by == By::Lease {

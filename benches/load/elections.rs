@@ -1,11 +1,8 @@
-//! How long nobody can write when the leader of a cluster is killed: from
-//! SIGKILL to the answer of the first put that succeeds, sent after it.
+//! Measures the write outage after a leader is killed: from SIGKILL until a new put succeeds.
 //!
-//! A put that a member forwards to a leader that is gone is lost, and its
-//! client hears of a time-out only seconds later. What is measured is the
-//! cluster and not such a client's patience, so puts leave in short intervals,
-//! to the members that are left in turns, and none waits for another. The one
-//! that was killed is started again, and has caught up, before the next turn.
+//! A put that is forwarded to the dead leader times out only seconds later. To measure the cluster
+//! rather than that timeout, concurrent puts go to the surviving members at short intervals. The
+//! killed member restarts and catches up before the next kill.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +15,7 @@ use crate::support::client::Clients;
 use crate::support::process::Server;
 use crate::target::Target;
 
-/// Fine enough for elections, which take a second with the default time-outs.
+/// The resolution of the measurement. An election takes about a second with the default timeouts.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Longer than any election takes.
@@ -26,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Between an election and the next kill.
+/// Pause between an election and the next kill.
 const CALM: Duration = Duration::from_millis(500);
 
 pub async fn run(target: &mut Target, kills: usize) -> Sample {
@@ -38,7 +35,7 @@ pub async fn run(target: &mut Target, kills: usize) -> Sample {
         let left = left.filter(|(number, _)| *number != leader);
         let left: Vec<Clients> = left.map(|(_, member)| Server::clients(member)).collect();
         for clients in &left {
-            // Connected beforehand.
+            // Connect before the measurement starts.
             put(clients.clone()).await.expect("a put while all is well");
         }
         let killed = Instant::now();
@@ -71,8 +68,7 @@ pub async fn run(target: &mut Target, kills: usize) -> Sample {
     .with("worst_ms", latencies.max() as f64 / 1000.0)
 }
 
-/// Makes the first member of a cluster the leader: who asks the leader and who
-/// does not must not be luck.
+/// Makes the first member the leader, so that the same clients talk to the leader in every run.
 pub async fn lead_with_first(target: &Target) {
     let began = Instant::now();
     loop {
@@ -83,7 +79,7 @@ pub async fn lead_with_first(target: &Target) {
         let leader = target.members().nth(leader).expect("one of the members");
         let transfer = MoveLeaderRequest { target_id: ids[0] };
         let moved = leader.clients().maintenance.move_leader(transfer).await;
-        // A cluster that has just begun may not be able to yet.
+        // The transfer can fail in a cluster that has just started.
         if let Err(status) = moved {
             assert!(began.elapsed() < PATIENCE, "move leader: {status:?}");
             sleep(PAUSE).await;
@@ -91,7 +87,7 @@ pub async fn lead_with_first(target: &Target) {
     }
 }
 
-/// The members' IDs, and the number of the one that all take for the leader.
+/// Waits until all members agree on a leader. Returns their ids and the leader's position.
 async fn leader(target: &Target) -> (Vec<u64>, usize) {
     let began = Instant::now();
     loop {
@@ -113,7 +109,7 @@ async fn leader(target: &Target) -> (Vec<u64>, usize) {
     }
 }
 
-/// Returns when a put has succeeded. Those still waiting are given up.
+/// Returns when a put has succeeded, and cancels the others.
 async fn first_put(left: &[Clients]) {
     let mut puts = JoinSet::new();
     let mut ticks = interval(PUT_INTERVAL);

@@ -1,9 +1,7 @@
-//! One client's gets or puts beside somebody else's heavy load: whether a server
-//! lets the light one through.
+//! Measures whether a server keeps serving a light client while a neighbour causes heavy load.
 //!
-//! The heavy load runs on a thread and runtime of its own, so that what it
-//! does with its answers does not hold up the measuring client. Its rate is
-//! reported too: starving it would be no merit.
+//! The heavy load has its own thread and runtime, so processing its responses does not delay the
+//! measured client. Its rate is reported too, so that a server cannot win by starving it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,13 +25,13 @@ use crate::wire::Wire;
 pub enum Neighbour {
     /// Lists the whole data set, over and over.
     Lists,
-    /// So many clients put.
+    /// Many clients put.
     Writes { writers: usize },
-    /// So many clients log in with a wrong password.
+    /// Many clients log in with a wrong password.
     WrongLogins { clients: usize },
 }
 
-/// What is done beside logins, which cost no reading.
+/// The light client's operation when it writes instead of reading.
 pub const PUT: Point = Point::Put {
     value_bytes: VALUE_BYTES,
 };
@@ -59,7 +57,7 @@ pub async fn run(target: &Target, neighbour: Neighbour, count: usize, timing: Ti
     let sample = closed_loop(clients(target, point, count), timing, target.processes()).await;
     is_over.store(true, Ordering::Relaxed);
     let joined = tokio::task::spawn_blocking(|| heavy.join()).await;
-    // With the last one, however long it took.
+    // Includes the neighbour's last operation, however long it took.
     let seconds = began.elapsed().as_secs_f64();
     joined
         .expect("waiting does not fail")
@@ -70,7 +68,7 @@ pub async fn run(target: &Target, neighbour: Neighbour, count: usize, timing: Ti
     )
 }
 
-/// Does `work`, and what it spawns, on a thread and runtime of its own.
+/// Runs `work` and its tasks on a separate thread and runtime.
 pub fn on_own_thread(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     std::thread::spawn(|| {
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -1,9 +1,8 @@
-//! The keys and values that are written and asked for.
+//! Generates keys and values.
 //!
-//! Keys are numbered and of one length, so that a list of them is in order of
-//! their numbers; all keys of a space lie in one buffer, and a request's key
-//! is a slice of it. Values are slices of a pool of random bytes: they do not
-//! compress, and making one costs nothing.
+//! Keys are numbered and equally long, so they sort by number. Each key is a slice of one shared
+//! buffer. Values are slices of a pool of random bytes, so they are incompressible and free to
+//! generate.
 
 use std::sync::OnceLock;
 
@@ -11,7 +10,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-/// Larger than any block or window in which a server looks for repetitions.
+/// Larger than any server's compression block or window.
 const POOL_BYTES: usize = 16 << 20;
 
 /// As in Kubernetes, keys are paths of a few dozen bytes.
@@ -26,7 +25,7 @@ pub struct KeySpace {
 }
 
 impl KeySpace {
-    /// `count` keys below `/registry/<folder>/`.
+    /// Creates `count` keys under `prefix`.
     pub fn new(prefix: &'static str, count: usize) -> KeySpace {
         let length = prefix.len() + DIGITS;
         let mut all = BytesMut::with_capacity(length * count);
@@ -77,7 +76,6 @@ impl KeySpace {
     }
 }
 
-/// `value_bytes` random bytes.
 pub fn random_value(random: &mut StdRng, value_bytes: usize) -> Bytes {
     static POOL: OnceLock<Bytes> = OnceLock::new();
     let pool = POOL.get_or_init(|| {
@@ -89,7 +87,7 @@ pub fn random_value(random: &mut StdRng, value_bytes: usize) -> Bytes {
     pool.slice(start..start + value_bytes)
 }
 
-/// A count as people write it: 500, 10k, 1M.
+/// Formats a count as 500, 10k or 1M.
 pub fn short(count: usize) -> String {
     match count {
         count if count >= 1_000_000 && count.is_multiple_of(1_000_000) => {

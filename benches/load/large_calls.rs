@@ -28,7 +28,7 @@ pub const CALLERS: usize = 4;
 const LEASE_SECONDS: i64 = 5;
 /// Long enough for the lease to expire.
 const DURATION: Duration = Duration::from_secs(8);
-/// 40 MB together.
+/// 40 MB in total.
 const LARGE_KEYS: usize = 4000;
 const LARGE_VALUE_BYTES: usize = 10_000;
 const ATTACHED_KEYS: usize = 100_000;
@@ -41,9 +41,9 @@ pub enum LargeCall {
     ReadTxn,
     /// 3.9 MB of empty operations in JSON, which the server parses and refuses.
     JsonBody,
-    /// The keys of a lease that has very many.
+    /// Lists the keys of a lease that has very many.
     LeaseKeys,
-    /// The first version of a key that has so many.
+    /// Reads the first of a key's many versions.
     OldRevision { versions: usize },
 }
 
@@ -129,7 +129,7 @@ async fn prepare(target: &Target, call: LargeCall) -> Request {
     }
 }
 
-/// Returns a list of the stored keys.
+/// Stores the keys and returns a request that lists them.
 async fn store(
     target: &Target,
     prefix: &'static str,

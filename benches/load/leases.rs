@@ -1,4 +1,4 @@
-//! Leases: granting, keeping alive among many, and many that end at once.
+//! Measures lease grants, keep-alives and mass expiry.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,24 +27,24 @@ use crate::wire::{OpenStream, WatchStream, Wire};
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseWork {
     Grant,
-    /// Keep-alives of random ones of so many leases.
+    /// Keep-alives for leases chosen at random.
     KeepAlive {
         leases: usize,
     },
-    /// So many end within the seconds that granting them took. The latency of
-    /// each is from its end to the event of its key's deletion.
+    /// The leases expire as fast as they were granted. Latency is the time from a lease's deadline
+    /// to the delete event of its key.
     Expiry {
         leases: usize,
     },
 }
 
-/// Leases that are not meant to end during a run.
+/// TTL of leases that must not expire during a run.
 pub const LONG_SECONDS: i64 = 24 * 3600;
 
-/// How many leases show how fast a server grants them.
+/// Number of grants used to estimate a server's grant rate.
 const PROBE_LEASES: usize = 640;
 
-/// etcd revokes at most 1,000 a second; 50,000 take it a minute.
+/// etcd revokes at most 1,000 leases a second, so 50,000 take about a minute.
 const EXPIRY_PATIENCE: Duration = Duration::from_secs(300);
 
 const GRANTING_CLIENTS: usize = 64;
@@ -81,7 +81,7 @@ pub async fn grant(wire: &mut Wire, ttl_seconds: i64) -> i64 {
     granted.id
 }
 
-/// Grants many and returns each with the moment it was asked for.
+/// Grants the leases. Returns each id with the time of its request.
 async fn grant_all(target: &Target, leases: usize, ttl_seconds: i64) -> Vec<(i64, Instant)> {
     let mut tasks = JoinSet::new();
     for (number, mut wire) in target.wires(GRANTING_CLIENTS).into_iter().enumerate() {
@@ -119,7 +119,7 @@ async fn keep_alive(target: &mut Target, leases: usize, clients: usize, timing: 
     closed_loop(keeping, timing, target.processes()).await
 }
 
-/// One keep-alive stream with one request on its way.
+/// A keep-alive stream with one request in flight.
 struct Keeping {
     stream: OpenStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>,
     leases: Arc<[i64]>,
@@ -174,8 +174,8 @@ async fn expire(target: &Target, leases: usize) -> Sample {
     interval.end().sample(&late)
 }
 
-/// Seconds that are enough for this server to grant so many leases and to
-/// attach their keys before the first of them ends, on a slow machine too.
+/// Estimates a TTL that is long enough to grant all leases and attach their keys before the first
+/// one expires, even on a slow machine.
 async fn time_to_prepare(target: &Target, leases: usize) -> i64 {
     const AT_LEAST_SECONDS: f64 = 5.0;
     let began = Instant::now();
@@ -184,7 +184,7 @@ async fn time_to_prepare(target: &Target, leases: usize) -> i64 {
     (AT_LEAST_SECONDS + 2.0 * granting).ceil() as i64
 }
 
-/// A key for each lease, many to a transaction.
+/// Attaches one key to each lease, in batches.
 async fn attach(target: &Target, granted: &[(i64, Instant)]) {
     let mut wire = target.wire();
     let mut random = StdRng::seed_from_u64(0);
@@ -208,7 +208,6 @@ async fn attach(target: &Target, granted: &[(i64, Instant)]) {
     }
 }
 
-/// A watch of all keys.
 async fn watch_all(target: &Target) -> WatchStream {
     let all = WatchCreateRequest {
         key: target.keys.prefix(),
@@ -218,7 +217,7 @@ async fn watch_all(target: &Target) -> WatchStream {
     target.wire().watch(all).await
 }
 
-/// The key in an encoded event that must be a deletion.
+/// Decodes a delete event and returns its key.
 fn deleted_key(event: &Bytes) -> Bytes {
     let event = Event::decode(event.clone()).expect("an event decodes");
     assert_eq!(event.r#type(), EventType::Delete, "nothing is put");

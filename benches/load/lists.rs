@@ -1,5 +1,5 @@
-//! Ranges over many keys: lists with a limit, pages at a pinned revision,
-//! counts, and a whole data set at once, as one answer or as a stream.
+//! Measures ranges over many keys: limited lists, pages at a pinned revision, counts, and the whole
+//! data set in one response or as a stream.
 
 use std::sync::Arc;
 
@@ -20,16 +20,16 @@ pub const PAGE: usize = 500;
 
 #[derive(Clone, Copy, Debug)]
 pub enum List {
-    /// [`PAGE`] keys from a random one on, with the exact count of the rest.
+    /// [`PAGE`] keys starting at a random key, with the exact count of the whole range.
     Page,
-    /// Page after page of a revision that is no longer the current one.
+    /// Consecutive pages at a past revision.
     PinnedPages,
-    /// Every page once, at a revision after which another key changed so many times.
+    /// Every page once, at a revision since which another key has changed `revisions` times.
     OldPages {
         revisions: usize,
     },
     Count,
-    /// All keys in one answer.
+    /// All keys in one response.
     Whole,
     /// All keys as a stream.
     Stream,
@@ -62,7 +62,7 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
     let mut clients: Vec<ListClient> = clients.map(client).collect();
     match list {
         List::Whole | List::Stream => {
-            // Whole data sets take as long as they take.
+            // Use a fixed count, because one list may take longer than a round.
             let client = clients.pop().expect("there is a client");
             repeat(client, WHOLE_COUNT, target.processes()).await
         }
@@ -82,8 +82,8 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
 /// How often a client lists a whole data set in a round.
 const WHOLE_COUNT: usize = 2;
 
-/// Changes a tenth of the keys, which puts the revision before that into the
-/// past. Every target is left alike, whoever comes first.
+/// Changes a tenth of the keys and returns the revision before that. The fixed seed makes the same
+/// changes on every target.
 async fn pin(target: &Target) -> i64 {
     let mut wire = target.wire();
     let mut random = StdRng::seed_from_u64(7);
@@ -94,7 +94,7 @@ async fn pin(target: &Target) -> i64 {
     };
     let pinned = revision(wire.range(probe).await.header.as_ref());
     for batch in 0..space.len() / 10 / BATCH {
-        // A transaction may not put a key twice: one key of each ten.
+        // Pick one key from each block of ten, because a transaction cannot put a key twice.
         let puts = (0..BATCH).map(|number| PutRequest {
             key: space.key((batch * BATCH + number) * 10 + random.random_range(0..10)),
             value: random_value(&mut random, target.value_bytes),
@@ -139,7 +139,7 @@ impl Client for ListClient {
 }
 
 impl ListClient {
-    /// Lists from key `first` on and returns how many keys came.
+    /// Lists one page starting at key number `first`, and returns its length.
     async fn page(&mut self, first: usize, revision: i64) -> usize {
         let request = RangeRequest {
             limit: i64::try_from(PAGE).expect("a limit"),

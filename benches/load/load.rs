@@ -1,5 +1,4 @@
-//! Filling a server with a data set before it is measured: transactions of 100
-//! puts, several on their way, as fast as the server takes them.
+//! Fills a server with a data set, using concurrent transactions of 100 puts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,27 +15,25 @@ use crate::measure::{Interval, Sample, latencies, record};
 use crate::target::Target;
 use crate::wire;
 
-/// Below this lie all keys of a data set.
+/// The prefix of all keys in the data set.
 pub const PREFIX: &str = "/registry/pods/default/";
 
 /// Below etcd's default limit of 128 operations.
 pub const BATCH: usize = 100;
 
-/// Transactions on their way. More do not make etcd faster.
+/// Concurrent transactions. More do not make etcd faster.
 pub const IN_FLIGHT: usize = 16;
 
-/// What is put.
 #[derive(Clone)]
 pub struct DataSet {
     pub keys: KeySpace,
     pub value_bytes: usize,
-    /// That all keys hang on; 0 is none.
+    /// The lease of all keys, or 0 for none.
     pub lease: i64,
 }
 
-/// Puts every key of the target's space `times` times, in turns: first all,
-/// then all again. Each transaction is one revision with [`BATCH`] changes. An
-/// operation is a put, a latency that of a transaction.
+/// Puts all of the target's keys, in `times` passes. Each transaction is one revision with
+/// [`BATCH`] changes. Operations are counted per put, and latency is measured per transaction.
 pub async fn put_all(target: &mut Target, times: usize) -> Sample {
     let data = DataSet {
         keys: target.keys.clone(),
@@ -48,7 +45,7 @@ pub async fn put_all(target: &mut Target, times: usize) -> Sample {
     sample
 }
 
-/// [`put_all`] with other data. Returns the last revision too.
+/// Like [`put_all`], for the given data set. Also returns the last revision.
 pub async fn put(target: &Target, data: &DataSet, times: usize) -> (i64, Sample) {
     let keys = data.keys.len();
     assert!(keys.is_multiple_of(BATCH), "whole transactions only");

@@ -1,9 +1,9 @@
-//! How a load is timed: closed loops of clients, each with a histogram of its
-//! own, and the account of the server's processes around the same interval.
+//! Runs clients in closed loops, and records their latencies and the server's resource usage over
+//! the same interval.
 //!
-//! A client is one task that sends its next request when the last was
-//! answered. Operations are counted when they end inside the interval;
-//! latencies are kept in microseconds with three digits.
+//! A client is a task that sends its next request as soon as it has a response. An operation counts
+//! if it ends inside the interval. Latencies are kept in microseconds, with three significant
+//! digits.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,7 +20,7 @@ use crate::usage::{Processes, Threads, disk_bytes};
 
 pub type Latencies = Histogram<u32>;
 
-/// No operation takes longer: servers give up before.
+/// Upper bound of the histograms. Servers time out well before this.
 const MAX_LATENCY_US: u64 = 600_000_000;
 
 pub fn latencies() -> Latencies {
@@ -50,14 +50,14 @@ pub struct Sample {
     pub p999_us: u64,
     pub max_us: u64,
     pub cpu_us_per_operation: f64,
-    /// Of that, what each thread took; threads of one name together.
+    /// The CPU time by thread name.
     pub thread_us_per_operation: BTreeMap<String, f64>,
     pub write_bytes_per_operation: f64,
-    /// Resident at the end of the interval.
+    /// Resident memory at the end of the interval.
     pub rss_bytes: u64,
-    /// The most that was resident in the interval.
+    /// Peak resident memory during the interval.
     pub peak_rss_bytes: u64,
-    /// What else a scenario has to say, each number named with its unit.
+    /// Results specific to the scenario. Each name includes its unit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<&'static str, f64>,
 }
@@ -70,7 +70,7 @@ impl Sample {
     }
 }
 
-/// An interval that has begun.
+/// A measurement in progress.
 pub struct Interval {
     processes: Processes,
     began: Instant,
@@ -91,19 +91,19 @@ impl Interval {
         }
     }
 
-    /// For processes that began with the interval.
+    /// Measures processes from their start at `began`.
     pub fn of_start(processes: Processes, began: Instant) -> Interval {
         Interval {
             processes,
             cpu_us: 0,
-            // From now on.
+            // Disk writes can only be counted from now.
             disk_bytes: disk_bytes(),
             threads: Threads::default(),
             began,
         }
     }
 
-    /// Ends here. The latencies may still be collected: they are given later.
+    /// Ends the measurement. The caller supplies the latencies later.
     pub fn end(self) -> Ended {
         Ended {
             elapsed: self.began.elapsed(),
@@ -116,7 +116,7 @@ impl Interval {
     }
 }
 
-/// An interval that is over.
+/// A finished measurement.
 #[derive(Clone, Debug)]
 pub struct Ended {
     elapsed: Duration,
@@ -132,12 +132,12 @@ impl Ended {
         self.elapsed.as_secs_f64()
     }
 
-    /// The sample when each latency is that of one operation.
+    /// Builds a sample with one operation per recorded latency.
     pub fn sample(self, latencies: &Latencies) -> Sample {
         self.sample_of(latencies.len(), latencies)
     }
 
-    /// The sample of an operation count that is not the number of latencies.
+    /// Builds a sample with an explicit number of operations.
     pub fn sample_of(self, operations: u64, latencies: &Latencies) -> Sample {
         assert!(
             operations > 0,
@@ -167,7 +167,7 @@ impl Ended {
 
 /// One of the clients of a closed loop.
 pub trait Client: Send + 'static {
-    /// Sends one request, or what counts as one, and checks the answer.
+    /// Performs one operation and checks the response.
     fn operation(&mut self) -> impl Future<Output = ()> + Send;
 }
 
@@ -185,13 +185,13 @@ pub async fn closed_loop<C: Client>(
     ended.sample(&running.finish().await)
 }
 
-/// Clients at work, until somebody calls it a day.
+/// Clients that run until `finish` is called.
 pub struct Running {
     phase: Arc<AtomicU8>,
     tasks: JoinSet<Latencies>,
 }
 
-/// What operations that end now count for.
+/// The phases of a run. Only operations that end during `MEASURED` count.
 const WARM_UP: u8 = 0;
 const MEASURED: u8 = 1;
 const OVER: u8 = 2;
@@ -206,14 +206,14 @@ impl Running {
         Running { phase, tasks }
     }
 
-    /// From here on operations count.
+    /// Ends the warm-up and starts measuring.
     pub fn measure(&self, processes: Processes) -> Interval {
         let interval = Interval::begin(processes);
         self.phase.store(MEASURED, Ordering::Relaxed);
         interval
     }
 
-    /// Waits for the operations that are on their way, which no longer count.
+    /// Stops the clients. Waits for the operations in flight but does not count them.
     pub async fn finish(self) -> Latencies {
         self.phase.store(OVER, Ordering::Relaxed);
         join(self.tasks).await
@@ -248,7 +248,7 @@ pub async fn repeat<C: Client>(mut client: C, count: usize, processes: Processes
     interval.end().sample(&latencies)
 }
 
-/// Everyone's latencies together. A client that panicked takes the run along.
+/// Merges the latencies of all clients, and propagates their panics.
 pub async fn join(mut tasks: JoinSet<Latencies>) -> Latencies {
     let mut all = latencies();
     while let Some(ended) = tasks.join_next().await {

@@ -1,7 +1,6 @@
 //! The command line of the benchmark.
 //!
-//! `cargo bench` passes `--bench` to every benchmark, which is accepted and
-//! means nothing here.
+//! `cargo bench` passes `--bench` to every benchmark. It is ignored here.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +30,7 @@ usage: make bench OPTIONS='...'
   --list             print the names of the scenarios
 ";
 
-/// Which sizes and how much patience.
+/// Selects the data sizes and durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Full,
@@ -54,9 +53,9 @@ pub struct Options {
     pub mode: Mode,
     /// Clusters instead of single servers.
     pub is_cluster: bool,
-    /// Only what asks for more than there is.
+    /// Runs only the overload scenarios.
     pub is_overload: bool,
-    /// Parts of names; a scenario is selected by any of them. Empty: all.
+    /// Selects the scenarios whose name contains one of these strings. Empty selects all.
     pub only: Vec<String>,
     pub targets: Vec<Kind>,
     pub measured: Duration,
@@ -129,7 +128,7 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
         true => vec![Kind::Stele],
         false => vec![Kind::Limit, Kind::Etcd, Kind::Stele],
     });
-    // Runs of their own kind do not replace what single servers came to.
+    // Separate folders keep these runs from overwriting the results of single servers.
     let out = out.unwrap_or_else(|| match (is_cluster, is_overload) {
         (true, _) => below_target.join("cluster"),
         (_, true) => below_target.join("overload"),
@@ -151,7 +150,7 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
     }))
 }
 
-/// Always in the order in which they take turns.
+/// Parses a list of targets and sorts it into the order in which they run.
 fn kinds(list: &str) -> Result<Vec<Kind>, String> {
     let mut kinds = Vec::new();
     for name in list.split(',') {

@@ -22,21 +22,21 @@ pub enum Point {
     Get {
         is_serializable: bool,
     },
-    /// Reads a key, then puts it if nobody did in between: what an API server
-    /// of Kubernetes does for an update. Two requests, one operation.
+    /// Reads a key and then puts it if it is unchanged, like an update in Kubernetes. The two
+    /// requests count as one operation.
     Update,
-    /// Four gets to a put.
+    /// Four gets for each put.
     Mix,
 }
 
-/// Values of this size are put where the operation does not say otherwise.
+/// The default value size.
 pub const VALUE_BYTES: usize = 256;
 
 pub async fn run(target: &Target, point: Point, count: usize, timing: Timing) -> Sample {
     closed_loop(clients(target, point, count), timing, target.processes()).await
 }
 
-/// Clients that do so, for a loop of any kind.
+/// Creates `count` clients that repeat `point`.
 pub fn clients(target: &Target, point: Point, count: usize) -> Vec<PointClient> {
     let space = Arc::new(target.keys.clone());
     let client = |(number, wire)| PointClient {
@@ -54,7 +54,7 @@ pub fn clients(target: &Target, point: Point, count: usize) -> Vec<PointClient> 
 pub struct PointClient {
     wire: Wire,
     point: Point,
-    /// Which of how many clients it is.
+    /// This client's index. `of` is the number of clients.
     number: usize,
     of: usize,
     space: Arc<KeySpace>,
@@ -99,7 +99,7 @@ impl PointClient {
     }
 
     async fn update(&mut self) {
-        // Each client keeps to keys of its own: a lost race would measure luck.
+        // Each client uses its own keys, so that conflicts do not distort the result.
         let turn = self.random.random_range(0..self.space.len() / self.of);
         let key = self.space.key(turn * self.of + self.number);
         let get = RangeRequest {

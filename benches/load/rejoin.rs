@@ -1,5 +1,5 @@
-//! How soon a member that has lost its data is one again: it is removed, added, and
-//! started with nothing. Until it serves it has had the whole state sent to it.
+//! Measures how long it takes to replace a member that has lost its data. The member is removed,
+//! added again and started empty, and serves once it has received a snapshot.
 
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ pub async fn run(target: &mut Target) -> Sample {
 
     let began = Instant::now();
     lost.restart().await;
-    // What it takes, not what the others have taken since they began.
+    // Measure only the new member's process.
     let process = Processes::new(lost.process_id().into_iter());
     let interval = Interval::of_start(process, began);
     let mut latencies = latencies();

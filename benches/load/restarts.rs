@@ -1,6 +1,5 @@
-//! How long a server is away: from its start to its first answer, after an
-//! orderly stop and after SIGKILL. All keys must be there again. And how it does when
-//! nothing of its data is in memory, neither its own nor the system's.
+//! Measures the time from a server's start to its first response, after a clean stop and after
+//! SIGKILL, and checks that no key is lost. Also measures reads with cold caches.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -17,7 +16,7 @@ use crate::target::{Kind, Target};
 #[derive(Clone, Copy, Debug)]
 pub enum Stop {
     Clean,
-    /// After a second of puts, so that there is something to recover.
+    /// SIGKILL after a second of puts, so that there is something to recover.
     Kill,
 }
 
@@ -58,8 +57,8 @@ pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
     sample
 }
 
-/// Gets of random keys that have to come from the disk at first. The time of the start
-/// counts too: there etcd reads all there is.
+/// Measures random gets with cold caches. The startup time counts too, because etcd reads its whole
+/// database then.
 pub async fn cold(target: &mut Target, clients: usize, timing: Timing) -> Sample {
     terminate(target).await;
     forget(&target.server.data_dir()).expect("the server's files can be read");
@@ -85,12 +84,12 @@ pub async fn cold(target: &mut Target, clients: usize, timing: Timing) -> Sample
 
 async fn terminate(target: &mut Target) {
     let status = target.server.terminate().await;
-    // etcd ends itself with the signal it was sent.
+    // etcd exits by raising the signal again, so its status is not 0.
     let is_orderly = status.success() || target.kind == Kind::Etcd;
     assert!(is_orderly, "{} ended with {status}", target.kind.name());
 }
 
-/// Has the system forget what it keeps in memory of all files below `folder`.
+/// Evicts all files under `folder` from the page cache.
 fn forget(folder: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -98,7 +97,7 @@ fn forget(folder: &Path) -> std::io::Result<()> {
             forget(&path)?;
         } else {
             let file = File::open(&path)?;
-            // Only what is on the disk can be forgotten.
+            // Dirty pages cannot be evicted.
             file.sync_all()?;
             fadvise(&file, 0, None, Advice::DontNeed)?;
         }

@@ -1,6 +1,6 @@
-//! Runs suites: fresh servers, their data, and each scenario in rounds in
-//! which the targets take turns, so that a machine that slows down does so for
-//! all of them. Only one server is under load at a time.
+//! Runs a suite: starts fresh servers, loads their data, and runs each scenario for several rounds.
+//! The targets take turns in each round, so a slowdown of the machine affects them all. Only one
+//! server is under load at a time.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::target::{Kind, Target};
 /// Long enough for connections, caches and the allocator to settle.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// What was measured of one scenario.
+/// The results of one scenario.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     pub scenario: String,
@@ -30,7 +30,7 @@ pub struct Row {
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
     pub target: Kind,
-    /// The round in the middle, by operations a second.
+    /// The round with the median rate.
     pub median: Sample,
     pub rounds: Vec<Sample>,
 }
@@ -42,7 +42,7 @@ impl Row {
     }
 }
 
-/// All that is selected of one suite.
+/// Runs the selected scenarios of a suite.
 pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
     suite.keep_selected(options);
     if suite.steps.is_empty() {
@@ -67,7 +67,7 @@ pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
 }
 
 impl Suite {
-    /// Drops scenarios that were not asked for, and loads that none needs.
+    /// Drops the unselected scenarios, and the data loads that only they needed.
     fn keep_selected(&mut self, options: &Options) {
         self.steps.retain(|step| match step {
             Step::Load { .. } => true,
@@ -163,7 +163,7 @@ async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options)
 }
 
 impl Row {
-    /// Progress, for who watches the run.
+    /// The progress line that is printed during the run.
     fn line(&self) -> String {
         let mut line = self.scenario.clone();
         for one in &self.measured {

@@ -1,6 +1,6 @@
-//! What writers notice while a client saves a snapshot of the whole store.
+//! Measures puts while another client saves a snapshot.
 //!
-//! It measures puts, for as long as the snapshot takes.
+//! The measurement lasts as long as the snapshot.
 
 use tokio::time::sleep;
 

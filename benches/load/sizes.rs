@@ -1,18 +1,16 @@
-//! How many keys, versions, watchers and leases each mode of the benchmark
-//! works with. Names of scenarios are made from these, so that a number is
-//! never shown under the name of a larger one.
+//! The data sizes of each benchmark mode. Scenario names include these sizes, so the result of a
+//! small run cannot be mistaken for that of a large one.
 
 use crate::options::Mode;
 
-/// How much there is of everything.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Keys that are put and got one by one.
+    /// Keys for single puts and gets.
     pub points: usize,
-    /// Keys of small lists, and the versions of each beside one.
+    /// Keys for small lists, which run with one version per key and then with each of `versions`.
     pub small: usize,
     pub versions: &'static [usize],
-    /// Events to catch up on, and versions to compact, of those.
+    /// Events to catch up on, and versions to compact.
     pub history: usize,
     /// Keys of large lists.
     pub large: usize,
@@ -25,7 +23,7 @@ pub struct Sizes {
     pub large_values: usize,
     /// Keys that one request deletes.
     pub deleted: usize,
-    /// Clients that list everything at once, and how many keys that is.
+    /// Clients in the overload scenario. Each lists all `crowded_keys`.
     pub crowd: usize,
     pub crowded_keys: usize,
     /// How often the leader of a cluster is killed.

@@ -1,8 +1,7 @@
-//! What a server's processes have used, by the kernel's account of them: CPU time
-//! from `/proc/<pid>/stat`, that of each thread from `task/<tid>/schedstat`, memory
-//! from `status`. What disks were sent is counted for the whole machine. Panics when an
-//! account cannot be read: a missing number must not show as a zero. (Of a thread that
-//! ends there is none.)
+//! Reads a server's resource usage from `/proc/<pid>`: CPU time from `stat`, per-thread time from
+//! `task/<tid>/schedstat`, and memory from `status`. Disk writes are counted for the whole machine.
+//! An unreadable file causes a panic, so that a missing number never appears as zero. Threads that
+//! have exited are skipped.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +10,7 @@ use std::fs;
 /// this project builds for.
 const TICK_US: u64 = 10_000;
 
-/// The processes of a server, one for each member; what is said of them is
-/// the sum.
+/// A target's processes, one per member. All figures are summed over them.
 #[derive(Clone, Debug)]
 pub struct Processes {
     all: Vec<Process>,
@@ -30,7 +28,7 @@ impl Processes {
         self.all.iter().map(|process| process.cpu_us()).sum()
     }
 
-    /// The threads that there are now.
+    /// Reads the CPU times of the current threads.
     pub fn threads(&self) -> Threads {
         let all = self.all.iter().flat_map(|process| process.threads());
         Threads(all.collect())
@@ -40,7 +38,7 @@ impl Processes {
         self.all.iter().map(|process| process.rss_bytes()).sum()
     }
 
-    /// The most memory each has had resident since it began, or since
+    /// The sum of the processes' peak resident memory since their start or the last
     /// [`Processes::reset_peak`].
     pub fn peak_rss_bytes(&self) -> u64 {
         let peaks = self.all.iter().map(|process| process.peak_rss_bytes());
@@ -57,12 +55,11 @@ struct Process {
     id: u32,
 }
 
-/// Bytes that all disks were sent since the machine started, once they have what was
-/// written until now. Nothing else should write meanwhile.
+/// Syncs, then returns the bytes written to all disks since boot. Nothing else should write during
+/// a run.
 ///
-/// What Linux counts for a process is more than its disk sees: of a folio of the page cache
-/// that becomes dirty it counts all. The larger the folios of a log file, the more is
-/// counted again with each write that ends within one.
+/// Linux's per-process counter would be too high. It charges a whole page cache folio each time the
+/// folio becomes dirty, so small appends to a log are counted many times.
 pub fn disk_bytes() -> u64 {
     rustix::fs::sync();
     let path = "/proc/vmstat";
@@ -81,7 +78,7 @@ struct Thread {
 }
 
 impl Threads {
-    /// CPU time since `earlier` in microseconds, threads of one name together.
+    /// CPU time since `earlier`, in microseconds, by thread name.
     pub fn cpu_us_since(&self, earlier: &Threads) -> BTreeMap<String, f64> {
         let mut by_name = BTreeMap::new();
         for (id, thread) in &self.0 {
@@ -113,8 +110,8 @@ impl Process {
 
     fn cpu_us(self) -> u64 {
         let stat = self.read("stat");
-        // The second field is the program's name, which may hold anything;
-        // what follows its closing parenthesis begins with the third field.
+        // The second field is the program's name, which may contain spaces and parentheses. The
+        // third field starts after the last `)`.
         let (_, after_name) = stat.rsplit_once(')').expect("stat holds the name");
         let field = |number: usize| -> u64 {
             let text = after_name.split_ascii_whitespace().nth(number - 3);

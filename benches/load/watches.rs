@@ -1,10 +1,8 @@
-//! Watches: one put that many must hear of, many watchers of a key each, and
-//! one that starts a million events in the past.
+//! Measures watch delivery, with many watchers of one prefix or with one watcher per key.
 //!
-//! Every put carries its writer, its number and the moment it was sent. A
-//! writer puts again when all who should have heard of the last put have, so
-//! that no backlog builds up and each event is accounted for. An operation is
-//! an event that has arrived; its latency counts from the put.
+//! Each value contains its writer, a sequence number and the send time. A writer waits until all
+//! watchers have its last put, so no backlog builds up and every event is checked. An operation is
+//! one received event, and its latency is measured from the put.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,17 +27,17 @@ use crate::wire::{WatchStream, Wire, put_record};
 pub enum Fan {
     /// All watchers watch the prefix of all keys, each on a stream of its own.
     OnePrefix { watchers: usize },
-    /// A watcher for each key, [`PER_STREAM`] of them to a stream.
+    /// One watcher per key, with [`PER_STREAM`] watchers on each stream.
     EachKey,
 }
 
-/// As a client library does that gives all its watchers one stream.
+/// Client libraries also put many watchers on one stream.
 const PER_STREAM: usize = 100;
 
-/// Each stands at the front of a value: writer, number, nanoseconds.
+/// Size of the stamp at the start of each value: writer, sequence number, nanoseconds.
 const STAMP_BYTES: usize = 4 + 8 + 8;
 
-/// Number of the put that tells a watcher to go home.
+/// The sequence number that tells a watcher to stop.
 const LAST: u64 = u64::MAX;
 
 pub async fn run(target: &Target, fan: Fan, writers: usize, timing: Timing) -> Sample {
@@ -87,17 +85,17 @@ const WARM_UP: u8 = 0;
 const MEASURED: u8 = 1;
 const OVER: u8 = 2;
 
-/// What writers and watchers share.
+/// State shared by writers and watchers.
 struct Load {
     began: Instant,
     phase: AtomicU8,
     writers: Vec<Hearing>,
-    /// How many watchers hear of each put.
+    /// How many watchers receive each put.
     heard_by: usize,
     fan: Fan,
 }
 
-/// Who has heard of a writer's last put.
+/// Counts the watchers that have received a writer's last put.
 #[derive(Default)]
 struct Hearing {
     watchers: AtomicUsize,
@@ -139,7 +137,7 @@ impl Writer {
     }
 }
 
-/// What a put says about itself.
+/// Identifies a put and records when it was sent.
 struct Stamp {
     writer: usize,
     number: u64,
@@ -174,7 +172,7 @@ struct Watchers {
 }
 
 impl Watchers {
-    /// Takes events until the last one for each of its watchers.
+    /// Receives events until each watcher has seen the stop marker.
     async fn listen(mut self, load: Arc<Load>, writers: usize) -> Latencies {
         let mut latencies = latencies();
         let mut last = vec![0; writers];
@@ -231,7 +229,7 @@ async fn open(target: &Target, fan: Fan) -> Vec<Watchers> {
             let numbers: Vec<usize> = (0..space.len()).collect();
             let chunks: Vec<&[usize]> = numbers.chunks(PER_STREAM).collect();
             for (mut wire, numbers) in target.wires(chunks.len()).into_iter().zip(chunks) {
-                // Numbers from 1 on: 0 asks the server to choose.
+                // Ids start at 1, because 0 asks the server to choose.
                 let watches = numbers.iter().zip(1..);
                 let watches =
                     watches.map(|(&number, id)| create(space.key(number), Bytes::new(), id));
@@ -255,7 +253,7 @@ async fn open_stream(wire: &mut Wire, watches: Vec<WatchCreateRequest>) -> Watch
     Watchers { stream, keys }
 }
 
-/// Every watcher's last event.
+/// Puts the stop marker for every watcher.
 async fn dismiss(target: &Target, fan: Fan) {
     let mut wire = target.wire();
     let mut random = StdRng::seed_from_u64(0);

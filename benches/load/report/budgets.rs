@@ -1,8 +1,8 @@
-//! What the project set out to reach, beside what was measured: each line
-//! holds or misses. A line whose scenario was not part of the run is left out.
+//! Compares the results with the project's performance goals. Goals whose scenario did not run are
+//! left out.
 //!
-//! Aims are ratios to a server beside it in the same run where they can be;
-//! absolute ones are for two cores that client and server share.
+//! Where possible, a goal is a ratio to another server in the same run. Absolute goals assume two
+//! cores, shared by client and server.
 
 use serde::Serialize;
 
@@ -29,20 +29,20 @@ struct Budget {
 }
 
 enum Judge {
-    /// At least so much of another target's operations a second.
+    /// Minimum rate, relative to another target's.
     RateOf(Kind, f64),
-    /// At most so much of another target's p99.
+    /// Maximum p99, relative to another target's.
     P99Of(Kind, f64),
-    /// At most so many microseconds.
+    /// Maximum CPU time per operation, in microseconds.
     Cpu(f64),
     Median(f64),
-    /// At most so many bytes at the peak.
+    /// Maximum peak memory, in bytes.
     Memory(f64),
-    /// CPU at most so much of another scenario's.
+    /// Maximum CPU time, relative to another scenario's.
     CpuOfScenario(&'static str, f64),
-    /// p99 at most so much of another scenario's.
+    /// Maximum p99, relative to another scenario's.
     P99OfScenario(&'static str, f64),
-    /// Of what a scenario says beside the usual: at least, or at most so much.
+    /// A bound on one of the sample's `extra` values.
     AtLeast(&'static str, f64),
     AtMost(&'static str, f64),
 }
@@ -74,7 +74,7 @@ const BUDGETS: &[Budget] = &[
     Budget { work: "put beside 64 wrong logins, p99", scenario: "put-beside-64-wrong-logins/1", aim: "2 x that alone", judge: Judge::AtMost(P99_CHANGE, 2.0) },
 ];
 
-/// A verdict on every budget that this run has the numbers for.
+/// Evaluates every budget whose scenario was measured.
 pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
     let stele = |scenario: &str| {
         let row = rows.iter().find(|row| row.scenario == scenario)?;

@@ -1,4 +1,4 @@
-//! Everything that was measured, each round of it, and on what.
+//! The JSON report: every round of every scenario, and a description of the machine.
 
 use std::fs;
 use std::process::Command;
@@ -73,7 +73,7 @@ impl Machine {
                 .map_or(0, |since| since.as_secs()),
         }
     }
-    /// One line under a drawing.
+    /// Describes the machine in one line.
     pub(super) fn caption(&self) -> String {
         let gib = self.memory_bytes >> 30;
         format!(
@@ -83,7 +83,7 @@ impl Machine {
     }
 }
 
-/// What follows the colon in the first line that begins so.
+/// The value of the file's first `label: value` line.
 fn line_of(path: &str, label: &str) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(label));
@@ -92,7 +92,7 @@ fn line_of(path: &str, label: &str) -> String {
         .unwrap_or_default()
 }
 
-/// The version etcd prints for itself; none when it cannot be started.
+/// The version that etcd prints, or `None` if it cannot be started.
 pub fn etcd_version() -> Option<String> {
     let output = Command::new(Program::Etcd.path())
         .arg("--version")

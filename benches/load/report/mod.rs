@@ -1,5 +1,4 @@
-//! What comes out of a run: a table and the budgets on stdout, everything as
-//! JSON, and a drawing of the ratios.
+//! Reports a run: a table and the budgets on stdout, all results as JSON, and a chart.
 
 mod budgets;
 mod json;

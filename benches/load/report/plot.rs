@@ -1,6 +1,5 @@
-//! The drawing: for each scenario how many times etcd's rate stele has, and
-//! how many times less CPU it uses for an operation, on a logarithmic axis.
-//! The line at 1 is etcd; to the right of it is better.
+//! Draws a chart of stele's rate and CPU efficiency relative to etcd, on a logarithmic axis. The
+//! line at 1 is etcd, and further right is better.
 
 use svg::Document;
 use svg::node::element::{Circle, Group, Line, Rectangle, Text, Title};
@@ -19,8 +18,7 @@ const ROW: f64 = 22.0;
 const BAR: f64 = 12.0;
 const BOTTOM: f64 = 34.0;
 
-/// Colours that stand on white and on GitHub's dark page, and differ for eyes
-/// that cannot tell red from green.
+/// These colours work on white, on GitHub's dark theme, and for red-green colour blindness.
 const BETTER: &str = "#2f7ed8";
 const WORSE: &str = "#d9822b";
 const CPU: &str = "#1a1a1a";
@@ -28,13 +26,12 @@ const GRID: &str = "#d0d4da";
 const INK: &str = "#24292f";
 const FAINT: &str = "#6b737d";
 
-/// One line of the drawing.
+/// One row of the chart.
 struct Bar {
     name: String,
-    /// stele's rate in etcd's. Where less is better, etcd's in stele's.
+    /// stele's result divided by etcd's, or the inverse if lower is better.
     ratio: f64,
-    /// etcd's CPU for an operation in stele's; none where either is too small
-    /// to be seen.
+    /// etcd's CPU time per operation divided by stele's. `None` if either is too small to measure.
     cpu: Option<f64>,
 }
 
@@ -89,7 +86,7 @@ fn bar(row: &Row) -> Option<Bar> {
             "memory, ",
         ),
     };
-    // Elsewhere the CPU time is that of what goes on beside it, too.
+    // In other scenarios, the CPU time includes the background load.
     let has_cpu = row.headline == Headline::Rate && cpu.is_finite() && cpu > 0.0;
     Some(Bar {
         name: format!("{what}{}", row.scenario),
@@ -98,15 +95,14 @@ fn bar(row: &Row) -> Option<Bar> {
     })
 }
 
-/// From a ratio to a place, by logarithms.
+/// Maps a ratio to an x coordinate on a logarithmic scale.
 struct Axis {
     low: f64,
     high: f64,
 }
 
 impl Axis {
-    /// Holds all ratios with a little room on either side, and says 0.5 and 2
-    /// at least.
+    /// Covers all ratios, and at least 0.5 to 2, with a small margin.
     fn of(bars: &[Bar]) -> Axis {
         let ratios = bars.iter().flat_map(|bar| [Some(bar.ratio), bar.cpu]);
         let (mut low, mut high) = (0.5f64, 2f64);
@@ -125,7 +121,7 @@ impl Axis {
         LEFT + share * (WIDTH - LEFT - RIGHT)
     }
 
-    /// 1, 2 and 5 of each power of ten, as far as they lie on it.
+    /// Tick marks at 1, 2 and 5 times each power of ten.
     fn marks(&self) -> Vec<f64> {
         let (first, last) = (self.low.log10().floor(), self.high.log10().ceil());
         let powers = first as i32..=last as i32;

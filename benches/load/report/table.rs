@@ -1,5 +1,5 @@
-//! The table: a line for each scenario and target, and beside stele's what it
-//! is to the others.
+//! The result table, with one row per scenario and target. stele's rows also show its ratios to the
+//! other targets.
 
 use std::fmt::Write as _;
 
@@ -40,7 +40,7 @@ pub fn text(rows: &[Row]) -> String {
 }
 
 fn line(name: &str, row: &Row, kind: Kind, sample: &Sample) -> [String; HEAD.len()] {
-    // Ratios stand beside stele: what it does for each operation of another.
+    // Only stele's row shows ratios: its value divided by the other target's.
     let beside = |other, of: fn(&Sample) -> f64| match row.of(other) {
         Some(other) if kind == Kind::Stele && of(other) > 0.0 => ratio(of(sample) / of(other)),
         _ => String::new(),
@@ -66,8 +66,7 @@ fn line(name: &str, row: &Row, kind: Kind, sample: &Sample) -> [String; HEAD.len
     ]
 }
 
-/// The numbers that only this scenario has, each with its name, and what stele is to
-/// its former build.
+/// Formats the scenario's extra values, and stele's ratios to its former build.
 fn also(row: &Row, kind: Kind, sample: &Sample) -> String {
     let named = |(name, value): (&&str, &f64)| format!("{name} {}", number(*value));
     let mut named: Vec<String> = sample.extra.iter().map(named).collect();
@@ -79,8 +78,7 @@ fn also(row: &Row, kind: Kind, sample: &Sample) -> String {
     named.join(", ")
 }
 
-/// Columns as wide as their widest cell; words to the left, numbers to the
-/// right.
+/// Pads the columns. Text is aligned left, and numbers right.
 fn align(lines: &[[String; HEAD.len()]]) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].len()).max();
     let mut text = String::new();

@@ -1,5 +1,5 @@
-//! What each thread of stele takes for an operation: on a machine with more cores than
-//! threads the busiest one bounds the rate.
+//! Reports stele's CPU time per operation by thread. With enough cores, the busiest thread limits
+//! the rate.
 
 use std::fmt::Write as _;
 
@@ -10,8 +10,7 @@ use crate::target::Kind;
 /// Threads below this share of an operation's time are left out.
 const LEAST_SHARE: f64 = 0.01;
 
-/// A line for each scenario and build, the busiest thread first. Threads of one name,
-/// as those that answer calls, are summed up.
+/// One line per scenario and build, busiest thread first. Threads with the same name are summed.
 pub fn text(rows: &[Row]) -> String {
     let mut text = String::from("CPU time an operation, by thread:\n");
     let ours = |row: &Row| {
