@@ -1,7 +1,7 @@
-# Sourced by the install scripts: packages of Debian or Ubuntu, only when something is missing.
+# Functions for installing Debian or Ubuntu packages. Sourced by the install scripts.
 # shellcheck shell=bash
 
-# install_packages PACKAGE...: nothing when the list is empty; asks nothing.
+# install_packages PACKAGE...: installs without prompting. Does nothing if the list is empty.
 install_packages() {
     (($# > 0)) || return 0
     if ! command -v apt-get >/dev/null; then
@@ -17,7 +17,7 @@ install_packages() {
         as_root=(sudo)
     fi
     echo "Installing: $*" >&2
-    # Output goes to stderr, so that a caller's stdout stays its own.
+    # Write to stderr, because some callers print their result on stdout.
     "${as_root[@]}" apt-get -o Acquire::Retries=3 update --quiet --quiet >&2
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get -o Acquire::Retries=3 install --yes --quiet --no-install-recommends "$@" >&2 </dev/null

@@ -3,8 +3,8 @@
 #
 #   scripts/build-reference.sh DIRECTORY [etcd|etcdctl|etcdutl|benchmark|grpcurl]...    default: all
 #
-# `go install package@version` refuses modules with replace directives, which
-# etcd has; a module that requires them does not see those.
+# `go install package@version` refuses etcd because of its replace directives. They are ignored when
+# etcd is a dependency of our own module.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 into=${1:?the directory to build into}

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Asks real etcd and stele the same and shows their answers side by side.
+# Sends the same requests to real etcd and to stele, and shows the responses side by side.
 #
 #   scripts/diff.sh 'KV/Put {"key": "YQ=="} ; KV/Range {"key": "YQ=="}'
 #   scripts/diff.sh 'GET /health'
 #   scripts/diff.sh 'put a 1 ; get a -w json'
 #
-# A request is a method with its message in JSON, an HTTP method with a path (and a body), or
-# what etcdctl takes. Several stand between semicolons with a blank on each side. Both servers
-# begin empty. STELE_REFERENCE is the directory with etcd, etcdctl and grpcurl (`make
-# etcd`), STELE_SERVER another build of stele than target/quick/stele.
+# A request is a gRPC method with a JSON message, an HTTP method with a path and optional body, or
+# the arguments of etcdctl. Separate requests with " ; ". Both servers start empty. STELE_REFERENCE
+# is the directory with etcd, etcdctl and grpcurl (`make etcd`). STELE_SERVER is the stele binary
+# (default: target/quick/stele).
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$repository/target}
@@ -26,7 +26,7 @@ finish() {
 trap finish EXIT
 for name in "${!ETCD_@}"; do unset "$name"; done
 
-# start NAME BINARY: leaves its port in the variable of that name.
+# start NAME BINARY: starts a server and stores its port in the variable NAME.
 start() {
     local -n port_of=$1
     port_of=$("$repository/scripts/free-ports.sh" 2)
@@ -53,7 +53,7 @@ answer() {
     GET | POST | PUT | DELETE | OPTIONS | HEAD)
         local path=${rest%% *} body=
         [[ $rest != *' '* ]] || body=${rest#* }
-        # Headers have no order, their names no case, and each server its own time.
+        # Normalise the headers: drop the date, lowercase the names, and sort.
         curl -sS -m 10 -D "$scratch/head" -o "$scratch/body" -X "$first" ${body:+-d "$body"} \
             "http://127.0.0.1:$port$path" &&
             tr -d '\r' <"$scratch/head" | sed -E '/^$/d; /^date:/Id; s/^[^ ]+:/\L&/' | sort &&
@@ -71,7 +71,7 @@ answer() {
             -d "${rest:-{\}}" "127.0.0.1:$port" "$first"
         ;;
     *)
-        # Words as a shell would take them: values may be quoted.
+        # Split the arguments as a shell would, so that values can be quoted.
         eval "set -- $2"
         "$reference/etcdctl" --endpoints "127.0.0.1:$port" "$@"
         ;;

@@ -38,7 +38,7 @@ if [[ -z ${ETCDCTL:-} ]]; then
     [[ -n $ETCDCTL ]] || { echo "docker-test.sh: no etcdctl (make reference)" >&2 && exit 1; }
 fi
 export ETCDCTL STELE_REFERENCE_ETCD=${STELE_REFERENCE_ETCD:-$target/reference/etcd}
-# An image and a project of its own names: nothing of the user's is touched.
+# Use dedicated names, so that the user's own images and projects are not touched.
 export STELE_IMAGE=stele-test COMPOSE_PROJECT_NAME=stele-test
 BASE=stele-test-base TOOLCHAIN=stele-test-rust
 
@@ -69,7 +69,7 @@ if ! docker info >/dev/null 2>&1; then
     docker info >/dev/null
 fi
 
-# A base image of this machine's own release, so that a binary built here runs in it.
+# Builds a base image from this machine's distribution, so that a locally built binary runs in it.
 make_base_image() {
     docker image inspect "$BASE" >/dev/null 2>&1 && return
     (
@@ -82,7 +82,7 @@ make_base_image() {
     tar --directory "$scratch/root" --create . | docker import - "$BASE" >/dev/null
 }
 
-# The base with this machine's Rust and its certificates in place of the image rust:1-bookworm.
+# Adds this machine's Rust, Go and CA certificates to the base, as a substitute for rust:1-bookworm.
 make_toolchain_image() {
     docker image inspect "$TOOLCHAIN" >/dev/null 2>&1 && return
     local context=$scratch/toolchain
@@ -102,7 +102,7 @@ DOCKERFILE
 
 if $local; then
     make_base_image
-    # jetcd's launcher removes directories with it.
+    # jetcd's launcher uses this image to remove directories.
     docker image inspect alpine:3.17 >/dev/null 2>&1 || docker tag "$BASE" alpine:3.17
     export RUNTIME_IMAGE=$BASE BUILD_IMAGE=$BASE
     if $compile; then

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# etcd's own load generator (tools/benchmark of its repository) on etcd and on stele:
-# figures that do not come from a generator of ours.
+# Runs etcd's own load generator (tools/benchmark) against etcd and stele, as an independent check
+# of our benchmark.
 #
 #   scripts/etcd-benchmark.sh REFERENCE STELE    the directory of `make etcd`, a binary
 #
-# The servers have the same flags and take turns; the table has the medians. STELE_ROUNDS
-# (default 3) is how often each scenario runs on each, STELE_ONLY an extended regular
-# expression for the names of those that shall run. What a run does stands in SCENARIOS.
+# The servers get the same flags and take turns. The table shows medians. STELE_ROUNDS sets the
+# number of rounds (default 3). STELE_ONLY is an extended regular expression that selects scenarios
+# by name.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 reference=${1:?the directory with etcd, etcdctl and benchmark}
@@ -17,7 +17,7 @@ scratch=$(mktemp -d "${TMPDIR:-/var/tmp}/etcd-benchmark.XXXXXX")
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
 for name in "${!ETCD_@}"; do unset "$name"; done
 
-# Name, and arguments of the tool. `tls` in front stands for the port with TLS.
+# Each entry is "name|arguments". A leading `tls` argument selects the TLS port.
 SCENARIOS=(
     "put 256 B, 1 client|put --total 5000 --val-size 256 --key-size 16 --key-space-size 100000"
     "put 256 B, 64 clients|put --clients 64 --conns 8 --total 100000 --val-size 256 --key-size 16 --key-space-size 100000"
@@ -33,7 +33,7 @@ SCENARIOS=(
 
 declare -A port rate p99
 
-# start NAME BINARY: TLS is on the port after the one that is noted.
+# start NAME BINARY: serves plain text on port[NAME], and TLS on the next port.
 start() {
     port[$1]=$("$repository/scripts/free-ports.sh" 3)
     local first=${port[$1]}

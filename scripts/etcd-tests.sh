@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
-# Runs etcd's own suites (the packages common and e2e of the module
-# go.etcd.io/etcd/tests/v3, at the version of tests/reference) with stele standing
-# where they look for etcd and for etcdutl; etcdctl is the reference's.
+# Runs etcd's own test suites with stele in place of etcd and etcdutl. The suites are the packages
+# common and e2e of go.etcd.io/etcd/tests/v3, at the version pinned in tests/reference. They use the
+# real etcdctl.
 #
 #   scripts/etcd-tests.sh REFERENCE    the directory of `make etcd`
 #
-# Each test is a process of its own in a network and a process namespace of its own:
-# it reaches nothing but itself, its ports are free, and what it leaves running ends
-# with it. tests/etcd/expected.tsv says what is expected to fail, and why. The run
-# fails when something else does, and says what passes against expectation.
+# Each test runs in its own network and PID namespace. So it cannot reach other hosts, its ports are
+# free, and its leftover processes are killed. tests/etcd/expected.tsv lists the expected failures
+# with reasons. Any other failure fails the run. Listed tests that pass are reported.
 #
 # STELE_ETCD_TESTS          only tests whose package/name matches this extended regular
 #                           expression, such as 'common/TestKV' or 'AutoTLS'
@@ -28,8 +27,8 @@ target=${CARGO_TARGET_DIR:-$repository/target}
 server=${STELE_BINARY:-$target/release/stele}
 expected=${STELE_EXPECTED:-$repository/tests/etcd/expected.tsv}
 only=${STELE_ETCD_TESTS:-.}
-# The longest of them take three minutes with etcd on two cores; a hundred seconds
-# are what etcd's framework itself grants to a step.
+# The longest tests take three minutes with etcd on two cores, and etcd's framework allows 100
+# seconds for a single step.
 seconds=${STELE_ETCD_TESTS_SECONDS:-300}
 PACKAGES=(common e2e)
 version=$(sed -n 's/.*go\.etcd\.io\/etcd\/server\/v3 \(v[0-9.]*\).*/\1/p' "$repository/tests/reference/go.mod")
@@ -42,9 +41,9 @@ die() {
     exit 1
 }
 
-# The suites' folder as etcd's repository has it: tests beside bin. It is a copy since
-# tests put sockets and files beside themselves. A module's archive keeps the
-# directives by which etcd's repository refers to its own folders, which are not there.
+# Recreates the layout of etcd's repository, with tests next to bin. The module is copied because
+# the tests write into their own folders. Its replace directives are dropped because they point to
+# other folders of that repository.
 fetch_suite() {
     [[ -d $suite/tests ]] && return
     local archive copy=$suite/fetched
@@ -60,7 +59,7 @@ fetch_suite() {
         (cd "$copy" && go mod edit -dropreplace="$folder")
     done < <(sed -n 's/^\t\(go\.etcd\.io[^ ]*\) => .*/\1/p' "$copy/go.mod")
     (cd "$copy" && go mod edit -toolchain=none)
-    # The sums of etcd's own modules, as far as the reference has noted them.
+    # Add the checksums of etcd's modules from tests/reference.
     cat "$repository/tests/reference/go.sum" >>"$copy/go.sum"
     mv "$copy" "$suite/tests"
 }
@@ -72,10 +71,10 @@ compile() {
             go test -c -tags e2e -o "$suite/$package.test" "./$package")
     done
     mkdir -p "$suite/bin"
-    # A copy: a build in the meantime must not change what is tested.
+    # Copy the binary, so that a concurrent build cannot change it during the run.
     cp --remove-destination "$server" "$suite/bin/etcd"
     cp --remove-destination "$reference/etcdctl" "$reference/etcdutl" "$suite/bin/"
-    # By that name it does what etcdutl does, for data directories of its own.
+    # Under this name, stele acts as etcdutl for its own data directories.
     if [[ $("$server" --version) == *stele* ]]; then
         cp --remove-destination "$server" "$suite/bin/etcdutl"
     fi
@@ -89,42 +88,40 @@ list_tests() {
     done
 }
 
-# Nothing but loopback, with an address beside 127.0.0.1 that the tests find by asking
-# for the way to a host far away: for them the way to everywhere begins and ends here.
-# A name server would be asked in vain for five seconds: with none named, each
-# question about a name fails at once.
+# Sets up a namespace with only loopback. Some tests find a second local address by looking up the
+# default route, so loopback gets both. resolv.conf is emptied so that DNS lookups fail at once
+# instead of after five seconds.
 NAMESPACE='ip link set lo up
 ip address add 192.0.2.1/32 dev lo
 ip route add default dev lo src 192.0.2.1
 mount --bind /dev/null /etc/resolv.conf
 exec "$@"'
-# isolated COMMAND...: in that namespace. The end of the first process is the end of all.
+# isolated COMMAND...: runs the command in that namespace. When it exits, its children are killed.
 isolated() {
     local as_root=()
     ((EUID == 0)) || as_root=(--user --map-root-user)
     unshare "${as_root[@]}" --net --pid --fork --kill-child --mount-proc bash -e -c "$NAMESPACE" - "$@"
 }
 
-# run_one PACKAGE TEST LOG: the test's output into the log, which says how it ended.
+# run_one PACKAGE TEST LOG: runs one test and writes its output and any failure status to LOG.
 run_one() {
     local package=$1 test=$2 log=$3
     mkdir "$scratch/tmp"
     (
         cd "$suite/tests/$package"
-        # Data of servers that were told no directory.
+        # Remove default data directories left by earlier tests.
         rm -rf ./*.etcd ./*.stele
-        # The marks of test2json tell what the test framework says from what servers say.
-        # The limit is the framework's, which shows what each goroutine waits for.
+        # test2json's markers distinguish the framework's output from the servers'. Go's timeout
+        # fires first, because it prints the stack of each goroutine.
         TMPDIR=$scratch/tmp EXPECT_DEBUG=true isolated timeout --signal KILL $((seconds + 30)) \
             "$suite/$package.test" -test.v=test2json -test.run "^$test\$" -test.timeout "${seconds}s"
     ) >"$log" 2>&1 </dev/null || echo "ended with status $?" >>"$log"
     rm -rf "$scratch/tmp"
 }
 
-# verdicts TEST LOG: "skipped", or each test and subtest that failed by itself and not
-# through one below it. A test that has not come to its end has failed. What the
-# process ends with adds nothing but a search for goroutines that are left, which
-# is for a whole suite: after a lone test some are about to end.
+# verdicts TEST LOG: prints "skipped", or each failed test or subtest that has no failed child. An
+# unfinished test counts as failed. The exit status is ignored: it only adds a check for leaked
+# goroutines, which gives false alarms right after a single test.
 verdicts() {
     awk -v test="$1" '
         match($0, /\026 *--- (PASS|FAIL|SKIP): [^ ]+ \(/) {
@@ -142,7 +139,7 @@ verdicts() {
         }' "$2" | sort
 }
 
-# may_fail NAME: whether the list has that name, or one it lies below.
+# may_fail NAME: whether this test or one of its parents is in the list.
 may_fail() {
     local name=$1
     until [[ -n ${list[$name]:-} ]]; do
@@ -165,7 +162,7 @@ read_list() {
     done <"$expected"
 }
 
-# judge PACKAGE TEST LOG: compares what failed with the list; counts, and prints a line.
+# judge PACKAGE TEST LOG: compares the failures with the list, updates the counts and prints a line.
 judge() {
     local package=$1 test=$2 log=$3
     local name failures=() unexpected=() well=() said

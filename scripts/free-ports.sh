@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# free-ports.sh COUNT: prints the first of so many ports in a row on which nobody listens.
+# free-ports.sh COUNT: finds COUNT consecutive free ports and prints the first.
 #
-# They lie below the range that the kernel hands out by itself (from 32768 up), and above
-# the one of the Rust tests (tests/support/ports.rs).
+# The ports are below the kernel's ephemeral range (from 32768) and above the range of the Rust
+# tests (tests/support/ports.rs).
 set -euo pipefail
 count=$1
 

@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Installs what building the server needs beside Rust: a C++ compiler for
-# RocksDB, make for jemalloc, and libclang, with which bindgen reads RocksDB's
-# C header. Does nothing when all is there.
+# Installs any missing build tools other than Rust: a C++ compiler for RocksDB, make for jemalloc,
+# and libclang for bindgen.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/apt.sh"
 
-# rust-version in Cargo.toml.
+# Must match rust-version in Cargo.toml.
 RUST_VERSION=1.89
 
 packages=()

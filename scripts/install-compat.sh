@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Installs what `make compat` needs beside the build: Go (real etcd and its
-# tools, Go's client, the examples), Python with venv, Java with Maven and Node with npm
-# (their clients), protoc (the Rust client generates its messages with it), curl (the
-# tour), Chromium (the page). Does nothing when all is there.
+# Installs any missing tools for `make compat`: Go (for real etcd, its tools, the Go client and the
+# examples), Python with venv, Java with Maven, Node with npm, protoc (for the Rust client), curl
+# (for the tour) and Chromium (for the browser test).
 #
-# Prints, as its only line on stdout, the directory that holds the `go` to use.
+# The only output on stdout is the directory of the `go` binary to use.
 set -euo pipefail
 here=$(dirname "${BASH_SOURCE[0]}")
 source "$here/apt.sh"

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Installs Docker's engine, its client and `docker compose` from the
-# distribution's packages, and debootstrap for scripts/docker-test.sh. Does
-# nothing when all is there.
+# Installs Docker's engine, its client, `docker compose` and debootstrap from the distribution's
+# packages, if they are missing. scripts/docker-test.sh needs them.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/apt.sh"
 
@@ -19,7 +18,7 @@ if docker compose version >/dev/null 2>&1; then
     exit
 fi
 
-# The plugin's package has another name in each distribution; Debian 12 has only version 1.
+# The plugin's package name differs between distributions. Debian 12 has only version 1.
 for package in docker-compose-plugin docker-compose-v2 docker-compose; do
     if has_package "$package"; then
         install_packages "$package"
@@ -30,8 +29,8 @@ if docker compose version >/dev/null 2>&1; then
     exit
 fi
 
-# Version 1 takes the same command line, but is not the plugin that `docker
-# compose` looks for: a plugin describes itself and gets its own name as first argument.
+# Version 1 accepts the same commands but is not a plugin, so wrap it. A plugin must report its
+# metadata, and gets its own name as the first argument.
 plugins=${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins
 mkdir -p "$plugins"
 cat >"$plugins/docker-compose" <<'PLUGIN'

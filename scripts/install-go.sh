@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # Installs Go, in the version that etcd and its tools need, if it is missing.
 #
-# Prints, as its only line on stdout, the directory that holds the `go` to use.
+# The only output on stdout is the directory of the `go` binary to use.
 set -euo pipefail
 here=$(dirname "${BASH_SOURCE[0]}")
 source "$here/apt.sh"
 
-# What go.mod of tests/reference asks for.
 go_version=$(sed -n 's/^go //p' "$here/../tests/reference/go.mod")
 # A go of this version or later fetches a newer toolchain by itself.
 SWITCHING_GO=1.21
@@ -27,7 +26,7 @@ if ! version_at_least "$have" "$go_version"; then
             echo "go $have is too old and could not fetch $module: install Go $go_version or later." >&2
             exit 1
         fi
-        # A module archive holds no file modes.
+        # Module archives do not preserve file modes.
         chmod -R u+w "$root/bin" "$root/pkg/tool"
         chmod -R +x "$root/bin" "$root/pkg/tool"
         go=$root/bin/go
