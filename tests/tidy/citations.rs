@@ -1,17 +1,17 @@
-//! Whoever meets `LEA-19` in a comment finds its text in `docs/behaviour.md`:
-//! every ID that a file of the project cites is one of a statement there.
+//! Checks references in comments and docs. For example, every cited ID such as `LEA-19` must exist
+//! in `docs/behaviour.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::statements;
 
-/// Where citations are looked for, besides the pages at the top.
+/// The folders to search, in addition to the top-level Markdown files.
 const FOLDERS: &[&str] = &[
     "benches", "docker", "docs", "examples", "proto", "scripts", "src", "tests",
 ];
 
-/// What is written like an ID and is none.
+/// Prefixes of words that only look like IDs.
 const OTHER_GROUPS: &[&str] = &["SHA", "UTF"];
 
 #[test]
@@ -19,7 +19,7 @@ fn every_cited_statement_exists() {
     let known = statements::all();
     let mut wrong = Vec::new();
     for path in texts() {
-        // What is no text cites nothing.
+        // Skip binary files.
         let Ok(text) = fs::read_to_string(&path) else {
             continue;
         };
@@ -58,7 +58,7 @@ fn texts() -> Vec<PathBuf> {
 fn collect(folder: &Path, texts: &mut Vec<PathBuf>) {
     for path in entries(folder) {
         let name = path.file_name().unwrap_or_default();
-        // What clients' tools install beside their programs is not ours.
+        // Skip installed dependencies and build output.
         if path.is_dir() && name != "node_modules" && name != "target" {
             collect(&path, texts);
         } else if path.is_file() {
@@ -76,8 +76,8 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// A path in backquotes in one of the pages at the top leads somewhere, and a
-/// function named behind it (`tests/sim/oracle.rs`: `read`) is there.
+/// Every backquoted path in the top-level pages must exist, and so must the functions listed after
+/// it (`tests/sim/oracle.rs`: `read`).
 #[test]
 fn every_named_file_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -96,7 +96,7 @@ fn every_named_file_exists() {
                     continue;
                 }
                 let source = fs::read_to_string(root.join(path)).unwrap_or_default();
-                // Between the path and its first function stands ": ", between two ", ".
+                // The first function follows the path after ": ", and further ones after ", ".
                 let mut rest = quoted[at + 1..].chunks(2);
                 let mut separator = ": ";
                 while let Some([before, function]) = rest.next()
@@ -117,14 +117,14 @@ fn every_named_file_exists() {
     );
 }
 
-/// Whether it names a file or folder of the project itself.
+/// Whether `text` looks like a path in this repository.
 fn is_path(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let folder = text.split('/').next().unwrap_or_default();
     text.contains('/') && FOLDERS.contains(&folder) && text.chars().all(is_plain)
 }
 
-/// A version in README's table of clients is the one of the file that its row links to.
+/// Each client version in the README's table must appear in the file that its row links to.
 #[test]
 fn clients_have_the_versions_they_are_said_to_have() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,16 +1,16 @@
-//! A source file as the rules see it: its text, and the code in it with
-//! comments, strings and unit tests blanked out (same length, same lines).
+//! Prepares source files for the rules. Comments, strings and unit tests are blanked out, which
+//! preserves line numbers.
 //!
-//! This is no parser of Rust. It knows enough to follow a `use` tree and to
-//! tell code from prose, and errs on the side of finding too much.
+//! This is not a full Rust parser. It expands `use` trees and separates code from text, and prefers
+//! false positives to misses.
 
 use std::fs;
 use std::path::Path;
 
 pub(crate) struct Source {
-    /// Where the file lies: `src` or `benches`.
+    /// `src` or `benches`.
     pub(crate) root: &'static str,
-    /// Below that, with slashes.
+    /// Relative to `root`, with slashes.
     pub(crate) path: String,
     pub(crate) text: String,
     /// `text` without comments, strings and unit tests.
@@ -19,18 +19,18 @@ pub(crate) struct Source {
     test_lines: usize,
 }
 
-/// A path that starts with `crate::`, without that.
+/// A path into the crate, without the leading `crate::`.
 pub(crate) struct Import {
     pub(crate) path: String,
     pub(crate) line: usize,
 }
 
-/// Every file of the crate, by path.
+/// Every file of the crate, sorted by path.
 pub(crate) fn read_sources() -> Vec<Source> {
     read_below("src")
 }
 
-/// And every file of the benchmarks, which keep to the rules of form.
+/// Also includes the benchmarks, which follow the same style rules.
 pub(crate) fn read_all_sources() -> Vec<Source> {
     let mut sources = read_below("src");
     sources.extend(read_below("benches"));
@@ -88,7 +88,7 @@ impl Source {
         self.text.lines().count() - self.test_lines
     }
 
-    /// The module at the top of the crate that the file belongs to.
+    /// The top-level module that the file belongs to.
     pub(crate) fn module(&self) -> &str {
         self.path
             .split('/')
@@ -97,8 +97,7 @@ impl Source {
             .trim_end_matches(".rs")
     }
 
-    /// Whether the file is `place` or lies in the folder `place`; a folder's
-    /// own `<place>.rs` counts as part of it.
+    /// Whether the file is `place`, is `<place>.rs`, or is in the folder `place`.
     pub(crate) fn is_in(&self, place: &str) -> bool {
         self.path
             .strip_prefix(place)
@@ -113,9 +112,8 @@ impl Source {
             .map(|(index, line)| (index + 1, line))
     }
 
-    /// Every path into the crate, with groups spelled out: `use
-    /// crate::a::{b, c::d}` gives `a::b` and `a::c::d`. The binary reaches the
-    /// library by its name.
+    /// Every path into the crate, with groups expanded: `use crate::a::{b, c::d}` gives `a::b` and
+    /// `a::c::d`. In `main.rs` such paths start with `stele::`.
     pub(crate) fn crate_paths(&self) -> Vec<Import> {
         let root = if self.path == "main.rs" {
             "stele"
@@ -177,7 +175,7 @@ impl Source {
         ])
     }
 
-    /// Aliases are left out: most of them belong to a trait.
+    /// Omits type aliases, because most are associated types.
     pub(crate) fn declared_types(&self) -> Vec<(usize, &str)> {
         self.declared_with(&["struct", "enum", "trait"])
     }
@@ -201,8 +199,8 @@ impl Source {
     }
 }
 
-/// Spells out a `use` tree (or the beginning of an expression's path) below
-/// `prefix`; returns how much of `tree` it took.
+/// Expands a `use` tree or an expression's leading path under `prefix`. Returns the number of bytes
+/// consumed.
 fn expand(tree: &str, prefix: &str, paths: &mut Vec<String>) -> usize {
     let mut taken = 0;
     let mut path = prefix.to_owned();
@@ -272,7 +270,7 @@ fn without_prose(text: &str) -> String {
     code
 }
 
-/// How many bytes of comment, string or character literal `text` begins with.
+/// The length of the comment, string or character literal at the start of `text`, or 0.
 fn prose_length(text: &str, previous: Option<char>) -> usize {
     if text.starts_with("//") {
         return text.find('\n').unwrap_or(text.len());
@@ -318,7 +316,7 @@ fn quoted_length(text: &str, quote: char) -> usize {
     text.len()
 }
 
-/// Blanks what is compiled for tests only; also says how many lines that was.
+/// Blanks all `#[cfg(test)]` items. Also returns their number of lines.
 fn without_tests(code: &str) -> (String, usize) {
     let mut kept = String::with_capacity(code.len());
     let mut lines = 0;
@@ -339,7 +337,7 @@ fn without_tests(code: &str) -> (String, usize) {
     (kept, lines)
 }
 
-/// Where an item ends: at its `;`, or at the brace that closes its first one.
+/// The end of an item: its `;`, or the end of its first block.
 fn item_end(item: &str) -> usize {
     let mut depth = 0_usize;
     for (at, c) in item.char_indices() {
@@ -354,7 +352,7 @@ fn item_end(item: &str) -> usize {
     item.len()
 }
 
-/// Where `word` stands as a whole word.
+/// The offsets at which `word` occurs as a whole word.
 fn words<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     text.match_indices(word)
         .map(|(at, _)| at)
