@@ -32,9 +32,8 @@ impl Clients {
     }
 }
 
-/// A connection that is made with the first request and made again after a
-/// failure. The windows are large because tests read answers of many MiB and
-/// must not measure flow control.
+/// Connects lazily, and reconnects after a failure. The windows are large so that flow control does
+/// not slow down responses of many MiB.
 pub fn channel(url: &str) -> Channel {
     const WINDOW_BYTES: u32 = 16 << 20;
     Endpoint::from_shared(url.to_owned())

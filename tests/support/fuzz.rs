@@ -1,9 +1,7 @@
-//! Texts that nobody would write: known ones, parts of which are replaced by parts of
-//! others or by any byte.
+//! A mutation fuzzer. It replaces parts of known inputs with parts of others or with random bytes.
 //!
-//! Each test tries some thousands of them. `STELE_FUZZ_SECONDS=1800` has it go on for so
-//! long and tell how many they were; a failure names the shortest text that was found to
-//! fail.
+//! Each test tries a few thousand inputs. With `STELE_FUZZ_SECONDS=1800` it runs for that long and
+//! prints the count. A failure shows the shortest failing input found.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +15,7 @@ const CASES: u32 = 2000;
 /// How much of a text is replaced at a time.
 const MAX_REPLACED_BYTES: usize = 20;
 
-/// Runs `check`, which panics if something is wrong, on texts that come of the `known`
-/// ones.
+/// Runs `check` on mutations of the `known` inputs. `check` reports a failure by panicking.
 pub(crate) fn fuzz<T: AsRef<[u8]>>(known: &'static [T], check: impl Fn(&[u8])) {
     let seconds = std::env::var("STELE_FUZZ_SECONDS").unwrap_or_default();
     let seconds = seconds.parse().unwrap_or(0);

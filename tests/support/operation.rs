@@ -1,8 +1,7 @@
-//! What the clients ask for, and what each request does to the store.
+//! A model of requests and their effects on the store.
 //!
-//! The only model of the server in this test: a map of keys, changed by one
-//! request at one revision. It is written from etcd's documented behaviour and
-//! shares no code with the server.
+//! The model is a map of keys, which each request changes at one revision. It follows etcd's
+//! documented behaviour and shares no code with the server.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +12,7 @@ use stele::proto::client::mvccpb::{Event, KeyValue};
 /// The live keys at one revision.
 pub type State = BTreeMap<Bytes, KeyValue>;
 
-/// One request and what its client knows of it.
+/// A request and its outcome as the client saw it.
 #[derive(Clone, Debug)]
 pub struct Operation {
     pub intent: Intent,
@@ -22,11 +21,11 @@ pub struct Operation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It took place and made this revision.
+    /// The request succeeded and created this revision.
     Revision(i64),
-    /// It took place without making a revision.
+    /// The request succeeded without creating a revision.
     NoRevision,
-    /// No answer came: it took place as a whole, or not at all.
+    /// The outcome is unknown: the request was applied either completely or not at all.
     InDoubt,
 }
 
@@ -60,8 +59,8 @@ pub enum Change {
 }
 
 impl Intent {
-    /// Carries the request out at `revision` and returns its events, with the
-    /// previous values. None: it changes nothing and makes no revision.
+    /// Applies the request at `revision` and returns its events, with previous values. A request
+    /// without events creates no revision.
     pub fn apply(&self, state: &mut State, revision: i64) -> Vec<Event> {
         match self {
             Intent::Write(changes) => changes

@@ -1,12 +1,10 @@
 //! Free TCP ports for child processes.
 //!
-//! The numbers lie below the range from which the kernel takes the ports of
-//! outgoing connections, so that no client of another test gets one in between.
-//! A test process has a part of them for itself as long as it runs, and each of its
-//! servers its own: one that is down for a moment would otherwise find another test's
-//! in its place, and its clients would talk to that one. Somebody else can still take
-//! a port; that shows as "address already in use" when the child starts, and whoever
-//! starts it then tries other ports.
+//! The ports are below the kernel's ephemeral range, so outgoing connections never take them. Each
+//! test process reserves a block, and each server keeps its ports while it is down. Otherwise its
+//! clients could end up talking to another test's server. An unrelated process can still take a
+//! port. The child then fails with "address already in use", and the caller retries with other
+//! ports.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,15 +16,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 
 const FIRST: u32 = 20_000;
-/// Processes that can have a part of their own.
+/// The number of blocks.
 const PARTS: u32 = 10;
-/// Far more than a process has servers at a time.
+/// Ports per block: far more than a process needs at a time.
 const PART_PORTS: u32 = 1_000;
 
 /// The ports of this process.
 struct Part {
     first: u32,
-    /// Locked until the process ends. None: there are more processes than parts.
+    /// Locked until the process exits. `None` if all blocks were taken and this one is shared.
     _lock: Option<File>,
 }
 
@@ -34,7 +32,7 @@ static PART: LazyLock<Part> = LazyLock::new(|| {
     let first = |number| FIRST + number * PART_PORTS;
     let own = (0..PARTS).find_map(|number| {
         let path = std::env::temp_dir().join(format!("stele-test-ports-{number}"));
-        // One that cannot be opened is another user's.
+        // A lock file that cannot be opened belongs to another user.
         let file = File::options().append(true).create(true).open(path).ok()?;
         file.try_lock().ok()?;
         Some(Part {
@@ -48,11 +46,10 @@ static PART: LazyLock<Part> = LazyLock::new(|| {
     })
 });
 
-/// The ports that servers of this process have.
+/// The ports reserved for this process's servers.
 static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// A port of a server of this process, whether it runs or not: nobody else here gets
-/// it until this is dropped.
+/// A port that stays reserved within this process until it is dropped.
 pub struct Port(u16);
 
 impl fmt::Display for Port {
@@ -67,7 +64,7 @@ impl Drop for Port {
     }
 }
 
-/// A port on which nobody listens at the moment.
+/// Reserves a port that is currently free.
 pub fn free_port() -> Port {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     for _ in 0..PART_PORTS {

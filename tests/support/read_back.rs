@@ -1,4 +1,4 @@
-//! Everything a server shows of its store, for comparison with a history.
+//! Reads a server's keys, events, leases and hash, for comparison with a history.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use tonic::Status;
 
 use super::client::Clients;
 
-/// All keys, as a key and as the end of a range.
+/// Selects all keys when used as both `key` and `range_end`.
 pub const EVERYTHING: Bytes = Bytes::from_static(b"\0");
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// All keys at `revision` (0: now), and the store's present revision.
+/// Returns the store's current revision and all keys at `revision` (0 for the latest).
 pub async fn everything(clients: &Clients, revision: i64) -> Result<(i64, Vec<KeyValue>), String> {
     let request = RangeRequest {
         key: EVERYTHING,
@@ -109,8 +109,7 @@ pub async fn keys_of(clients: &Clients, lease: i64) -> Result<Vec<Bytes>, String
     Ok(keys)
 }
 
-/// What must not change by a restart: the hash of all that is stored, and the
-/// revision and compacted revision it belongs to.
+/// Returns the hash, its revision and the compacted revision. A restart must not change them.
 pub async fn hash(clients: &Clients) -> Result<(u32, i64, i64), String> {
     let reply = clients
         .maintenance

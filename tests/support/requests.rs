@@ -1,4 +1,4 @@
-//! A change as the requests of etcd's API that ask for it.
+//! Converts the model's changes into requests of etcd's API.
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

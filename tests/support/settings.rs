@@ -1,4 +1,4 @@
-//! Numbers that a developer sets from outside, and random numbers from a seed.
+//! Test settings from environment variables, and seeded random numbers.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -6,8 +6,8 @@ use std::str::FromStr;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// The environment variable `name`, or `default` when it is not set. A value
-/// that does not parse stops the test: a typing error must not run the default.
+/// The environment variable `name`, or `default` if it is unset. Panics on an invalid value, so
+/// that a typo does not silently select the default.
 pub fn setting<T: FromStr + Display>(name: &str, default: T) -> T {
     let Ok(text) = std::env::var(name) else {
         return default;
@@ -17,7 +17,7 @@ pub fn setting<T: FromStr + Display>(name: &str, default: T) -> T {
         .unwrap_or_else(|_| panic!("{name}={text} does not parse"))
 }
 
-/// Whether the environment variable `name` is set to something but 0.
+/// Whether the environment variable `name` is neither unset, empty nor 0.
 pub fn is_set(name: &str) -> bool {
     std::env::var(name).is_ok_and(|text| !text.is_empty() && text != "0")
 }
@@ -27,7 +27,7 @@ pub fn seed(name: &str) -> u64 {
     let nanoseconds = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |since| since.as_nanos());
-    // Six digits are enough to differ and short enough to type.
+    // Six digits vary enough and are easy to type.
     let fresh = u64::try_from(nanoseconds / 1000 % 1_000_000).expect("below a million");
     setting(name, fresh)
 }

@@ -1,5 +1,4 @@
-//! A client's end of a WebSocket (RFC 6455), as plain as it can be: short
-//! messages out, frames in.
+//! A minimal WebSocket client (RFC 6455) that sends short messages and receives frames.
 
 use std::io;
 
@@ -8,21 +7,21 @@ use tokio::net::TcpStream;
 
 pub struct Socket {
     stream: TcpStream,
-    /// Status line and headers of the answer to the handshake, in small letters.
+    /// The status line and headers of the handshake response, in lower case.
     pub head: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     Text(String),
-    /// With the reason, 0 if none is given.
+    /// Contains the close code, or 0 if there is none.
     Close(u16),
     Other(u8),
 }
 
 impl Socket {
-    /// Asks for a WebSocket at `path`, with further headers (each with its end of
-    /// line). Whether there is one now, the head says.
+    /// Requests an upgrade at `path`. Each extra header must end with CRLF. Check `head` to see
+    /// whether the server accepted.
     pub async fn open(address: &str, path: &str, headers: &str) -> io::Result<Socket> {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!(
@@ -42,7 +41,7 @@ impl Socket {
     /// Sends a message of up to 64 KiB.
     pub async fn send(&mut self, text: &str) -> io::Result<()> {
         const TEXT: u8 = 0x81;
-        // Messages of clients are masked; with zeros that changes nothing.
+        // Clients must mask their frames. An all-zero mask leaves the payload unchanged.
         const MASKED: u8 = 0x80;
         const LONG: u8 = 126;
         let len = u16::try_from(text.len()).map_err(io::Error::other)?;

@@ -1,7 +1,7 @@
-//! The statements about etcd in `docs/behaviour.md`, and how a text cites them.
+//! Finds the statement IDs in `docs/behaviour.md`, and their citations in other files.
 //!
-//! An ID is a group of three capitals, a number and perhaps a letter: `LEA-19`,
-//! `GEN-11a`. What has that form is a citation, whatever file it stands in.
+//! An ID has three capitals, a number and an optional letter: `LEA-19`, `GEN-11a`. Any word of that
+//! form counts as a citation.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ const TEXT: &str = include_str!("../../docs/behaviour.md");
 /// The IDs of all statements.
 ///
 /// # Panics
-/// If two have the same.
+/// If two statements have the same ID.
 pub fn all() -> BTreeSet<&'static str> {
     let mut ids = BTreeSet::new();
     for line in TEXT.lines() {
@@ -24,7 +24,7 @@ pub fn all() -> BTreeSet<&'static str> {
     ids
 }
 
-/// What `text` cites, in order, each as often as it does.
+/// The IDs cited in `text`, in order, including repeats.
 pub fn cited(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-'));
     words.filter(|word| is_id(word))

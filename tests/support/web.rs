@@ -1,5 +1,4 @@
-//! Plain HTTP/1.1 as clients of the JSON gateway speak it: a request with a
-//! body, an answer that is read whole or line by line.
+//! An HTTP/1.1 client for the JSON gateway. Responses can be read whole or line by line.
 
 use std::io;
 
@@ -11,7 +10,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-/// One connection, which takes one request after the other.
+/// One connection, which sends requests sequentially.
 pub struct Web {
     sender: SendRequest<Full<Bytes>>,
     address: String,
@@ -24,7 +23,7 @@ impl Web {
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;
-        // Its errors are those of the requests.
+        // Connection errors also fail the requests, so the task's result is not needed.
         tokio::spawn(connection);
         Ok(Web {
             sender,
@@ -59,7 +58,7 @@ impl Web {
     }
 }
 
-/// The lines of an answer, as they come.
+/// Reads a response body line by line.
 pub struct Lines {
     body: Incoming,
     pending: BytesMut,
@@ -73,7 +72,7 @@ impl Lines {
         }
     }
 
-    /// The next line without its end; none when the answer has ended.
+    /// The next line without its newline, or `None` at the end of the body.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
