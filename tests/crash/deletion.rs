@@ -1,8 +1,7 @@
-//! kill -9 while one request deletes very many keys: it took place, or it did not.
+//! Checks that a deletion of very many keys is atomic under kill -9.
 //!
-//! The server writes such a deletion in parts before it counts. Whatever of them
-//! was left by the kill must show in no answer, at no revision, and must not be in
-//! the way when the same keys are deleted again.
+//! The server writes such a deletion in parts before it commits it. Parts left by a kill must not
+//! be visible at any revision, and must not disturb a later deletion of the same keys.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +19,7 @@ use crate::support::process::{Server, Settings};
 use crate::support::read_back;
 use crate::support::settings::{random, seed, setting};
 
-/// Puts of one transaction, and those who send them.
+/// Puts per transaction.
 const PUTS: usize = 100;
 const WORKERS: usize = 8;
 
@@ -30,7 +29,7 @@ struct Doomed {
     /// A multiple of [`PUTS`].
     keys: usize,
     value_bytes: usize,
-    /// That all hang on and go with; 0: a range is deleted.
+    /// The lease to revoke, to which all keys are attached. With 0, a range is deleted instead.
     lease: i64,
 }
 
@@ -46,13 +45,13 @@ async fn a_lease_takes_all_of_its_many_keys_or_none() {
 
 async fn kill_during_deletions(is_by_lease: bool) {
     let rounds = setting("STELE_CRASH_DELETIONS", 3_i64);
-    // By default more than the server keeps in memory of a deletion.
+    // By default, the deletion is too large for the server to stage in memory.
     let keys = setting("STELE_CRASH_DELETED_KEYS", 40_000_usize).next_multiple_of(PUTS);
     let value_bytes = setting("STELE_CRASH_DELETED_BYTES", 100);
     let mut random = random(seed("STELE_CRASH_SEED"));
     let settings = Settings::new(crate::subject()).argument("--quota-backend-bytes=-1");
     let mut server = Server::start(settings).await;
-    // As long as a deletion lasts, as far as known.
+    // The current estimate of a deletion's duration.
     let mut kill_within = Duration::from_millis(100);
     let (mut answered, mut undone) = (0, 0);
     for round in 1..=rounds {
@@ -98,7 +97,7 @@ async fn kill_during_deletions(is_by_lease: bool) {
 }
 
 impl Doomed {
-    /// Puts every key; returns the revision at which all were there.
+    /// Puts every key and returns the last revision.
     async fn put(self, clients: &Clients) -> i64 {
         if self.lease != 0 {
             let grant = LeaseGrantRequest {
@@ -160,7 +159,7 @@ impl Doomed {
         usize::try_from(answer.get_ref().count).unwrap()
     }
 
-    /// The lease is there as long as its keys.
+    /// The lease must exist exactly as long as its keys do.
     async fn check_lease(self, clients: &Clients, left: usize) {
         if self.lease == 0 {
             return;
@@ -183,7 +182,7 @@ fn all() -> DeleteRangeRequest {
     }
 }
 
-/// Removes the past, so that many rounds fit on the disk.
+/// Compacts the history, so that many rounds fit on the disk.
 async fn compact(clients: &Clients) {
     let (_, revision, _) = read_back::hash(clients).await.unwrap();
     let request = CompactionRequest {

@@ -1,12 +1,9 @@
-//! All that is known to be in the store, and whether what a server shows after
-//! a crash follows from it.
+//! Checks a server's history after a crash against the requests that clients sent.
 //!
-//! [`History::advance`] takes the events of the revisions since the last check
-//! and demands that each revision is exactly one request: the acknowledged one
-//! that was told this revision, or one in doubt that no other revision has used
-//! up. So nothing acknowledged is lost, nothing unacknowledged is half there,
-//! and nothing is there that nobody asked for. What readers saw meanwhile must
-//! fit too: a read shows only what will survive.
+//! [`History::advance`] requires each new revision to match exactly one request. That is either the
+//! request acknowledged with this revision, or an unanswered one that matches no other revision.
+//! This detects lost, partial and invented writes. Everything that readers saw before the crash
+//! must have survived too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,16 +11,16 @@ use stele::proto::client::mvccpb::{Event, KeyValue};
 
 use crate::support::operation::{Answer, Intent, Operation, State};
 
-/// What a reader has seen during the load.
+/// A result that a reader got during the load.
 #[derive(Clone, Debug)]
 pub enum Observation {
     /// All keys, as of a revision.
     Everything { revision: i64, kvs: Vec<KeyValue> },
-    /// Events of a watcher of everything, without previous values.
+    /// The events of a watch on all keys, without previous values.
     Events(Vec<Event>),
 }
 
-/// Revision by revision from the beginning. A new store is at revision 1.
+/// All verified revisions. A new store is at revision 1.
 #[derive(Clone, Default)]
 pub struct History {
     state: State,
@@ -61,8 +58,8 @@ impl History {
         state
     }
 
-    /// Adds the revisions that the store has made since, given as the events
-    /// it shows, and `operations`, all that was asked for since.
+    /// Verifies and appends the revisions since the last check. `shown` contains the server's
+    /// events, and `operations` the requests sent in that time.
     pub fn advance(
         &mut self,
         shown: Vec<Vec<Event>>,
@@ -113,7 +110,7 @@ impl History {
         self.compare_observed(observations)
     }
 
-    /// Finds the request in doubt that has made these events.
+    /// Finds the unanswered request that produced these events.
     fn settle(
         &mut self,
         in_doubt: &mut Vec<&Intent>,
@@ -146,7 +143,7 @@ impl History {
         Ok(())
     }
 
-    /// Whatever a reader saw must still be there.
+    /// Everything that a reader saw must still be in the history.
     fn compare_observed(&self, observations: &[Observation]) -> Result<(), String> {
         let last = self.revision();
         for observation in observations {
@@ -180,8 +177,7 @@ impl History {
         Ok(())
     }
 
-    /// Takes over which leases there are, after checking it against what was
-    /// asked for.
+    /// Checks the server's leases against the requests, then records them.
     pub fn advance_leases(
         &mut self,
         shown: &BTreeSet<i64>,
@@ -310,7 +306,7 @@ mod tests {
         }
     }
 
-    /// What a right server shows after these requests.
+    /// The events that a correct server has after these requests.
     fn shown(intents: &[Intent]) -> Vec<Vec<Event>> {
         let mut state = State::new();
         (2..)

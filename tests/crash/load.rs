@@ -1,8 +1,8 @@
-//! Clients that write, read and watch until the server goes away.
+//! Clients that write, read and watch until the server is killed.
 //!
-//! Each writer has one request in flight, so at the end of a round each has at
-//! most one in doubt. A writer's own keys are changed by nobody else, which
-//! lets it know without asking whether its lease has keys.
+//! Each writer has one request in flight, so at most one of its requests has an unknown outcome.
+//! Each writer attaches only its own keys to its lease, so it knows whether a revocation deletes
+//! anything.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,10 +31,10 @@ const WRITERS: u64 = 16;
 const READERS: u64 = 2;
 const CONNECTIONS: u64 = 4;
 
-/// Longer than any test: no lease runs out.
+/// Long enough that no lease expires during a test.
 const TTL_SECONDS: i64 = 100_000;
 
-/// What the clients of one round know at its end.
+/// The requests and observations of one round.
 #[derive(Default)]
 pub struct Log {
     pub operations: Vec<Operation>,
@@ -55,20 +55,18 @@ impl Log {
     }
 }
 
-/// What the clients of a round are told.
+/// The parameters of one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Orders {
     pub seed: u64,
     pub round: u64,
-    /// Mostly large values, so that the server's log is cut and its tables are
-    /// flushed meanwhile.
+    /// Writes mostly large values, which forces flushes and log compactions during the round.
     pub is_heavy: bool,
-    /// Compactions, if wanted, go up to here at most: a revision that has been
-    /// checked already.
+    /// The highest revision to compact, which must already be verified. `None` disables compaction.
     pub compact_to: Option<i64>,
 }
 
-/// The clients of one round, at work until their server is gone.
+/// The running clients of one round.
 pub struct Load {
     tasks: JoinSet<Log>,
 }
@@ -134,14 +132,14 @@ struct Writer {
     written: u64,
     lease: Option<i64>,
     granted: i64,
-    /// The lease of each key of its own that has one.
+    /// Maps this writer's leased keys to their lease.
     attached: BTreeMap<Bytes, i64>,
     log: Log,
 }
 
 impl Writer {
     async fn run(mut self, first_lease: i64) -> Log {
-        // The first request that fails is in doubt and the last.
+        // Stop at the first failure. The outcome of that request is unknown.
         while self.step(first_lease).await.is_ok() {}
         self.log
     }
@@ -182,7 +180,7 @@ impl Writer {
         }
     }
 
-    /// No value is written twice, so that each tells which request it is from.
+    /// Returns a unique value, which identifies its request.
     fn value(&mut self) -> Bytes {
         self.written += 1;
         let length = if self.random.random_bool(self.large_values) {
@@ -194,8 +192,7 @@ impl Writer {
         Bytes::from(format!("{}.{} {padding}", self.name, self.written))
     }
 
-    /// Puts of several keys, and at times a delete of a key of its own that is
-    /// not among them.
+    /// Several puts, and sometimes a delete of another of this writer's keys.
     fn changes(&mut self) -> Vec<Change> {
         let mut changes = BTreeMap::new();
         for _ in 0..self.random.random_range(2..7) {
@@ -233,7 +230,7 @@ impl Writer {
         Change::Delete { key, end }
     }
 
-    /// Sends the changes as the plainest request that can carry them.
+    /// Sends a single change as a Put or DeleteRange, and several as a Txn.
     async fn write(&mut self, changes: Vec<Change>) -> Result<(), Status> {
         let result = match changes.as_slice() {
             [Change::Put { key, value, lease }] => {
@@ -264,7 +261,7 @@ impl Writer {
         self.record(Intent::Write(changes), result)
     }
 
-    /// Keeps in mind which of its keys have a lease.
+    /// Tracks which of this writer's keys have a lease.
     fn track(&mut self, change: &Change) {
         match change {
             Change::Put { key, lease, .. } if *lease != 0 => {
@@ -283,7 +280,7 @@ impl Writer {
         }
     }
 
-    /// Reads a counter and puts it one higher, if nobody else has meanwhile.
+    /// Reads a shared key and updates it with a compare-and-swap.
     async fn increment(&mut self) -> Result<(), Status> {
         let key = Bytes::from(format!("counter/{}", self.random.random_range(0..4)));
         let range = RangeRequest {
@@ -302,14 +299,14 @@ impl Writer {
             .await
             .map(tonic::Response::into_inner)
         {
-            // Somebody else was faster: nothing was asked for.
+            // Another writer won, so this request changed nothing.
             Ok(reply) if !reply.succeeded => Ok(()),
             Ok(reply) => self.record(intent, Ok(reply.header.map(|header| header.revision))),
             Err(status) => self.record(intent, Err(status)),
         }
     }
 
-    /// Takes a lease if it has none, else gives it up with all its keys.
+    /// Grants a lease if this writer has none, and revokes it otherwise.
     async fn change_lease(&mut self, first_lease: i64) -> Result<(), Status> {
         match self.lease.take() {
             None => {
@@ -338,7 +335,7 @@ impl Writer {
         }
     }
 
-    /// Notes the request with what is known of it; fails as the request did.
+    /// Records the request and its outcome, and passes on its error.
     fn record(
         &mut self,
         intent: Intent,
@@ -354,8 +351,7 @@ impl Writer {
     }
 }
 
-/// Reads everything again and again, with a pause that leaves the machine to
-/// the writers.
+/// Reads all keys repeatedly, with pauses that leave CPU time to the writers.
 async fn read(mut clients: Clients, is_heavy: bool) -> Log {
     let pause = Duration::from_millis(if is_heavy { 100 } else { 20 });
     let mut log = Log::default();
@@ -386,7 +382,7 @@ async fn watch(mut clients: Clients) -> Log {
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    // The sending side stays open: a watch may not depend on its end.
+    // Keep the request stream open, so that the test does not depend on half-close behaviour.
     let (requests, queued) = tokio::sync::mpsc::channel(1);
     requests.send(request).await.expect("the queue is empty");
     let queued = tokio_stream::wrappers::ReceiverStream::new(queued);
