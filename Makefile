@@ -74,7 +74,7 @@ etcd: ## the same with real etcd, etcdutl and etcd's load generator, for tests a
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd ## the scripts against real etcd, 52,000 random requests beside it, real clients
+compat: server etcd h2spec ## the scripts against real etcd, 52,000 random requests beside it, real clients
 	STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    $(cargo) test $(cargo_flags) $(test_features) --test it -- --ignored against_etcd against_a_leader
 	STELE_REFERENCE_ETCD=$(reference)/etcd \
@@ -96,6 +96,11 @@ compat: server etcd ## the scripts against real etcd, 52,000 random requests bes
 	        timeout --kill-after 30 900 tests/clients/run.sh $$client; \
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
+
+.PHONY: h2spec
+h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
+	@scripts/build-reference.sh $(reference) h2spec
+	STELE_H2SPEC=$(reference)/h2spec $(cargo) test $(cargo_flags) $(test_features) --test h2 -- --ignored --nocapture
 
 .PHONY: compat-page
 compat-page: prerequisites ## write COMPAT.md: what is the same as etcd's, what differs, what is not there yet

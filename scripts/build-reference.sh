@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds tools at the versions of tests/reference/go.mod. Installs Go if it is missing.
 #
-#   scripts/build-reference.sh DIRECTORY [etcd|etcdctl|etcdutl|benchmark|grpcurl]...    default: all
+#   scripts/build-reference.sh DIRECTORY [etcd|etcdctl|etcdutl|benchmark|grpcurl|h2spec]...    default: all
 #
 # `go install package@version` refuses etcd because of its replace directives. They are ignored when
 # etcd is a dependency of our own module.
@@ -19,6 +19,7 @@ declare -A packages=(
     [etcdutl]=go.etcd.io/etcd/etcdutl/v3
     [benchmark]=go.etcd.io/etcd/v3/tools/benchmark
     [grpcurl]=github.com/fullstorydev/grpcurl/cmd/grpcurl
+    [h2spec]=github.com/summerwind/h2spec/cmd/h2spec
 )
 names=("${@:2}")
 ((${#names[@]} > 0)) || names=("${!packages[@]}")

@@ -22,6 +22,7 @@ pub mod consensus;
 
 pub mod chores;
 
+pub mod h2;
 pub mod http;
 pub mod rpc;
 pub mod traces;

@@ -91,6 +91,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "traces",
         ],
     ),
+    ("h2", &[]),
     ("http", &[]),
     ("logging", &[]),
     // A collector is dialed like a member.

@@ -1,0 +1,258 @@
+//! The task of a connection: it moves bytes between the socket and the [`Session`], and
+//! keeps the one timer that all calls and limits share.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Instant, Sleep};
+
+use super::frame::{self, Violation};
+use super::limits::{Limits, STALL_LIMIT, TIME_SLICE};
+use super::service::Service;
+use super::session::Session;
+
+/// The input buffer grows in these steps, up to the maximum, while the socket has more.
+const MIN_READ_BYTES: usize = 1 << 10;
+const MAX_INPUT_BYTES: usize = 128 << 10;
+
+/// A connection that was idle for this long frees its buffers.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a client may take to confirm GOAWAY, and to close its side. grpc-go waits as
+/// long for the latter.
+const PARTING_LIMIT: Duration = Duration::from_secs(1);
+
+/// Why a connection ended early.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectionError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the client broke a rule of HTTP/2: {0}")]
+    Violation(#[from] Violation),
+    #[error("the client did not answer a ping")]
+    PingTimeout,
+    #[error("the client read nothing for {STALL_LIMIT:?}")]
+    Stalled,
+    #[error("calls were still running when the server stopped")]
+    DrainTimeout,
+}
+
+/// Serves a connection until the client closes it, or until `stop` and the drain after it.
+/// The client's bytes begin with `already_read`.
+///
+/// # Errors
+/// If the connection ended in any other way.
+pub async fn serve<S: Service>(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    already_read: &[u8],
+    service: S,
+    limits: Limits,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ConnectionError> {
+    let now = Instant::now();
+    let mut task = ConnectionTask {
+        socket,
+        session: Session::new(service, limits, now),
+        limits,
+        input: already_read.to_vec(),
+        is_input_closed: false,
+        needs_flush: false,
+        timer: Box::pin(tokio::time::sleep_until(now + IDLE_AFTER)),
+        last_read: now,
+        last_traffic: Some(now),
+        ping_sent: None,
+        blocked_since: None,
+        stopped: None,
+    };
+    let mut stop = pin!(stop);
+    let result = loop {
+        let slice = poll_fn(|cx| {
+            if task.stopped.is_none() && stop.as_mut().poll(cx).is_ready() {
+                task.stopped = Some(Instant::now());
+                task.session.begin_drain();
+            }
+            task.poll_slice(cx)
+        });
+        // Tokio's budget of 128 operations would be shared by all calls of the connection.
+        match tokio::task::unconstrained(slice).await {
+            Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
+            Ok(SliceEnd::Closed) => break Ok(()),
+            Err(error @ ConnectionError::Violation(_)) => break Err(error),
+            Err(error) => return Err(error),
+        }
+    };
+    let last_bytes = task.session.output().to_vec();
+    drop(task.session);
+    // The socket is closed next, whether or not the client cooperates.
+    let _ = tokio::time::timeout(PARTING_LIMIT, part(task.socket, &last_bytes)).await;
+    result
+}
+
+/// Closes this side and waits for the client's. Closing a socket with unread input resets
+/// the connection, and the client would lose responses that it has not read yet.
+async fn part(mut socket: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) -> io::Result<()> {
+    socket.write_all(last).await?;
+    socket.shutdown().await?;
+    let limit = MAX_INPUT_BYTES as u64;
+    let mut rest = socket.take(limit);
+    if tokio::io::copy(&mut rest, &mut tokio::io::sink()).await? == limit {
+        // A client that keeps sending gets the time to read, but no more processor time.
+        std::future::pending::<()>().await;
+    }
+    Ok(())
+}
+
+struct ConnectionTask<T, S: Service> {
+    socket: T,
+    session: Session<S>,
+    limits: Limits,
+    input: Vec<u8>,
+    is_input_closed: bool,
+    /// TLS may hold written bytes until a flush.
+    needs_flush: bool,
+    timer: Pin<Box<Sleep>>,
+    last_read: Instant,
+    /// `None` once the buffers are freed.
+    last_traffic: Option<Instant>,
+    ping_sent: Option<Instant>,
+    blocked_since: Option<Instant>,
+    stopped: Option<Instant>,
+}
+
+enum SliceEnd {
+    OutOfTime,
+    Closed,
+}
+
+impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
+    /// Makes passes until there is nothing to do or the time slice is over.
+    fn poll_slice(&mut self, cx: &mut Context<'_>) -> Poll<Result<SliceEnd, ConnectionError>> {
+        let mut now = Instant::now();
+        let until = now + TIME_SLICE;
+        while now < until {
+            let awaits_input =
+                self.session.takes_input(now) && self.poll_read(cx, now)?.is_pending();
+            let used = self.session.pass(&self.input, Instant::now)?;
+            self.input.drain(..used);
+            if self.timer.deadline() <= now || self.stopped.is_some() {
+                self.on_timer(now)?;
+            }
+            let is_written = self.poll_write(cx, now)?.is_ready();
+            let has_work = self.session.has_work(&self.input);
+            if (self.is_input_closed && !has_work) || (is_written && self.session.is_drained()) {
+                return Poll::Ready(Ok(SliceEnd::Closed));
+            }
+            if !has_work
+                && (awaits_input || !self.session.takes_input(Instant::now()))
+                && self.poll_timer(cx, now).is_pending()
+                && self.session.calls.wakes.may_sleep(cx.waker())
+            {
+                return Poll::Pending;
+            }
+            now = Instant::now();
+        }
+        Poll::Ready(Ok(SliceEnd::OutOfTime))
+    }
+
+    /// Reads until the socket is empty (pending) or the buffer is full (ready).
+    fn poll_read(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
+        while !self.is_input_closed && self.input.len() < MAX_INPUT_BYTES {
+            self.input.reserve(MIN_READ_BYTES);
+            let len = ready!(pin!(self.socket.read_buf(&mut self.input)).poll(cx))?;
+            self.is_input_closed = len == 0;
+            self.last_read = now;
+            self.last_traffic = Some(now);
+            self.ping_sent = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
+        self.blocked_since.get_or_insert(now);
+        while !self.session.output().is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(cx, self.session.output()))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                len => self.session.advance_output(len),
+            }
+            self.needs_flush = true;
+            self.blocked_since = Some(now);
+            self.last_traffic = Some(now);
+        }
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
+            self.needs_flush = false;
+        }
+        self.blocked_since = None;
+        Poll::Ready(Ok(()))
+    }
+
+    /// The times at which the connection itself must act.
+    fn alarms(&self) -> [Option<(Instant, Alarm)>; 5] {
+        let after = |start: Option<Instant>, wait, alarm| Some((start?.checked_add(wait)?, alarm));
+        let ping = match self.ping_sent {
+            None => self
+                .limits
+                .ping_interval
+                .and_then(|wait| after(Some(self.last_read), wait, Alarm::Ping)),
+            sent => after(sent, self.limits.ping_timeout, Alarm::PingTimeout),
+        };
+        [
+            ping,
+            after(self.last_traffic, IDLE_AFTER, Alarm::Idle),
+            after(self.blocked_since, STALL_LIMIT, Alarm::Stalled),
+            after(
+                self.stopped.filter(|_| self.session.takes_calls()),
+                PARTING_LIMIT,
+                Alarm::GoAwayUnconfirmed,
+            ),
+            after(self.stopped, self.limits.drain_limit, Alarm::DrainTimeout),
+        ]
+    }
+
+    fn on_timer(&mut self, now: Instant) -> Result<(), ConnectionError> {
+        for (time, alarm) in self.alarms().into_iter().flatten() {
+            match alarm {
+                _ if time > now => {}
+                Alarm::Ping => {
+                    self.ping_sent = Some(now);
+                    self.session.calls.output.frame(frame::PING, 0, 0, &[0; 8]);
+                }
+                Alarm::Idle => {
+                    self.last_traffic = None;
+                    self.input.shrink_to(MIN_READ_BYTES);
+                    self.session.shrink();
+                }
+                Alarm::GoAwayUnconfirmed => self.session.refuse_new_calls(),
+                Alarm::PingTimeout => return Err(ConnectionError::PingTimeout),
+                Alarm::Stalled => return Err(ConnectionError::Stalled),
+                Alarm::DrainTimeout => return Err(ConnectionError::DrainTimeout),
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a running timer only to an earlier time, so that most passes leave it alone.
+    fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
+        let alarms = self.alarms().into_iter().flatten().map(|alarm| alarm.0);
+        let Some(next) = alarms.chain(self.session.next_timer()).min() else {
+            return Poll::Pending;
+        };
+        if next < self.timer.deadline() || self.timer.deadline() <= now {
+            self.timer.as_mut().reset(next);
+        }
+        self.timer.as_mut().poll(cx)
+    }
+}
+
+enum Alarm {
+    Ping,
+    PingTimeout,
+    Idle,
+    Stalled,
+    GoAwayUnconfirmed,
+    DrainTimeout,
+}

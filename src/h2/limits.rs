@@ -1,0 +1,144 @@
+//! The limits on what one connection may cost.
+//!
+//! | the client | the server |
+//! |---|---|
+//! | resets streams at once, or makes the server reset them | reads more slowly ([`Throttle`]) |
+//! | floods with SETTINGS, PRIORITY, WINDOW_UPDATE, empty or unknown frames | reads more slowly |
+//! | pings too often | sends GOAWAY `too_many_pings` ([`PingPolicy`]) |
+//! | never ends a header block, or resizes the table over and over in one | sends GOAWAY |
+//! | sends too many or too large header fields | answers 431 |
+//! | leaves requests unfinished | resets streams beyond [`MAX_REQUEST_BYTES`] |
+//! | keeps its windows closed | postpones new calls, resets old ones after [`STALL_LIMIT`] |
+//! | does not read the socket | stops reading too, disconnects after [`STALL_LIMIT`] |
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::frame::{ErrorCode, Violation};
+
+/// The decoded header fields of one request. This is the limit of Go's HTTP/1. Go's gRPC
+/// takes 16 MB, but a call keeps its metadata until it ends, and clients send far less.
+pub const MAX_HEADER_BYTES: usize = 1 << 20;
+
+/// An encoded header block with its frame headers. It is twice the limit above, so that a
+/// request that is a little too large fails alone and the connection survives.
+pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
+
+/// The memory of all open requests: header fields, unread data, and [`STREAM_BYTES`] each.
+/// Enough for 150,000 watch streams, or for 1,500 large puts at once.
+pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
+pub(super) const STREAM_BYTES: usize = 1 << 10;
+
+/// Messages larger than the stream window that may arrive at once. The others wait.
+pub(super) const MAX_GRANTED_BYTES: usize = 32 << 20;
+
+/// The connection's window is refilled on receipt, so that no stream can block another.
+pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
+
+/// New calls are postponed while finished responses of this size wait for the client.
+pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;
+/// One response counts at most this much, so that a huge one does not postpone all calls.
+pub(super) const MAX_BACKLOG_SHARE_BYTES: usize = 1 << 20;
+
+/// DATA frames fill the output up to this size, which stays in the processor's cache.
+pub(super) const OUTPUT_BYTES: usize = 256 << 10;
+/// Other frames cannot wait. Beyond this size the server stops reading what causes them.
+pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
+
+/// A response sends this much, then the other responses of the connection have their turn.
+pub(super) const TURN_BYTES: usize = 64 << 10;
+
+/// A connection works this long, then lets other tasks use the thread.
+pub(super) const TIME_SLICE: Duration = Duration::from_micros(500);
+
+/// How long a client may hold memory without reading or sending anything.
+pub const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// The limits that differ between ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    pub max_concurrent_streams: u32,
+    /// How much a client may send on a stream before the service reads it. At least 64 KiB.
+    pub stream_window_bytes: usize,
+    /// The server pings a client that was silent for this long.
+    pub ping_interval: Option<Duration>,
+    pub ping_timeout: Duration,
+    /// A client that pings more often is disconnected (LIM-8). Zero allows any rate.
+    pub min_ping_interval: Duration,
+    /// How long open calls may take once the server stops.
+    pub drain_limit: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            max_concurrent_streams: u32::MAX,
+            stream_window_bytes: 128 << 10,
+            ping_interval: None,
+            ping_timeout: Duration::from_secs(20),
+            min_ping_interval: Duration::from_secs(5),
+            drain_limit: Duration::from_secs(5),
+        }
+    }
+}
+
+/// Limits the rate of frames that serve no call. Ordinary clients send bursts of them too,
+/// for example when they cancel all calls, so the server slows down and does not disconnect.
+///
+/// Each frame is charged some time. Reading pauses while the debt exceeds [`Self::BURST`].
+pub(super) struct Throttle {
+    paid_at: Instant,
+}
+
+impl Throttle {
+    /// A frame that is read and dropped: 100,000 a second.
+    pub(super) const CHEAP: Duration = Duration::from_micros(10);
+    /// A frame that needs a reply or wastes a stream: 10,000 a second.
+    pub(super) const COSTLY: Duration = Duration::from_micros(100);
+    const BURST: Duration = Duration::from_secs(1);
+
+    pub(super) fn new(now: Instant) -> Throttle {
+        Throttle { paid_at: now }
+    }
+
+    pub(super) fn charge(&mut self, cost: Duration, now: Instant) {
+        self.paid_at = self.paid_at.max(now) + cost;
+    }
+
+    pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
+        (self.paid_at > now + Self::BURST).then(|| self.paid_at - Self::BURST)
+    }
+}
+
+/// grpc-go's rule for a client's pings (LIM-8). A ping that comes too soon is a strike, and
+/// the third strike ends the connection. Any response data clears the strikes.
+#[derive(Default)]
+pub(super) struct PingPolicy {
+    strikes: u32,
+    last_ping: Option<Instant>,
+}
+
+impl PingPolicy {
+    /// The least interval while no call is open.
+    pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
+
+    pub(super) fn check(
+        &mut self,
+        now: Instant,
+        min_interval: Duration,
+        has_responded: bool,
+    ) -> Result<(), Violation> {
+        let last_ping = self.last_ping.replace(now);
+        if has_responded {
+            self.strikes = 0;
+        } else if last_ping.is_some_and(|last| now - last < min_interval) {
+            self.strikes += 1;
+        }
+        if self.strikes > 2 {
+            // Client libraries look for this text and lower their rate.
+            return Err(ErrorCode::EnhanceYourCalm.because("too_many_pings"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,39 @@
+//! An HTTP/2 server for many small calls (RFC 9113). It knows neither gRPC nor etcd.
+//!
+//! A connection is one task, and its calls are values inside that task. The task works in
+//! *passes*: it reads the socket, handles all complete frames, polls every call that has
+//! news, and writes all responses at once.
+//!
+//! ```text
+//! connection   the task: socket, timer, stop
+//! session      the protocol without I/O: what each frame of the client means
+//! calls        the open calls: which one runs next, their memory and their timers
+//! stream       one request and its response, with flow control
+//! output       the frames that wait for the socket
+//! service      the trait that answers calls; exchange adapts tower services to it
+//! limits       everything that bounds a client
+//! ```
+
+mod calls;
+mod connection;
+mod exchange;
+mod frame;
+mod head;
+mod hpack;
+mod huffman;
+mod limits;
+mod output;
+mod service;
+mod session;
+mod stream;
+mod wakes;
+
+pub use connection::{ConnectionError, serve};
+pub use exchange::{Exchange, RequestBody, ResponseTimers};
+pub use frame::{ErrorCode, PREFACE, Violation};
+pub use head::Head;
+pub use hpack::HeaderDecoder;
+pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT};
+pub use service::{End, Service};
+pub use session::Session;
+pub use stream::Stream;

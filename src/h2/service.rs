@@ -1,0 +1,42 @@
+//! The interface between a connection and the code that answers its calls.
+
+use std::task::Context;
+
+use super::head::Head;
+use super::stream::Stream;
+
+/// Answers the calls of one connection. All methods run in the connection's task and must
+/// return quickly. Tokio's cooperative budget is off there.
+pub trait Service {
+    /// The state of one call.
+    type Call;
+
+    /// Starts a call. Leave costly work to [`Service::poll`], which is skipped if the
+    /// client cancels at once.
+    fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call;
+
+    /// Advances a call until its response is finished or reset. Runs after `open`, when
+    /// request bytes arrive, when the waker is used, at [`Stream::wake_at`], and when the
+    /// stream is writable again.
+    fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>);
+
+    /// Runs once for every call, at its end.
+    fn close(&mut self, _call: Self::Call, _end: End) {}
+
+    /// Runs after the polls of a pass. Their requests all arrived before the first poll.
+    fn end_pass(&mut self) {}
+}
+
+/// Why a call ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// The whole response, or the service's reset, is in the connection's output.
+    Finished,
+    /// The client reset the stream, or broke a rule on it.
+    Cancelled,
+    /// The time of [`Stream::set_deadline`] passed.
+    Deadline,
+    /// The client stopped reading the response, or stopped in the middle of a message.
+    Stalled,
+    Disconnected,
+}

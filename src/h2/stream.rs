@@ -1,0 +1,304 @@
+//! One request and its response, as a service sees them.
+//!
+//! Sending never fails and never waits. Data that does not fit the client's windows is
+//! queued, so a long response must send only while [`Stream::is_writable`].
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use tokio::time::Instant;
+
+use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
+use super::limits::{STALL_LIMIT, TURN_BYTES};
+use super::output::Output;
+
+/// A stream during one turn of its call.
+pub struct Stream<'a> {
+    state: &'a mut StreamState,
+    output: &'a mut Output,
+    now: Instant,
+    /// The data that this turn may still send.
+    turn_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct StreamState {
+    pub(super) id: u32,
+
+    pub(super) received: BytesMut,
+    pub(super) receive_window: usize,
+    /// The service waits until `received` is this long.
+    pub(super) wanted_bytes: usize,
+    /// The part of `content-length` that has not arrived.
+    pub(super) missing_bytes: Option<usize>,
+    pub(super) is_request_complete: bool,
+
+    pub(super) phase: ResponsePhase,
+    /// Negative after the client has lowered its initial window.
+    pub(super) send_window: i64,
+    /// Unsent data: all of `queue`, then `queue_tail`, which gathers small pieces.
+    queue: VecDeque<Bytes>,
+    queue_tail: BytesMut,
+    pub(super) queued_bytes: usize,
+    /// Whether the stream is in line for the connection's window or output.
+    pub(super) awaits_turn: bool,
+
+    pub(super) deadline: Option<Instant>,
+    pub(super) wake_at: Option<Instant>,
+    pub(super) stall_limit: Option<Duration>,
+    /// When the stream is reset unless the client reads or sends.
+    pub(super) stalls_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) enum ResponsePhase {
+    #[default]
+    Headers,
+    Body,
+    /// The service has finished. These trailers wait behind queued data.
+    Draining(Vec<(Vec<u8>, Vec<u8>)>),
+    Sent,
+    Reset(ErrorCode),
+}
+
+impl<'a> Stream<'a> {
+    pub(super) fn new(state: &'a mut StreamState, output: &'a mut Output, now: Instant) -> Self {
+        Stream {
+            turn_bytes: if state.awaits_turn { 0 } else { TURN_BYTES },
+            state,
+            output,
+            now,
+        }
+    }
+
+    /// When this turn began. Saves reading the clock.
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// The request bytes that have not been taken.
+    pub fn received(&self) -> &[u8] {
+        &self.state.received
+    }
+
+    /// Whether the client has sent the whole request.
+    pub fn is_request_complete(&self) -> bool {
+        self.state.is_request_complete
+    }
+
+    /// Takes the first `len` received bytes without copying, and lets the client send more.
+    pub fn take(&mut self, len: usize) -> Bytes {
+        self.state.wanted_bytes = 0;
+        if len == self.state.received.len() {
+            return std::mem::take(&mut self.state.received).freeze();
+        }
+        self.state.received.split_to(len).freeze()
+    }
+
+    /// Announces that nothing is taken until `len` bytes are there. The window opens far
+    /// enough, and a client that stops half way is reset. The caller must limit `len`.
+    pub fn want(&mut self, len: usize) {
+        self.state.wanted_bytes = len;
+    }
+
+    pub fn has_sent_headers(&self) -> bool {
+        !matches!(self.state.phase, ResponsePhase::Headers)
+    }
+
+    /// Whether the response was finished or reset. Later sends are ignored.
+    pub fn is_finished(&self) -> bool {
+        !matches!(
+            self.state.phase,
+            ResponsePhase::Headers | ResponsePhase::Body
+        )
+    }
+
+    /// Begins the response, unless it has begun. Names must be lowercase.
+    pub fn send_headers(
+        &mut self,
+        status: u16,
+        fields: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) {
+        if !self.has_sent_headers() {
+            self.output.headers(self.state.id, 0, Some(status), fields);
+            self.state.phase = ResponsePhase::Body;
+        }
+    }
+
+    /// Sends a whole response that has no body.
+    pub fn send_headers_only(
+        &mut self,
+        status: u16,
+        fields: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) {
+        debug_assert!(!self.has_sent_headers(), "a stream has one response");
+        self.output
+            .headers(self.state.id, END_STREAM, Some(status), fields);
+        self.state.phase = ResponsePhase::Sent;
+    }
+
+    /// Whether more data would leave at once. If not, the call is polled when it would.
+    pub fn is_writable(&self) -> bool {
+        self.state.queued_bytes == 0 && self.room() > 0
+    }
+
+    /// Sends data, and copies the part that has to wait.
+    pub fn send(&mut self, data: &[u8]) {
+        let sent = self.send_or_count(data);
+        self.state.queue_tail.extend_from_slice(&data[sent..]);
+    }
+
+    /// Sends data, and keeps the part that has to wait without copying it.
+    pub fn send_bytes(&mut self, mut data: Bytes) {
+        data.advance(self.send_or_count(&data));
+        if !data.is_empty() {
+            self.close_queue_tail();
+            self.state.queue.push_back(data);
+        }
+    }
+
+    /// Ends the response after the data sent so far. `trailers` may be empty.
+    pub fn finish(
+        &mut self,
+        trailers: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) {
+        debug_assert!(self.has_sent_headers(), "headers come before trailers");
+        if self.is_finished() {
+            return;
+        }
+        let mut trailers = trailers.into_iter().peekable();
+        self.state.phase = ResponsePhase::Sent;
+        if self.state.queued_bytes > 0 {
+            let owned = trailers.map(|(name, value)| (name.as_ref().into(), value.as_ref().into()));
+            self.state.phase = ResponsePhase::Draining(owned.collect());
+            self.state.stall_limit.get_or_insert(STALL_LIMIT);
+        } else if trailers.peek().is_some() {
+            self.output
+                .headers(self.state.id, END_STREAM, None, trailers);
+        } else {
+            self.output.end_data(self.state.id);
+        }
+    }
+
+    /// Ends the stream at once and drops the queued data.
+    pub fn reset(&mut self, code: ErrorCode) {
+        self.state.phase = ResponsePhase::Reset(code);
+    }
+
+    /// Resets the stream with CANCEL at this time, as grpc-go does.
+    pub fn set_deadline(&mut self, deadline: Instant) {
+        self.state.deadline = Some(deadline);
+    }
+
+    /// Polls the call at the earliest time asked for, once. Cheaper than a Tokio timer.
+    pub fn wake_at(&mut self, time: Instant) {
+        self.state.wake_at = Some(self.state.wake_at.map_or(time, |other| other.min(time)));
+    }
+
+    /// Resets the stream if the client reads nothing for this long. By default an unfinished
+    /// response may wait forever, and a finished one for [`STALL_LIMIT`].
+    pub fn set_stall_limit(&mut self, limit: Duration) {
+        self.state.stall_limit = Some(limit);
+    }
+
+    /// Sends as much queued data as fits, then the trailers if they are due.
+    pub(super) fn send_queued(&mut self) {
+        if self.state.queued_bytes == 0 || self.room() == 0 {
+            return;
+        }
+        self.close_queue_tail();
+        while let Some(mut piece) = self.state.queue.pop_front() {
+            let sent = self.send_what_fits(&piece);
+            self.state.queued_bytes -= sent;
+            if sent < piece.len() {
+                piece.advance(sent);
+                return self.state.queue.push_front(piece);
+            }
+        }
+        if let ResponsePhase::Draining(trailers) = &mut self.state.phase {
+            let trailers = std::mem::take(trailers);
+            self.state.phase = ResponsePhase::Body;
+            self.finish(trailers);
+        }
+    }
+
+    /// Sends a prefix of `data` and returns its length. The caller queues the rest.
+    fn send_or_count(&mut self, data: &[u8]) -> usize {
+        debug_assert!(self.has_sent_headers(), "headers come before data");
+        let sent = match self.state.queued_bytes {
+            _ if self.is_finished() => data.len(),
+            0 => self.send_what_fits(data),
+            _ => 0,
+        };
+        self.state.queued_bytes += data.len() - sent;
+        sent
+    }
+
+    fn send_what_fits(&mut self, data: &[u8]) -> usize {
+        let len = data.len().min(self.room());
+        if len > 0 {
+            self.output.data(self.state.id, &data[..len]);
+            self.state.send_window -= len as i64;
+            self.state.stalls_at = None;
+            self.turn_bytes -= len;
+        }
+        len
+    }
+
+    fn room(&self) -> usize {
+        if self.output.is_full() {
+            return 0;
+        }
+        let window = self.state.send_window.min(self.output.window);
+        self.turn_bytes.min(window.max(0) as usize)
+    }
+
+    fn close_queue_tail(&mut self) {
+        if !self.state.queue_tail.is_empty() {
+            let tail = std::mem::take(&mut self.state.queue_tail);
+            self.state.queue.push_back(tail.freeze());
+        }
+    }
+}
+
+impl StreamState {
+    pub(super) fn receive(
+        &mut self,
+        data: &[u8],
+        padded_len: usize,
+        is_last: bool,
+    ) -> Result<(), ErrorCode> {
+        if self.is_request_complete {
+            return Err(ErrorCode::StreamClosed);
+        }
+        let window = self.receive_window.checked_sub(padded_len);
+        self.receive_window = window.ok_or(ErrorCode::FlowControl)?;
+        if let Some(missing) = &mut self.missing_bytes {
+            let rest = missing.checked_sub(data.len());
+            *missing = rest
+                .filter(|rest| *rest == 0 || !is_last)
+                .ok_or(ErrorCode::Protocol)?;
+        }
+        if !data.is_empty() && self.wanted_bytes > self.received.len() {
+            self.stalls_at = None;
+        }
+        self.received.extend_from_slice(data);
+        self.is_request_complete = is_last;
+        Ok(())
+    }
+
+    /// Lets the client fill `received` up to `window_bytes`. To save frames, the window is
+    /// refilled when half of it is used, or when the wanted message would not fit.
+    pub(super) fn refill_window(&mut self, window_bytes: usize, output: &mut Output) {
+        let allowed = self.received.len() + self.receive_window;
+        let increment = window_bytes
+            .min(MAX_WINDOW as usize)
+            .saturating_sub(allowed);
+        let is_due = increment > self.receive_window || self.wanted_bytes > allowed;
+        if is_due && increment > 0 && !self.is_request_complete {
+            self.receive_window += increment;
+            output.window_update(self.id, increment);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Wakers of calls. However many calls are woken, their connection's task is woken once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Wake, Waker};
+
+use parking_lot::Mutex;
+
+/// The streams whose calls were woken.
+#[derive(Clone, Default)]
+pub(super) struct WakeList(Arc<Mutex<Woken>>);
+
+#[derive(Default)]
+struct Woken {
+    ids: Vec<u32>,
+    /// Set while the connection's task sleeps.
+    task: Option<Waker>,
+}
+
+impl WakeList {
+    /// The waker of a new call, which counts as scheduled until its first poll.
+    pub(super) fn waker(&self, id: u32) -> Arc<CallWaker> {
+        Arc::new(CallWaker {
+            id,
+            is_scheduled: AtomicBool::new(true),
+            list: self.clone(),
+        })
+    }
+
+    pub(super) fn move_to(&self, ready: &mut VecDeque<u32>) {
+        let mut woken = self.0.lock();
+        woken.task = None;
+        ready.extend(woken.ids.drain(..));
+    }
+
+    /// Whether no call was woken. The next one then wakes `task`.
+    pub(super) fn may_sleep(&self, task: &Waker) -> bool {
+        let mut woken = self.0.lock();
+        woken.task = woken.ids.is_empty().then(|| task.clone());
+        woken.ids.is_empty()
+    }
+}
+
+pub(super) struct CallWaker {
+    id: u32,
+    /// Keeps a call from being listed twice.
+    is_scheduled: AtomicBool,
+    list: WakeList,
+}
+
+impl CallWaker {
+    /// Marks the call as scheduled. Returns whether the caller must list it.
+    pub(super) fn schedule(&self) -> bool {
+        !self.is_scheduled.swap(true, Ordering::AcqRel)
+    }
+
+    pub(super) fn unschedule(&self) {
+        // A swap, so that the poll sees the writes of every wake that found the mark set.
+        self.is_scheduled.swap(false, Ordering::AcqRel);
+    }
+}
+
+impl Wake for CallWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.schedule() {
+            return;
+        }
+        let mut woken = self.list.0.lock();
+        woken.ids.push(self.id);
+        if let Some(task) = woken.task.take() {
+            drop(woken);
+            task.wake();
+        }
+    }
+}

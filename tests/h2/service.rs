@@ -1,0 +1,121 @@
+//! The service under test. The path selects what a call does:
+//!
+//! | path | response |
+//! |---|---|
+//! | `/whole/N` | N bytes, given to the stream at once |
+//! | `/long/N` | N bytes, given while the stream is writable |
+//! | `/message/N` | empty, once N bytes have arrived |
+//! | `/sleep/N` | empty, after N seconds |
+//! | `/deadline/N` | none; the deadline is in N seconds |
+//! | `/ignore` | none, and it reads nothing |
+//! | `/fields` | the request's header fields |
+//! | any other | `hello` and the request's body, once that is complete |
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use stele::h2::{End, Head, Service, Stream};
+use tokio::time::Instant;
+
+#[derive(Clone, Default)]
+pub(crate) struct TestService(pub(crate) Arc<Mutex<Seen>>);
+
+#[derive(Default)]
+pub(crate) struct Seen {
+    pub(crate) opened: usize,
+    pub(crate) polls: usize,
+    pub(crate) ends: Vec<End>,
+    /// Of the calls to `/ignore`.
+    pub(crate) wakers: Vec<Waker>,
+}
+
+pub(crate) enum TestCall {
+    Whole(usize),
+    Long { sent: usize, len: usize },
+    Message(usize),
+    Sleep(Instant),
+    Ignore,
+    Echo(Vec<u8>),
+}
+
+/// Bytes whose order can be checked.
+pub(crate) fn pattern(offsets: std::ops::Range<usize>) -> Vec<u8> {
+    let period: Vec<u8> = (offsets.start..offsets.start + 251)
+        .map(|at| (at % 251) as u8)
+        .collect();
+    let mut bytes = period.repeat(offsets.len() / 251 + 1);
+    bytes.truncate(offsets.len());
+    bytes
+}
+
+impl Service for TestService {
+    type Call = TestCall;
+
+    fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> TestCall {
+        self.0.lock().opened += 1;
+        let path = String::from_utf8_lossy(head.path());
+        let mut parts = path.split('/').skip(1);
+        let name = parts.next().unwrap_or_default();
+        let len = parts
+            .next()
+            .and_then(|n| n.parse().ok())
+            .unwrap_or(0)
+            .min(1 << 26);
+        let time = stream.now() + Duration::from_secs(len as u64);
+        match name {
+            "whole" => return TestCall::Whole(len),
+            "long" => return TestCall::Long { sent: 0, len },
+            "message" => return TestCall::Message(len),
+            "sleep" => return TestCall::Sleep(time),
+            "deadline" => stream.set_deadline(time),
+            "fields" => stream.send_headers_only(200, head.fields()),
+            "ignore" => {}
+            _ => return TestCall::Echo(b"hello".to_vec()),
+        }
+        TestCall::Ignore
+    }
+
+    fn poll(&mut self, call: &mut TestCall, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        const FIELDS: [(&str, &str); 1] = [("content-type", "test")];
+        self.0.lock().polls += 1;
+        let rest = match call {
+            TestCall::Whole(len) => pattern(0..*len),
+            TestCall::Long { sent, len } => {
+                stream.send_headers(200, FIELDS);
+                while *sent < *len {
+                    if !stream.is_writable() {
+                        return;
+                    }
+                    let piece = pattern(*sent..(*sent + 5000).min(*len));
+                    *sent += piece.len();
+                    stream.send(&piece);
+                }
+                Vec::new()
+            }
+            TestCall::Message(len) if stream.received().len() < *len => return stream.want(*len),
+            TestCall::Sleep(time) if stream.now() < *time => return stream.wake_at(*time),
+            TestCall::Message(_) | TestCall::Sleep(_) => Vec::new(),
+            TestCall::Ignore => return self.0.lock().wakers.push(cx.waker().clone()),
+            TestCall::Echo(body) => {
+                body.extend_from_slice(&stream.take(stream.received().len()));
+                if !stream.is_request_complete() {
+                    return;
+                }
+                std::mem::take(body)
+            }
+        };
+        stream.send_headers(200, FIELDS);
+        // Both ways of sending, to check that the queue keeps their order.
+        let third = rest.len() / 3;
+        stream.send(&rest[..third]);
+        stream.send_bytes(rest[third..2 * third].to_vec().into());
+        stream.send(&rest[2 * third..]);
+        stream.finish([("result", "ok")]);
+    }
+
+    fn close(&mut self, _: TestCall, end: End) {
+        self.0.lock().ends.push(end);
+    }
+}

@@ -1,0 +1,162 @@
+//! The connection's task on real streams: with hyper as the client, and under `h2spec`.
+
+use std::future::pending;
+use std::task::Context;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use stele::h2::{self, ConnectionError, End, Exchange, Head, Limits, Service, Stream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+use tokio::task::JoinSet;
+
+use crate::client::WIDE;
+use crate::frames::{self, END_STREAM};
+use crate::service::{TestService, pattern};
+
+/// Returns the request's body: `/stream` as it arrives, others after another task has read it.
+struct TowerEcho;
+
+impl Service for TowerEcho {
+    type Call = Exchange;
+
+    fn open(&mut self, head: &Head, _: &mut Stream<'_>) -> Exchange {
+        Exchange::start(head.to_request().unwrap(), |request| async {
+            Ok(http::Response::new(if request.uri().path() == "/stream" {
+                http_body_util::Either::Left(request.into_body())
+            } else {
+                let body = tokio::spawn(request.into_body().collect()).await;
+                http_body_util::Either::Right(body.unwrap().unwrap())
+            }))
+        })
+    }
+
+    fn poll(&mut self, call: &mut Exchange, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        call.poll(stream, cx);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tower_service_echoes_to_hyper_and_the_connection_drains() {
+    let (near, far) = duplex(10_000);
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    let stopped = async { stopped.await.unwrap() };
+    let server = tokio::spawn(h2::serve(far, &[], TowerEcho, Limits::default(), stopped));
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+    let (mut client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let mut calls = JoinSet::new();
+    for number in 0..100 {
+        let body = Bytes::from(pattern(0..number * 10_000));
+        let request = http::Request::post(["http://a/stream", "http://a/"][number % 2]);
+        let response = client.send_request(request.body(Full::new(body.clone())).unwrap());
+        calls.spawn(async move {
+            let echo = response.await.unwrap().collect().await.unwrap();
+            assert!(echo.to_bytes() == body);
+        });
+    }
+    calls.join_all().await;
+    stop.send(()).unwrap();
+    server.await.unwrap().unwrap();
+}
+
+fn request(path: &str) -> Vec<u8> {
+    [
+        frames::greeting(WIDE),
+        frames::headers(1, END_STREAM, &frames::post(path, &[])),
+    ]
+    .concat()
+}
+
+#[tokio::test]
+async fn a_half_closed_client_gets_the_ready_responses_and_loses_its_other_calls() {
+    for (path, end) in [("/", End::Finished), ("/ignore", End::Disconnected)] {
+        let ((mut near, far), service) = (duplex(10_000), TestService::default());
+        near.write_all(&request(path)).await.unwrap();
+        near.shutdown().await.unwrap();
+        h2::serve(far, &[], service.clone(), Limits::default(), pending())
+            .await
+            .unwrap();
+        let mut received = Vec::new();
+        near.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received.ends_with(b"ok"), end == End::Finished);
+        assert_eq!(service.0.lock().ends, [end]);
+    }
+}
+
+#[tokio::test]
+async fn a_silent_client_is_disconnected() {
+    let short = Duration::from_millis(10);
+    let limits = Limits {
+        ping_interval: Some(short),
+        ping_timeout: short,
+        ..Limits::default()
+    };
+    let (_near, far) = duplex(10_000);
+    let result = h2::serve(
+        far,
+        &request("/ignore"),
+        TestService::default(),
+        limits,
+        pending(),
+    )
+    .await;
+    assert!(matches!(result, Err(ConnectionError::PingTimeout)));
+}
+
+#[tokio::test]
+async fn a_drain_has_a_time_limit() {
+    let limits = Limits {
+        drain_limit: Duration::from_millis(10),
+        ..Limits::default()
+    };
+    let (_near, far) = duplex(10);
+    let result = h2::serve(
+        far,
+        &request("/ignore"),
+        TestService::default(),
+        limits,
+        async {},
+    )
+    .await;
+    assert!(matches!(result, Err(ConnectionError::DrainTimeout)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs h2spec in STELE_H2SPEC: make h2spec"]
+async fn h2spec_passes() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    // Without a limit, h2spec skips its test of the limit.
+    let limits = Limits {
+        max_concurrent_streams: 100,
+        ..Limits::default()
+    };
+    tokio::spawn(async move {
+        loop {
+            let (socket, _) = listener.accept().await.unwrap();
+            tokio::spawn(h2::serve(
+                socket,
+                &[],
+                TestService::default(),
+                limits,
+                pending(),
+            ));
+        }
+    });
+    let mut h2spec = std::process::Command::new(std::env::var("STELE_H2SPEC").unwrap());
+    let report = h2spec.args([
+        "--strict",
+        "--timeout",
+        "10",
+        "--host",
+        "127.0.0.1",
+        "--port",
+        &port,
+    ]);
+    let report = String::from_utf8(report.output().unwrap().stdout).unwrap();
+    let summary = report.trim().lines().last().unwrap_or_default();
+    assert!(summary.ends_with("passed, 0 skipped, 0 failed"), "{report}");
+    println!("h2spec: {summary}");
+}
