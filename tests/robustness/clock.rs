@@ -1,9 +1,8 @@
 //! A member's wall clock, which a test can set while the member runs.
 //!
-//! `clock.c` is compiled with the C compiler that building needs anyway and
-//! loaded before the member; a file beside its data holds the seconds that its
-//! clock is ahead of the machine's. That the member really sees a jump is read
-//! from its log: members ping each other, and warn of clocks that differ.
+//! `clock.c` is compiled with the system's C compiler and loaded with `LD_PRELOAD`. It reads the
+//! clock's offset from a file next to the member's data. The timestamps in the member's log prove
+//! that it saw a jump: members ping each other and log a warning if their clocks differ.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -13,13 +12,13 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The library to load before a member.
+/// Compiles the preload library and returns its path.
 fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/robustness/clock.c");
         let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clock.so");
-        // Another run may use it at this moment.
+        // Build under a temporary name, because another run may be using the library.
         let unfinished = library.with_extension(std::process::id().to_string());
         let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
         let result = Command::new(&compiler)
@@ -39,7 +38,7 @@ fn library() -> &'static Path {
     })
 }
 
-/// The clock of one member, over all its starts.
+/// One member's clock, which persists across restarts.
 pub struct WallClock {
     offset: File,
     path: PathBuf,
@@ -47,7 +46,7 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    /// Of a member that is not running yet and has this log.
+    /// Creates the clock before the member starts. `log` is the member's log file.
     pub fn create(log: PathBuf) -> io::Result<WallClock> {
         let path = log.with_file_name("clock");
         let offset = OpenOptions::new()
@@ -60,7 +59,7 @@ impl WallClock {
         Ok(clock)
     }
 
-    /// What a member is to be started with.
+    /// The environment variables that activate the clock.
     pub fn environment(&self) -> [(String, String); 2] {
         let text = |path: &Path| path.to_str().expect("a path of our own making").to_owned();
         [
@@ -69,18 +68,18 @@ impl WallClock {
         ]
     }
 
-    /// So many seconds ahead of the machine's. In place: the file is mapped.
+    /// Sets the offset from the machine's clock. Writes in place, because the file is mapped.
     pub fn set(&self, seconds: i64) -> io::Result<()> {
         self.offset.write_all_at(&seconds.to_ne_bytes(), 0)
     }
 
-    /// Where the member's log ends.
+    /// The current length of the member's log.
     pub fn log_end(&self) -> io::Result<u64> {
         Ok(std::fs::metadata(&self.log)?.len())
     }
 
-    /// Whether the member has written a line after that place whose time is
-    /// the one it should see, give or take `tolerance_seconds`.
+    /// Whether a log line after the byte offset `place` has a timestamp that is shifted by
+    /// `seconds`, within `tolerance_seconds`.
     pub fn is_seen(&self, place: u64, seconds: i64, tolerance_seconds: u64) -> io::Result<bool> {
         let mut log = File::open(&self.log)?;
         log.seek(SeekFrom::Start(place))?;
@@ -97,7 +96,7 @@ impl WallClock {
     }
 }
 
-/// When a line of a log was written, in seconds since 1970.
+/// The timestamp of a log line, as Unix time in seconds.
 fn time_of(line: &str) -> Option<u64> {
     let (_, time) = line.split_once(r#""ts":""#)?;
     let number = |from: usize, to: usize| time.get(from..to)?.parse::<u64>().ok();

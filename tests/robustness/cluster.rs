@@ -1,9 +1,8 @@
-//! Members as child processes, with a proxy before each peer port.
+//! Runs members as child processes, with a proxy in front of each peer port.
 //!
-//! A member is named by its number, from 0; number, ports and proxy stay the
-//! same over restarts and replacements, so that clients need no news. Whoever
-//! breaks something here (kills, pauses, removes) says so through this file,
-//! which keeps in mind what is in which state. Dropping it kills all children.
+//! Members are numbered from 0. A member keeps its number, ports and proxy across restarts and
+//! replacements, so clients need no updates. All kills, pauses and removals go through this file,
+//! which tracks each member's state. Dropping the cluster kills all its processes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,12 +20,12 @@ use crate::support::client::Clients;
 use crate::support::ports::free_port;
 use crate::support::process::{Membership, Program, Server, Settings};
 
-/// How long anything may take that must happen in the end.
+/// Timeout for anything that must happen eventually.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a member may take to answer for itself before it is passed over.
+/// A member is skipped if its status takes longer than this.
 const ANSWER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -36,7 +35,7 @@ pub struct Layout {
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub arguments: Vec<String>,
-    /// Entries between two snapshots, and entries that stay for slow members.
+    /// `--snapshot-count` and `--snapshot-catchup-entries`.
     pub snapshot: Option<(u64, u64)>,
     /// Members have wall clocks of their own, which can be set.
     pub has_clocks: bool,
@@ -107,12 +106,12 @@ impl Cluster {
         (0..self.members.len()).collect()
     }
 
-    /// The numbers of those that are in the cluster.
+    /// The members that belong to the cluster.
     pub fn present(&self) -> Vec<usize> {
         self.numbers(|state| state != State::Out)
     }
 
-    /// The numbers of those that are in the cluster and can answer.
+    /// The members that are running and not paused.
     pub fn running(&self) -> Vec<usize> {
         self.numbers(|state| state == State::Running)
     }
@@ -130,7 +129,7 @@ impl Cluster {
         self.members[number].server.clients()
     }
 
-    /// What the member is told of its cluster at its first start.
+    /// Sets the bootstrap flags for a member's first start.
     fn introduce(&mut self, number: usize, is_new_cluster: bool) {
         let name = |number: usize| format!("member{number}");
         let initial_cluster: Vec<String> = self
@@ -166,7 +165,7 @@ impl Cluster {
         self.wait_until_ready(number).await;
     }
 
-    /// Kills all and starts them again with nothing.
+    /// Kills all members and restarts them with empty data directories.
     pub async fn begin_anew(&mut self) {
         for number in self.present() {
             self.kill(number);
@@ -176,7 +175,7 @@ impl Cluster {
         self.spawn_all().await;
     }
 
-    /// Starts all and waits until each serves.
+    /// Starts all members and waits until each serves.
     pub async fn spawn_all(&mut self) {
         for number in self.present() {
             self.spawn(number);
@@ -186,7 +185,6 @@ impl Cluster {
         }
     }
 
-    /// Where a member has its data.
     pub fn data_dir(&self, number: usize) -> PathBuf {
         self.members[number].server.data_dir()
     }
@@ -195,13 +193,13 @@ impl Cluster {
         Some(self.status(number).await?.raft_term)
     }
 
-    /// Other flags for the next start of a member.
+    /// Adds a flag for the member's next start.
     pub fn add_argument(&mut self, number: usize, argument: &str) {
         let settings = self.members[number].server.settings_mut();
         settings.arguments.push(argument.to_owned());
     }
 
-    /// Waits until a member ends by itself; `None`: it does not.
+    /// Waits for a member to exit by itself. Returns `None` on a timeout.
     pub async fn wait_for_exit(&mut self, number: usize) -> Option<ExitStatus> {
         let status = self.members[number].server.wait_for_exit().await?;
         self.members[number].state = State::Down;
@@ -232,7 +230,7 @@ impl Cluster {
         self.members[number].state = State::Running;
     }
 
-    /// Between one member and all others, in one direction or both.
+    /// Sets the links between one member and all others.
     pub fn set_links(&self, number: usize, outgoing: Mode, incoming: Mode) {
         for other in self.all() {
             if other != number {
@@ -250,7 +248,7 @@ impl Cluster {
         self.network.heal();
     }
 
-    /// Other variables for the next start of a member.
+    /// Sets the environment for the member's next start.
     pub fn set_environment(&mut self, number: usize, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let member = &mut self.members[number];
@@ -259,14 +257,14 @@ impl Cluster {
             variables.iter().map(owned).chain(clock).collect();
     }
 
-    /// Sets a member's wall clock to so many seconds ahead of the machine's.
+    /// Sets the offset of a member's wall clock.
     pub fn set_clock(&self, number: usize, seconds: i64) {
         self.clock(number)
             .set(seconds)
             .expect("the file beside the data can be written");
     }
 
-    /// The same, and waits until the member has seen it.
+    /// Like `set_clock`, but waits until the member has seen the new time.
     pub async fn jump_clock(&self, number: usize, seconds: i64) {
         const TOLERANCE_SECONDS: u64 = 5;
         let clock = self.clock(number);
@@ -292,8 +290,7 @@ impl Cluster {
         clock.expect("the layout has clocks")
     }
 
-    /// Grants a lease through a member and waits until it is gone: not before
-    /// its time, and in the end.
+    /// Grants a short lease through a member and checks that it expires, but not early.
     pub async fn outlive_lease(&self, number: usize) {
         let started = Instant::now();
         let (granted, lease) = loop {
@@ -331,7 +328,7 @@ impl Cluster {
         );
     }
 
-    /// Fails the test when a process has ended that nobody has stopped.
+    /// Panics if a member has exited unexpectedly.
     pub fn assert_running(&mut self) {
         for number in self.running() {
             let status = self.members[number].server.exit_status();
@@ -350,7 +347,7 @@ impl Cluster {
         Some(answer.ok()?.ok()?.into_inner())
     }
 
-    /// The member that a majority takes for the leader, itself included.
+    /// Waits for a leader that a majority agrees on, including the leader itself.
     pub async fn leader(&self) -> usize {
         let started = Instant::now();
         while started.elapsed() < PATIENCE {
@@ -377,13 +374,13 @@ impl Cluster {
         panic!("there is no leader\n{}", self.logs());
     }
 
-    /// Some member that runs and is not `number`.
+    /// Any running member other than `number`.
     fn other_than(&self, number: usize) -> usize {
         let other = self.running().into_iter().find(|other| *other != number);
         other.expect("somebody else is there")
     }
 
-    /// The member list as one member knows it for certain.
+    /// A linearizable member list, read through the given member.
     pub async fn list(&self, number: usize) -> Vec<Listed> {
         let started = Instant::now();
         loop {
@@ -423,14 +420,14 @@ impl Cluster {
                 Err(status) => self.wait_a_moment(started, "member remove", &status).await,
             }
         }
-        // It may end by itself or not, as it has heard of it or not.
+        // The process exits by itself only if it has learned of its removal.
         self.kill(number);
         let member = &mut self.members[number];
         member.server.wipe().expect("the data can be removed");
         member.state = State::Out;
     }
 
-    /// Adds a member that is out, starts it with nothing, and waits until it serves.
+    /// Adds a removed member again, starts it empty, and waits until it serves.
     pub async fn add(&mut self, number: usize) {
         let started = Instant::now();
         loop {
@@ -453,7 +450,7 @@ impl Cluster {
         self.restart(number).await;
     }
 
-    /// Before an attempt is made again that may fail while the cluster recovers.
+    /// Pauses before a retry while the cluster recovers. Panics once `PATIENCE` has passed.
     async fn wait_a_moment(&self, started: Instant, what: &str, status: &tonic::Status) {
         assert!(
             started.elapsed() < PATIENCE,
@@ -467,7 +464,7 @@ impl Cluster {
         Duration::from_millis(self.layout.election_ms)
     }
 
-    /// The ends of all members' logs.
+    /// The last lines of each member's log.
     pub fn logs(&self) -> String {
         let log = |number: usize| {
             let log = self.members[number].server.log_tail();

@@ -1,8 +1,7 @@
-//! What is done to a cluster while clients use it, one thing at a time.
+//! The faults that are injected into a cluster under load, one at a time.
 //!
-//! Each fault ends with the cluster whole again: processes run, links pass,
-//! every member serves. The clock of the machine is never changed: a member
-//! whose clock jumps ([`Fault::JumpClock`]) has one of its own ([`crate::clock`]).
+//! Each fault ends with a repair, after which every member serves again. [`Fault::JumpClock`]
+//! changes only one member's clock ([`crate::clock`]), never the machine's.
 
 use std::time::Duration;
 
@@ -23,40 +22,38 @@ pub enum Fault {
     TerminateLeader,
     PauseLeader,
     PauseFollower,
-    /// Packets between it and the others are lost in both directions.
+    /// The member's packets are lost in both directions.
     LoseLeader,
     LoseFollower,
-    /// Its connections to the others break.
+    /// The member's peer connections are closed.
     CutLeader,
     CutFollower,
-    /// Nobody hears it.
+    /// The member's outgoing packets are lost.
     MuteLeader,
     MuteFollower,
-    /// It hears nobody.
+    /// The member's incoming packets are lost.
     DeafLeader,
     DeafFollower,
     /// Links fail and come back at random.
     Flap,
     Delay,
     MoveLeader,
-    /// Removed, wiped, added and started anew.
+    /// The member is removed, wiped, added and started again.
     ReplaceLeader,
     ReplaceFollower,
-    /// Down to one member and back.
+    /// The cluster shrinks to one member and grows back.
     ShrinkAndGrow,
-    /// One member whose log is slow to write; needs a failpoint.
+    /// One member's log writes are slow. Needs a failpoint.
     SlowDisk,
-    /// A leader whose log stands still for several election timeouts; needs a
-    /// failpoint.
+    /// The leader's log stalls for several election timeouts. Needs a failpoint.
     StallDisk,
-    /// The wall clock of one member jumps by minutes or hours, forwards or
-    /// backwards, then elsewhere, then back; the monotonic one goes on. Leases
-    /// that are granted meanwhile must end, and not before their time.
+    /// One member's wall clock jumps twice by minutes or hours, in either direction, and is then
+    /// reset. Its monotonic clock is unaffected. Leases must still expire, and not early.
     JumpClock,
 }
 
 impl Fault {
-    /// All that can be done to so many members of that program.
+    /// The faults that apply to this program and cluster size.
     pub fn possible(program: Program, members: usize) -> Vec<Fault> {
         use Fault::*;
         let mut faults = vec![KillAll, TerminateLeader, PauseLeader];
@@ -87,15 +84,14 @@ impl Fault {
                 faults.push(StallDisk);
             }
         }
-        // Go asks the kernel itself; a member alone has nobody to compare with.
+        // Go bypasses the preload library, and a single member logs no clock difference.
         if program == Program::Stele && members > 1 && cfg!(target_os = "linux") {
             faults.push(JumpClock);
         }
         faults
     }
 
-    /// Whether the leader is gone all of a sudden, so that the time until
-    /// writes are served again is worth measuring.
+    /// Whether the fault suddenly takes the leader away. The write outage is measured for these.
     pub fn is_loss_of_leader(self) -> bool {
         use Fault::*;
         matches!(
@@ -104,9 +100,8 @@ impl Fault {
         )
     }
 
-    /// Whether it takes more than a few seconds: members are added only to a
-    /// cluster that has been healthy for a while, and compare their clocks
-    /// every few seconds.
+    /// Whether the fault takes more than a few seconds. Adding a member must wait for a healthy
+    /// cluster, and clocks are compared only every few seconds.
     pub fn is_slow(self) -> bool {
         use Fault::*;
         matches!(
@@ -120,7 +115,7 @@ impl Fault {
     }
 }
 
-/// Whom a fault will hit.
+/// Chooses the member that a fault will hit.
 pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usize {
     let leader = cluster.leader().await;
     let mut others = cluster.present();
@@ -128,14 +123,14 @@ pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usi
     if fault.is_of_leader() {
         leader
     } else if fault == Fault::JumpClock && random.random_bool(0.5) {
-        // Leases are the leader's.
+        // Only the leader's clock decides when leases expire.
         leader
     } else {
         others.choose(random).copied().unwrap_or(leader)
     }
 }
 
-/// Carries a fault out and repairs it.
+/// Injects a fault and then repairs it.
 pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: &mut StdRng) {
     let timeout = cluster.election_timeout();
     let time = timeout.mul_f64(random.random_range(2.0..6.0));
@@ -228,7 +223,7 @@ async fn flap(cluster: &Cluster, random: &mut StdRng) {
     cluster.heal_links();
 }
 
-/// Asks the leader to hand over. Refusals are its right: a follower may lag.
+/// Requests a leader transfer. A refusal is acceptable, because the follower may be lagging.
 async fn move_leader(cluster: &Cluster, to: usize) {
     let leader = cluster.leader().await;
     let listed = cluster.list(leader).await;
@@ -260,7 +255,7 @@ async fn shrink_and_grow(cluster: &mut Cluster, random: &mut StdRng, time: Durat
     }
 }
 
-/// The disk of a new leader stands still after a while, now and then.
+/// Makes the victim the leader, with a failpoint that stalls 1% of its log writes.
 async fn stall_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
     let stall = 4 * cluster.election_timeout();
     let point = format!("raft_before_save=1%sleep({})", stall.as_millis());
@@ -292,7 +287,7 @@ async fn jump_clock(cluster: &Cluster, victim: usize, random: &mut StdRng, time:
         let ahead = random.random_range(SECONDS);
         let ahead = if random.random() { ahead } else { -ahead };
         println!("    {ahead} s ahead");
-        // One lease is granted as the clock jumps, the next when it is seen.
+        // Grant one lease during the jump, and another after the member has seen it.
         tokio::join!(
             cluster.outlive_lease(victim),
             cluster.jump_clock(victim, ahead)

@@ -1,9 +1,8 @@
-//! Clients that write and read at random members while these fail.
+//! Clients that write and read through random members while faults are injected.
 //!
-//! Each request is recorded with its times, and what is known of its end. A
-//! client waits a limited time only: what has not been answered by then may
-//! still happen. One client, the *probe*, sends puts at a fixed pace without
-//! waiting for earlier ones, which shows when writes are served again.
+//! Each request is recorded with its start time, end time and outcome. A request that times out may
+//! still take effect later. One client, the *probe*, sends puts at a fixed rate without waiting for
+//! responses, which shows when writes work again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -24,14 +23,13 @@ use crate::support::settings::random;
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Shared keys; few, so that clients meet.
+/// There are few shared keys, so that clients conflict.
 const KEYS: usize = 12;
 
-/// Of leases that are kept alive or forgotten. Above etcd's least for the
-/// election timeouts used here.
+/// The TTL of all leases. It exceeds etcd's minimum for the election timeouts used here.
 pub const TTL_SECONDS: i64 = 3;
 
-/// How the load is made up.
+/// The parameters of the load.
 #[derive(Clone, Copy, Debug)]
 pub struct Orders {
     pub seed: u64,
@@ -43,13 +41,13 @@ pub struct Orders {
     /// The share of requests that concern leases.
     pub leases: f64,
     pub compacts: bool,
-    /// How long values are at most, about.
+    /// The approximate maximum size of a value.
     pub value_bytes: usize,
-    /// Sends linearizable reads as serializable ones, to test the test.
+    /// Sends linearizable reads as serializable ones, to test that the checker notices.
     pub is_sabotaged: bool,
 }
 
-/// What all clients of a trial share.
+/// State shared by all clients of a trial.
 #[derive(Clone)]
 pub struct Shared {
     pub urls: Arc<[String]>,
@@ -77,7 +75,7 @@ impl Load {
         Load { tasks, shared }
     }
 
-    /// Waits for what is under way and returns everything that was asked.
+    /// Stops the clients, waits for requests in flight, and returns all operations.
     pub async fn finish(mut self) -> Vec<Operation> {
         self.shared.is_over.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
@@ -95,7 +93,7 @@ struct Client {
     members: Vec<Clients>,
     random: StdRng,
     written: u64,
-    /// The lease that it has, as far as it knows.
+    /// The client's current lease, which may have expired.
     lease: Option<i64>,
     granted: i64,
     operations: Vec<Operation>,
@@ -137,7 +135,7 @@ impl Client {
         self.operations
     }
 
-    /// Sends the request to some member and records it.
+    /// Sends the request to a random member and records it.
     async fn call(&mut self, request: Request) -> &Outcome {
         let member = self.random.random_range(0..self.members.len());
         let clients = self.members[member].clone();
@@ -165,7 +163,7 @@ impl Client {
         format!("k/{:02}", self.random.random_range(0..KEYS)).into()
     }
 
-    /// No value is written twice, so that each tells which request it is from.
+    /// Returns a unique value, which identifies its request.
     fn value(&mut self) -> Bytes {
         self.written += 1;
         let length = self.random.random_range(0..self.orders.value_bytes);
@@ -214,7 +212,7 @@ impl Client {
         self.call(Request::Write(intent)).await;
     }
 
-    /// Puts of several keys, at times with a delete among them.
+    /// Puts of several keys, sometimes with a delete among them.
     fn txn(&mut self) -> Intent {
         let first = self.random.random_range(0..KEYS);
         let count = self.random.random_range(2..5);
@@ -232,7 +230,7 @@ impl Client {
         Intent::Write(changes.collect())
     }
 
-    /// Reads a key and replaces it, if nobody else has meanwhile.
+    /// Reads a key and updates it with a compare-and-swap.
     async fn increment(&mut self) {
         let key = Bytes::from(format!("n/{}", self.random.random_range(0..3)));
         let read = Read {
@@ -250,7 +248,7 @@ impl Client {
         self.call(Request::Write(intent)).await;
     }
 
-    /// Takes a lease, or puts with it, renews it, revokes it or forgets it.
+    /// Grants a lease if the client has none. Otherwise uses, renews, revokes or abandons it.
     async fn use_lease(&mut self) {
         let Some(lease) = self.lease else {
             return self.take_lease().await;
@@ -260,7 +258,7 @@ impl Client {
             8..17 => self.renew(lease).await,
             17..19 => {
                 self.call(Request::Write(Intent::Revoke { lease })).await;
-                // A late renewal must not find it.
+                // A renewal after the revoke must fail.
                 self.call(Request::KeepAlive { lease }).await;
                 self.lease = None;
             }
@@ -307,7 +305,7 @@ fn outcome(answer: Result<Answer, tokio::time::error::Elapsed>) -> Outcome {
     }
 }
 
-/// Puts at a fixed pace, each to the next member, whatever became of the others.
+/// Sends puts at a fixed rate to each member in turn, without waiting for responses.
 async fn probe(mut client: Client) -> Vec<Operation> {
     const PERIOD: Duration = Duration::from_millis(25);
     let mut ticks = tokio::time::interval(PERIOD);
@@ -349,7 +347,7 @@ async fn probe(mut client: Client) -> Vec<Operation> {
     operations
 }
 
-/// Holds a lease with a key and renews it well in time, at any member.
+/// Keeps a lease with a key alive, through random members.
 async fn keep_lease(mut client: Client) -> Vec<Operation> {
     const PERIOD: Duration = Duration::from_millis(300);
     while !client.shared.is_over.load(Ordering::Relaxed) {
@@ -365,14 +363,14 @@ async fn keep_lease(mut client: Client) -> Vec<Operation> {
     client.operations
 }
 
-/// Compacts now and then, up to what has been collected at most.
+/// Compacts at random intervals, but never past the collector's revision.
 async fn compact(mut client: Client) -> Vec<Operation> {
     while !client.shared.is_over.load(Ordering::Relaxed) {
         let pause = client.random.random_range(50..500);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let newest = client.shared.collected.load(Ordering::Relaxed);
         if newest > 2 {
-            // Now and then everything: the newest revision may be a deletion.
+            // Sometimes compact at the newest revision, which may be a deletion.
             let is_all = client.random.random_bool(0.3);
             let oldest = if is_all {
                 newest

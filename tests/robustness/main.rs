@@ -1,10 +1,9 @@
-//! Clusters of real processes under faults: linearizable, and watches whole.
+//! Checks linearizability, watches and leases on clusters of real processes under faults.
 //!
-//! A *trial* starts a cluster with etcd's own flags, a proxy before each peer
-//! port ([`proxy`]), clients ([`load`]) and watchers ([`watcher`]) on all
-//! members; faults follow one another ([`fault`]); then every answer and every
-//! event is compared with one order of all revisions ([`check`]).
-//! [`scenarios`] are etcd's known faults, by their issue numbers.
+//! A *trial* starts a cluster with etcd's flags and a [`proxy`] in front of each peer port. Clients
+//! ([`load`]) and watchers ([`watcher`]) use all members while faults are injected ([`fault`]).
+//! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
+//! reproduces known bugs of etcd, by issue number.
 //!
 //! Trials take minutes, so `cargo test` ignores them and runs only the tests of the
 //! checks. `make robustness` runs them.
@@ -22,10 +21,10 @@
 //! | STELE_ROBUSTNESS_PAUSE_MS | a client's mean pause between two requests | 15 |
 //! | STELE_ROBUSTNESS_ELECTION_MS | the election timeout; a heartbeat is a tenth | 500 |
 //!
-//! Nothing is asserted about time. For how long no write was served after the
-//! leader was lost is printed, in election timeouts.
+//! No timing is asserted. The write outage after each loss of the leader is printed, in election
+//! timeouts.
 
-// `pub` marks what a file offers to the others; there is no public interface.
+// `pub` only shares items between the files of this test.
 #![allow(unreachable_pub)]
 
 mod check;
@@ -57,11 +56,10 @@ use self::support::process::Program;
 use self::support::settings::{random, seed, setting};
 use self::trial::{Plan, Recovery, Trial};
 
-/// After so many faults a new cluster is begun, so that a check stays short
-/// and a failure says which few faults came before.
+/// A new cluster starts after this many faults. That keeps checks fast and failures easy to trace.
 const ROUNDS_PER_CLUSTER: u64 = 8;
 
-/// Trials share two cores: one at a time.
+/// Trials run one at a time, so that two cores are enough.
 static TURN: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,8 +78,7 @@ async fn random_faults() {
     print_recoveries(&recoveries);
 }
 
-/// What is promised of a cluster that loses its leader again and again: nothing
-/// acknowledged is lost, no read is stale. How long it takes is printed.
+/// Repeated losses of the leader must cause no lost write and no stale read. Prints the outages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn losses_of_the_leader() {
@@ -117,13 +114,13 @@ async fn losses_of_the_leader() {
     }
 }
 
-/// The whole trial itself: reads without a round of ReadIndex are found out.
+/// Tests the harness end to end: it must detect reads that skip ReadIndex.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn stale_reads_are_found() {
     let _turn = TURN.lock().await;
     let mut plan = plan(seed("STELE_ROBUSTNESS_SEED"));
-    // In a smaller cluster no member is left behind.
+    // A smaller cluster cannot make progress without the partitioned member.
     plan.layout.members = plan.layout.members.max(3);
     plan.orders.reads = 0.6;
     plan.orders.is_sabotaged = true;
@@ -133,19 +130,19 @@ async fn stale_reads_are_found() {
     assert!(reason.contains("had been seen before"), "{reason}");
 }
 
-/// Whether the random faults are to take less than a minute.
+/// Whether the random faults should finish within a minute.
 fn is_short() -> bool {
     setting("STELE_ROBUSTNESS", String::new()) == "short"
 }
 
-/// A trial whose plan and faults follow from its seed.
+/// Runs a trial whose plan and faults are derived from `seed`.
 async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     let mut random = random(seed);
     let mut plan = plan(seed);
     plan.layout.snapshot = random.random_bool(0.5).then_some((50, 10));
     plan.orders.compacts = random.random_bool(0.5);
     if random.random_bool(0.3) {
-        // So much that history does not fit into one response: fragments.
+        // Large values and a small limit make watches use fragments.
         plan.orders.value_bytes = 3_000;
         plan.layout
             .arguments
@@ -166,7 +163,7 @@ async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     trial.finish().await
 }
 
-/// What every trial begins with.
+/// The default plan.
 fn plan(seed: u64) -> Plan {
     let election_ms = setting("STELE_ROBUSTNESS_ELECTION_MS", 500);
     Plan {

@@ -1,14 +1,13 @@
-//! The network between the members, in user space: one TCP proxy before each
-//! member's peer port, and a mode for each direction between two members.
+//! A user-space network between the members. Each peer port has a TCP proxy, and each direction
+//! between two members has a mode.
 //!
-//! Network namespaces would need privileges. All members are told the same
-//! address of a member, so a proxy learns from the kernel's tables who called:
-//! the socket behind the caller's port belongs to one of our children. Bytes
-//! from `a` to `b` obey the link `(a, b)`, whoever of the two has opened the
-//! connection; so a link can be cut in one direction.
+//! Unlike network namespaces, this needs no privileges. All callers use the same proxy address, so
+//! the proxy identifies the calling process through `/proc`. Bytes from `a` to `b` follow the link
+//! `(a, b)` regardless of which side opened the connection, so a fault can affect just one
+//! direction.
 //!
-//! What a proxy cannot do is to lose, repeat or reorder bytes within a
-//! connection, which TCP does not show to a program either.
+//! The proxy cannot lose, repeat or reorder bytes within a connection, but TCP hides such faults
+//! from programs anyway.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,21 +23,20 @@ use tokio::task::JoinSet;
 
 use crate::support::ports::{Port, free_port};
 
-/// What happens to bytes on their way in one direction between two members.
+/// How one direction of a link treats data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     #[default]
     Pass,
-    /// Each piece of data waits so long.
+    /// Each chunk of data is delayed.
     Delay(Duration),
-    /// Data waits until the mode changes, then arrives: packets are lost and
-    /// TCP sends them again.
+    /// Data is held until the mode changes. This simulates packet loss with TCP retransmission.
     Hold,
     /// Connections break and new ones are refused.
     Cut,
 }
 
-/// From one member to another, by their numbers in this test.
+/// The member numbers of sender and receiver.
 type Link = (usize, usize);
 
 type Modes = BTreeMap<Link, Mode>;
@@ -65,7 +63,7 @@ impl Network {
         });
     }
 
-    /// Back to normal, everywhere.
+    /// Restores all links.
     pub fn heal(&self) {
         self.modes.send_modify(BTreeMap::clear);
     }
@@ -78,10 +76,10 @@ impl Network {
         };
     }
 
-    /// Which member holds the other end of a connection that came from `peer`.
-    /// `None`: it is gone already, or no member.
+    /// The member that opened the connection from `peer`. Returns `None` if the connection is
+    /// already closed or does not belong to a member.
     async fn caller(&self, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
-        // A child may call before its number is known here.
+        // Retry, because a child may connect before its process id is registered.
         const ATTEMPTS: usize = 50;
         const PAUSE: Duration = Duration::from_millis(5);
         for _ in 0..ATTEMPTS {
@@ -103,7 +101,7 @@ impl Network {
     }
 }
 
-/// Before the peer port of one member. Dropping it ends its connections.
+/// The proxy in front of one member's peer port. Dropping it closes its connections.
 pub struct Proxy {
     address: SocketAddr,
     _port: Port,
@@ -111,7 +109,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Takes connections for `member`, which listens on `target`.
+    /// Accepts connections for `member`, which listens on `target`.
     pub async fn start(
         network: &Network,
         member: usize,
@@ -125,7 +123,7 @@ impl Proxy {
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
-                // No error of accept concerns the listener itself.
+                // A failed accept affects only that connection.
                 if let Ok((accepted, peer)) = listener.accept().await {
                     let network = network.clone();
                     connections.spawn(async move {
@@ -149,8 +147,8 @@ impl Proxy {
     }
 }
 
-/// One connection until either side ends or its link is cut. Failures of a
-/// socket end it like that: the members are there to notice.
+/// Relays one connection until a side closes or the link is cut. A socket error just closes the
+/// connection, which the members must handle.
 async fn connect(
     network: &Network,
     accepted: TcpStream,
@@ -186,7 +184,7 @@ async fn connect(
     }
 }
 
-/// Copies bytes in one direction as the link's mode wants it.
+/// Copies bytes in one direction according to the link's mode.
 async fn pump(
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
@@ -220,7 +218,7 @@ async fn pump(
     }
 }
 
-/// Waits as long as the link's mode wants; false when the connection is to end.
+/// Waits until the link lets data pass. Returns false if the connection must be closed.
 async fn passes(modes: &mut watch::Receiver<Modes>, link: Link) -> bool {
     loop {
         let mode = modes
@@ -235,7 +233,7 @@ async fn passes(modes: &mut watch::Receiver<Modes>, link: Link) -> bool {
                 return true;
             }
             Mode::Cut => return false,
-            // An error means that the network is gone.
+            // An error means that the network was dropped.
             Mode::Hold => {
                 if modes.changed().await.is_err() {
                     return false;
@@ -247,12 +245,11 @@ async fn passes(modes: &mut watch::Receiver<Modes>, link: Link) -> bool {
 
 async fn until_cut(modes: &mut watch::Receiver<Modes>, link: Link) {
     let cut = modes.wait_for(|modes| modes.get(&link) == Some(&Mode::Cut));
-    // An error means that the network is gone, which cuts as well.
+    // An error means that the network was dropped, which also cuts the link.
     drop(cut.await);
 }
 
-/// The kernel's number of the socket that is bound to `local` and connected to
-/// `remote`, both on 127.0.0.1.
+/// The inode of the socket from `local` to `remote`, both on 127.0.0.1.
 fn inode_of(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u64>> {
     let ending = |address: SocketAddr| format!(":{:04X}", address.port());
     let (local, remote) = (ending(local), ending(remote));
@@ -283,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    /// This process plays both members; it is the caller, member 0.
+    /// This process plays both members. It is registered as the caller, member 0.
     async fn pair(network: &Network) -> (Proxy, std::net::TcpListener) {
         network.set_process(0, Some(std::process::id()));
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -292,7 +289,7 @@ mod tests {
         (proxy, listener)
     }
 
-    /// Sends a byte each way, and says which arrived within a second.
+    /// Sends a byte each way, and returns which of them arrived within a second.
     fn exchange(caller: &mut std::net::TcpStream, called: &mut std::net::TcpStream) -> [bool; 2] {
         let mut arrives = |from: bool| {
             let (sender, receiver) = if from {
@@ -317,7 +314,7 @@ mod tests {
         assert_eq!(exchange(&mut caller, &mut called), [true, true]);
         network.set(1, 0, Mode::Hold);
         assert_eq!(exchange(&mut caller, &mut called), [true, false]);
-        // What was held arrives late, in addition to the next byte.
+        // The held byte arrives once the link is healed.
         network.heal();
         caller.read_exact(&mut [0]).unwrap();
         assert_eq!(exchange(&mut caller, &mut called), [true, true]);

@@ -1,8 +1,7 @@
-//! What clients and watchers write down: every request with the times of its
-//! call and its answer, every response of every watch.
+//! The records of a trial: every request with its start and end time, and every watch response.
 //!
-//! Times are counted from the start of the trial by one monotonic clock, so
-//! that those of different clients compare.
+//! All times come from one monotonic clock that starts with the trial, so they are comparable
+//! across clients.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +10,6 @@ use stele::proto::client::mvccpb::{Event, KeyValue};
 
 use crate::support::operation::Intent;
 
-/// The clock of a trial.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
@@ -29,8 +27,7 @@ impl Clock {
     }
 }
 
-/// A request, when it was sent and when its client stopped waiting, and what
-/// is known of it.
+/// A request, its outcome, and the times at which it was sent and its client stopped waiting.
 #[derive(Clone, Debug)]
 pub struct Operation {
     #[expect(dead_code, reason = "shown when something is wrong")]
@@ -59,11 +56,11 @@ pub enum Request {
 #[derive(Clone, Debug)]
 pub struct Read {
     pub key: Bytes,
-    /// Empty for the one key.
+    /// Empty for a single key.
     pub end: Bytes,
-    /// 0 for the present.
+    /// 0 for the latest revision.
     pub revision: i64,
-    /// May show the past.
+    /// A serializable read may be stale.
     pub is_serializable: bool,
 }
 
@@ -73,8 +70,7 @@ impl Read {
     }
 }
 
-/// etcd's ranges: an empty end is the one key, an end of one zero byte all
-/// from the key on.
+/// As in etcd's API, an empty `end` means just `first`, and a zero byte means no upper bound.
 pub fn is_in_range(key: &Bytes, first: &Bytes, end: &Bytes) -> bool {
     if end.is_empty() {
         key == first
@@ -85,25 +81,23 @@ pub fn is_in_range(key: &Bytes, first: &Bytes, end: &Bytes) -> bool {
 
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// It made this revision. For a revoke: it made this one, or none when the
-    /// lease had no keys.
+    /// The request created this revision, unless it revoked a lease without keys.
     Wrote { revision: i64 },
-    /// It was carried out at this revision of the store and changed nothing.
+    /// The request ran at this revision and changed nothing.
     Unchanged { revision: i64 },
-    /// What was there at this revision of the store: of a read, or of a
-    /// transaction whose compare failed.
+    /// The keys returned at this revision by a read, or by a transaction whose compare failed.
     Shown { revision: i64, kvs: Vec<KeyValue> },
-    /// A lease was granted, or renewed, for so many seconds; 0: there is none.
+    /// The TTL after a grant or renewal. 0 means that the lease does not exist.
     Lives { ttl_seconds: i64 },
     /// A compaction was accepted.
     Compacted,
-    /// It did not take place.
+    /// The request definitely had no effect.
     Refused(#[expect(dead_code, reason = "shown when something is wrong")] String),
-    /// It took place as a whole, takes place later, or never.
+    /// The request may have been applied, may be applied later, or may be lost.
     Unknown(#[expect(dead_code, reason = "shown when something is wrong")] String),
 }
 
-/// What a watcher asks for.
+/// The options of a watch.
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub key: Bytes,
@@ -122,7 +116,7 @@ pub struct Watch {
     pub watcher: usize,
     pub member: usize,
     pub spec: Spec,
-    /// 0: from whatever comes next.
+    /// 0 starts after the current revision.
     pub start_revision: i64,
     pub responses: Vec<Response>,
 }
@@ -138,18 +132,18 @@ pub struct Response {
 #[derive(Clone, Debug)]
 pub enum Content {
     Created,
-    /// Some events; `is_partial`: more of the same revision follow.
+    /// `is_partial` marks a fragment that is not the last.
     Events {
         events: Vec<Event>,
         is_partial: bool,
     },
     /// Everything up to the header's revision has been sent.
     Progress,
-    /// The watch is over since what it was to begin with is compacted.
+    /// The watch was cancelled because its next revision is compacted.
     Compacted {
         compact_revision: i64,
     },
-    /// The watch is over for another reason; there should be none.
+    /// The watch was cancelled for another reason, which is always a failure.
     Canceled {
         reason: String,
     },

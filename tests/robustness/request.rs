@@ -1,4 +1,4 @@
-//! A recorded request as etcd's API has it, and its answer as it is recorded.
+//! Sends a recorded request through etcd's API and converts the response into an outcome.
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
@@ -15,10 +15,10 @@ use crate::support::client::Clients;
 use crate::support::operation::{Change, Intent};
 use crate::support::requests::{delete_request, op, put_if_unchanged, put_request};
 
-/// The outcome, or why there is none that is certain.
+/// The outcome, or the error that the call returned.
 pub type Answer = Result<Outcome, Status>;
 
-/// Whether an error says that the request did not take place and never will.
+/// Whether the error guarantees that the request never takes effect.
 pub fn is_refusal(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -45,7 +45,7 @@ pub async fn send(clients: Clients, request: &Request) -> Answer {
     }
 }
 
-/// The changes as the plainest request that can carry them.
+/// Sends a single change as a Put or DeleteRange, and several as a Txn.
 async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
     let revision = match changes {
         [Change::Put { key, value, lease }] => {
@@ -72,7 +72,7 @@ async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
     Ok(Outcome::Wrote { revision })
 }
 
-/// Puts if nobody has written since, otherwise shows what is there.
+/// Puts the key if its mod_revision is still `seen`, and reads it otherwise.
 async fn increment(mut clients: Clients, key: &Bytes, seen: i64, value: &Bytes) -> Answer {
     let range = RangeRequest {
         key: key.clone(),
@@ -143,7 +143,7 @@ async fn keep_alive(mut clients: Clients, lease: i64) -> Answer {
 async fn compact(mut clients: Clients, revision: i64) -> Answer {
     let request = CompactionRequest {
         revision,
-        // Both kinds: physical ones wait until the removal is done.
+        // Use both kinds. A physical compaction waits until the data is removed.
         physical: revision % 2 == 0,
     };
     clients.kv.compact(request).await?;

@@ -1,10 +1,8 @@
-//! Users whose rights come and go while members fail.
+//! Grants and revokes permissions while members fail.
 //!
-//! Each user has a role, and in each round a key of its own: the permission for it
-//! is granted, revoked and granted again, through any member. Once a change is
-//! acknowledged every later request must go by it, on all members: what is granted
-//! can be written in the end, what is revoked is refused, and a refused request
-//! leaves no trace in the history of any member.
+//! Each user has a role and gets a new key in each round. The permission for that key is granted,
+//! revoked and granted again, through random members. An acknowledged change must apply to every
+//! later request on every member. A refused write must not appear in any member's history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,13 +38,13 @@ const ROOT: &str = "root";
 const USERS: [&str; 3] = ["ann", "ben", "cid"];
 const PASSWORD: &str = "secret";
 
-/// How often something is done to a member.
+/// The number of injected faults.
 const FAULTS: usize = 8;
 
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Between two attempts at the same.
+/// Delay between retries.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,8 +103,8 @@ async fn rights_hold_from_their_acknowledgement_on() {
     assert!(written > 0 && refused > 0, "nothing was tried");
 }
 
-/// Kills some member, or cuts it off, for a while. Who leads is not asked: only
-/// users are told.
+/// Kills or partitions a random member for a while. It does not look for the leader, because Status
+/// requires a login.
 async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
     let present = cluster.present();
     let member = *present.choose(random).expect("not empty");
@@ -125,7 +123,7 @@ async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
     sleep(Duration::from_millis(random.random_range(500..2_000))).await;
 }
 
-/// Each user gets the role of its own name.
+/// Creates each user with a role of the same name, and enables auth.
 async fn set_up(member: &Channel) -> Result<(), Status> {
     let mut auth = AuthClient::new(member.clone());
     for name in USERS.into_iter().chain([ROOT]) {
@@ -159,7 +157,7 @@ async fn history(cluster: &Cluster, number: usize) -> BTreeSet<Bytes> {
     values.collect()
 }
 
-/// Somebody who logs in whenever that is necessary, and asks any member.
+/// A client that uses random members and logs in when necessary.
 struct Session {
     name: &'static str,
     members: Arc<[Channel]>,
@@ -182,7 +180,7 @@ impl Session {
         member.expect("not empty").clone()
     }
 
-    /// With the token of a login that some member has acknowledged.
+    /// Attaches the token to a request, after logging in if there is none.
     async fn sign<T>(&mut self, message: T) -> Request<T> {
         while self.token.is_none() {
             let login = AuthenticateRequest {
@@ -204,7 +202,7 @@ impl Session {
         request
     }
 
-    /// What became of a request; `None` if nobody knows.
+    /// Classifies a response. Returns `None` if the outcome is unknown.
     fn learn<T>(
         &mut self,
         answer: Result<Result<T, Status>, tokio::time::error::Elapsed>,
@@ -215,7 +213,7 @@ impl Session {
             Ok(Err(status)) => status,
         };
         match status.code() {
-            // A member that has started anew knows no tokens.
+            // A restarted member has forgotten all tokens.
             Code::Unauthenticated => self.token = None,
             Code::PermissionDenied | Code::InvalidArgument | Code::FailedPrecondition => {}
             _ => return None,
@@ -275,7 +273,7 @@ impl Session {
     }
 }
 
-/// Values of writes by what is known of them. No value is written twice.
+/// The values of successful and refused writes. Each value is unique.
 #[derive(Default)]
 struct Seen {
     written: BTreeSet<Bytes>,
@@ -285,8 +283,8 @@ struct Seen {
 struct User {
     root: Session,
     session: Session,
-    /// A change of the present key's permission got no answer. It may still come
-    /// into effect, after later ones too, and then says nothing about what is right.
+    /// A permission change for the current key got no response. It may still be applied, even after
+    /// later changes, so the key's expected permission is unknown.
     is_doubtful: bool,
     seen: Seen,
 }
@@ -308,7 +306,7 @@ impl User {
         Ok(self.seen)
     }
 
-    /// Until it is acknowledged, or has been made by an earlier attempt.
+    /// Retries until the change is acknowledged, or turns out to be applied already.
     async fn change(&mut self, key: &str, is_granted: bool) {
         let role = self.session.name;
         loop {
@@ -336,8 +334,7 @@ impl User {
         known
     }
 
-    /// Nobody who has the right is refused for ever; that the right is missing is
-    /// no answer at all.
+    /// Retries a write until it succeeds. `PermissionDenied` is a failure unless `is_doubtful`.
     async fn write_at_last(&mut self, key: &str, when: &str) -> Result<(), String> {
         for number in 0.. {
             match self.put(key, number, when).await {

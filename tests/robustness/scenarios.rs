@@ -1,14 +1,14 @@
-//! etcd's known faults, by issue number: what each was, and what shows it.
+//! Scenarios for known bugs of etcd, by issue number. Each test's comment describes etcd's bug.
 //!
-//! All are driven from outside, so most depend on chance: a run that passes
-//! says little, many runs say more. Not covered, since it needs the inside:
+//! These are black-box tests, so most depend on timing, and only many runs give confidence. Two
+//! things would need access to the internals and are not covered:
 //!
-//! - raft issue 397, the cause behind 20418: a leader confuses answers to two
-//!   rounds of ReadIndex with the same context. It takes messages that are
-//!   delivered twice or late by their kind; bytes of a TCP stream are not.
-//! - the exact moment of 13766 (data without the index it belongs to) and of
-//!   17780 (rows removed, the end of the compaction not recorded): here members
-//!   are killed around it, a failpoint would hit it.
+//! - raft issue 397, the cause of 20418: a leader confuses the responses to two ReadIndex rounds
+//!   with the same context. That needs duplicated or selectively delayed messages, which a TCP
+//!   proxy cannot produce.
+//! - The exact crash points of 13766 (data and applied index out of step) and 17780 (rows removed
+//!   before the compaction is recorded as finished). We kill members near these points; hitting
+//!   them would need a failpoint.
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +30,7 @@ use crate::support::settings::{random, seed};
 use crate::trial::{Plan, Trial};
 use crate::{TURN, plan};
 
-/// Snapshots after so many entries, and entries that stay: a member that was
-/// away for a moment gets a snapshot.
+/// A log so short that a member needs a snapshot after even a brief absence.
 const TINY_SNAPSHOTS: Option<(u64, u64)> = Some((10, 5));
 
 /// Runs a plan with these faults and checks it.
@@ -49,10 +48,8 @@ fn drawn_plan(name: &str) -> Plan {
     plan(seed)
 }
 
-/// Under load, the index of the last applied entry reached the disk before the
-/// entry's data; after a crash the entry was skipped, and that member's
-/// revisions and keys differed from the others' ever after. Shown by members
-/// that disagree at the end.
+/// Under load, the applied index reached the disk before the entry's data. After a crash the entry
+/// was skipped, and the member diverged permanently. The final comparison of members detects this.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_13766_members_agree_after_crashes_under_load() {
@@ -63,8 +60,7 @@ async fn issue_13766_members_agree_after_crashes_under_load() {
     run(plan, &[Fault::KillAll; 4]).await;
 }
 
-/// A cluster of one answered before its log was synced, so that a crash lost
-/// what it had acknowledged.
+/// A single member responded before its log was synced, so a crash lost acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_14370_a_single_member_keeps_what_it_acknowledged() {
@@ -75,9 +71,8 @@ async fn issue_14370_a_single_member_keeps_what_it_acknowledged() {
     run(plan, &[Fault::KillAll; 6]).await;
 }
 
-/// Progress that a client asks for was read past the events still queued for
-/// it, so it named a revision whose events came later. Shown by many requests
-/// for progress while events flow and watchers fall behind.
+/// A requested progress response overtook queued events. The test sends many progress requests
+/// while events flow and watchers fall behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15220_progress_is_never_ahead_of_events() {
@@ -89,9 +84,8 @@ async fn issue_15220_progress_is_never_ahead_of_events() {
     run(plan, &[Fault::PauseFollower, Fault::Delay]).await;
 }
 
-/// A member that came back behind the others got a snapshot, and its watchers
-/// were sent once more what they had been sent before. Shown by watchers that
-/// stay with a member which is cut off for longer than its log reaches.
+/// After a member installed a snapshot, its watchers got old events again. The test keeps watchers
+/// on a member that is partitioned until it needs a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15271_watches_do_not_travel_back_in_time() {
@@ -107,8 +101,8 @@ async fn issue_15271_watches_do_not_travel_back_in_time() {
     run(plan, &faults).await;
 }
 
-/// A cache of read transactions was used by a member that had just saved a
-/// snapshot or had just joined, and events were sent twice.
+/// Events were sent twice because of the read transaction cache, on a member that had just saved a
+/// snapshot or joined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_17247_no_event_comes_twice_around_snapshots() {
@@ -123,9 +117,8 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
     run(plan, &faults).await;
 }
 
-/// A compaction to the revision of a deletion removed that deletion, although
-/// a watch may begin there; it got everything but the deletion (18089), or
-/// missed it when it began while the compaction ran (19179).
+/// Compacting at the revision of a deletion removed that deletion, although a watch may start
+/// there. The watch missed the event, either after the compaction (18089) or during it (19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
@@ -155,9 +148,8 @@ async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
     }
 }
 
-/// A crash in a compaction whose newest revision was a deletion: the deletion
-/// was gone and the store began again below it, so that revisions were used a
-/// second time.
+/// After a crash during a compaction whose newest revision was a deletion, the store restarted at a
+/// lower revision and reused revision numbers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_17780_the_revision_never_falls() {
@@ -170,7 +162,7 @@ async fn issue_17780_the_revision_never_falls() {
         let deleted = put_and_delete(&clients, round).await;
         let compaction = compact(&clients, deleted);
         let moment = Duration::from_millis(random.random_range(0..20));
-        // The answer does not matter: it is killed before, meanwhile or after.
+        // Ignore the response. The kill may come before, during or after the compaction.
         drop(tokio::time::timeout(moment, compaction).await);
         for number in cluster.present() {
             cluster.kill(number);
@@ -188,9 +180,8 @@ async fn issue_17780_the_revision_never_falls() {
     }
 }
 
-/// A watch from a revision yet to come was served by a member that was behind:
-/// when it got a snapshot, or when progress was asked for, the watch was told
-/// of revisions below the first it had asked for.
+/// On a lagging member, a watch with a future start revision got earlier revisions, after a
+/// snapshot or a progress request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
@@ -213,9 +204,8 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
     trial.finish().await;
 }
 
-/// A member tried a ReadIndex round again with the context of the first try;
-/// after a pause, a late answer to the old round passed for one to the new, and
-/// a linearizable read showed the past.
+/// A member retried ReadIndex with the same context. After a pause, it mistook a late response to
+/// the old round for one to the new round, and a linearizable read was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20418_pauses_make_no_read_stale() {
@@ -233,8 +223,7 @@ async fn issue_20418_pauses_make_no_read_stale() {
     run(plan, &faults).await;
 }
 
-/// A read index that was taken before a change of leader was answered after
-/// it, so that a read showed what the old leader had known.
+/// A read index from before a leader change was used after it, so a read was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
@@ -252,9 +241,8 @@ async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
     run(plan, &faults).await;
 }
 
-/// A leader that stood still for longer than leases last took itself for the
-/// leader when it went on, and revoked leases that clients had renewed at the
-/// new leader meanwhile.
+/// A leader was paused for longer than the lease TTL. When it resumed, it still acted as leader and
+/// revoked leases that clients had renewed on the new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_15247_an_old_leader_ends_no_lease() {
@@ -276,8 +264,8 @@ async fn issue_15247_an_old_leader_ends_no_lease() {
     trial.finish().await;
 }
 
-/// A renewal that had found its lease waited, and succeeded after the lease
-/// had been revoked. Shown by renewals right after revokes, at any member.
+/// A renewal found its lease, waited, and then succeeded although the lease had been revoked. The
+/// test sends renewals to random members right after revokes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn issue_20615_nobody_renews_a_revoked_lease() {
@@ -288,7 +276,7 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     plan.orders.pause = Duration::from_millis(5);
     plan.lease_tolerance = Duration::ZERO;
     if plan.layout.program == Program::Etcd {
-        // It allows this for speed, unless it is told not to.
+        // By default, etcd allows such renewals for the sake of speed.
         let gate = "--feature-gates=FastLeaseKeepAlive=false".to_owned();
         plan.layout.arguments.push(gate);
     }
@@ -296,9 +284,8 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     run(plan, &faults).await;
 }
 
-/// A member whose data are not those of the others, although its log fits: it
-/// once was the same member of another cluster of the same name. It is named by
-/// an alarm, and does not start if it is to compare first.
+/// Gives a member a data directory from another cluster with the same ids, so its log fits but its
+/// keys differ. The periodic check must raise an alarm, and the initial check must stop the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a cluster under faults takes long: make robustness"]
 async fn a_member_with_other_data_is_found_out() {
@@ -311,9 +298,9 @@ async fn a_member_with_other_data_is_found_out() {
     let mut cluster = Cluster::start(plan.layout).await;
     let odd = 0;
     let saved = cluster.data_dir(odd).with_extension("saved");
-    // The first history is the shorter one: its member only has to catch up.
+    // The first history is shorter, so its member just looks like a lagging follower.
     for puts in [5, 50] {
-        // Raft would find out a log of other terms.
+        // Both clusters must be in the same term, or raft would notice the conflict.
         while cluster.term(odd).await != Some(2) {
             cluster.begin_anew().await;
         }
@@ -368,7 +355,7 @@ async fn put(clients: &Clients, key: &str) -> i64 {
         .map_or(0, |header| header.revision)
 }
 
-/// Some keys, and the deletion of one of them; returns its revision.
+/// Puts some keys and deletes one. Returns the revision of the deletion.
 async fn put_and_delete(clients: &Clients, round: usize) -> i64 {
     const KEYS: usize = 20;
     for number in 0..KEYS {

@@ -1,5 +1,4 @@
-//! One cluster from its start to its checks: load and watchers run, faults
-//! follow one another, then everything is compared with everything.
+//! Runs one trial: starts a cluster, clients and watchers, injects faults, and checks the records.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -26,20 +25,20 @@ use crate::support::read_back;
 use crate::support::settings::random;
 use crate::watcher::{Surroundings, Watcher};
 
-/// What a trial is made of.
+/// The parameters of a trial.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub layout: Layout,
     pub orders: Orders,
-    /// Beside the collector.
+    /// The number of watchers in addition to the collector.
     pub watchers: usize,
     /// How often each watcher asks for progress.
     pub progress_requests: Duration,
-    /// For how long a lease that has ended may be renewed.
+    /// How long after its end a lease may still be renewed.
     pub lease_tolerance: Duration,
 }
 
-/// The longest time without any write being served after the leader was lost.
+/// The longest write outage after a loss of the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Recovery {
     pub fault: Fault,
@@ -55,7 +54,7 @@ pub struct Trial {
     surroundings: Surroundings,
     watchers: JoinSet<(usize, Vec<Watch>)>,
     last: watch::Sender<Option<i64>>,
-    /// From the loss of a leader until everything was repaired.
+    /// The time from each loss of the leader until its repair.
     losses: Vec<(Fault, RangeInclusive<Duration>)>,
 }
 
@@ -104,7 +103,7 @@ impl Trial {
         }
     }
 
-    /// Lets the clients work undisturbed for a while, then does `fault`.
+    /// Lets the clients run undisturbed for a while, then injects `fault`.
     pub async fn suffer(&mut self, fault: Fault) {
         let pause = Duration::from_millis(self.random.random_range(300..1_000));
         tokio::time::sleep(pause).await;
@@ -117,8 +116,7 @@ impl Trial {
         }
     }
 
-    /// One more watcher, which stays with a member and begins with a revision
-    /// that is so far away.
+    /// Adds a watcher that is pinned to `member` and starts `ahead` revisions in the future.
     pub fn watch_ahead(&mut self, member: usize, ahead: i64) {
         let number = self.watchers.len();
         let seed = random(self.random.random());
@@ -139,7 +137,7 @@ impl Trial {
         }
     }
 
-    /// The same; what is wrong comes back.
+    /// Like `finish`, but returns a failure instead of panicking.
     pub async fn end(self) -> Result<Vec<Recovery>, String> {
         let Trial {
             mut cluster,
@@ -165,7 +163,7 @@ impl Trial {
     }
 }
 
-/// The longest part of a time in which no write was answered.
+/// The longest interval within `time` without an acknowledged write.
 fn longest_gap(operations: &[Operation], time: RangeInclusive<Duration>) -> Duration {
     let mut served: Vec<Duration> = operations
         .iter()
@@ -231,7 +229,7 @@ async fn check(
     ))
 }
 
-/// The highest revision that a compaction was asked for.
+/// The highest revision in any compaction request.
 fn highest_compaction(operations: &[Operation]) -> i64 {
     let revisions = operations
         .iter()
@@ -242,7 +240,7 @@ fn highest_compaction(operations: &[Operation]) -> i64 {
     revisions.max().unwrap_or(0)
 }
 
-/// What all watchers got, once each has got everything.
+/// Waits until every watcher has reached the last revision, and returns their records.
 async fn gather(mut watchers: JoinSet<(usize, Vec<Watch>)>) -> Result<Vec<Watch>, String> {
     let mut all = Vec::new();
     let mut done = BTreeSet::new();
@@ -263,7 +261,7 @@ async fn gather(mut watchers: JoinSet<(usize, Vec<Watch>)>) -> Result<Vec<Watch>
     }
 }
 
-/// A member's own view of the present and of the history it still has.
+/// Compares a member's keys and remaining history with the timeline.
 async fn agree(
     cluster: &Cluster,
     number: usize,
@@ -282,11 +280,11 @@ async fn agree(
         .revisions()
         .filter(|(at, _)| (after + 1..=revision).contains(at))
         .flat_map(|(_, events)| events);
-    // The last response may go beyond what was asked for.
+    // The last response may contain later revisions.
     let shown = events
         .iter()
         .filter(|event| crate::check::timeline::revision_of(event) <= revision);
-    // Previous values are compared with the watches.
+    // The watch checker covers previous values.
     let change = |event: &Event| (event.r#type, event.kv.clone());
     if !shown.map(change).eq(expected.map(change)) {
         return Err(format!("another history after revision {after}"));
@@ -294,7 +292,7 @@ async fn agree(
     Ok(())
 }
 
-/// The same hash, once the same is compacted, and the same members.
+/// Requires equal member lists, and equal hashes once the compacted revisions are equal.
 async fn compare_members(
     cluster: &Cluster,
     present: &[usize],

@@ -1,10 +1,8 @@
-//! Watchers that follow the store through all faults and write down what they
-//! are sent.
+//! Watchers that record their responses and resume after faults.
 //!
-//! When its stream breaks, a watcher resumes after the last revision it has
-//! seen whole: at the same member, or at any, as it was told. The *collector*
-//! is a watcher of everything whose events become the history that all else is
-//! compared with; nothing is compacted that it has not seen.
+//! When its stream breaks, a watcher resumes after its last complete revision, on either its pinned
+//! member or a random one. The *collector* watches all keys, and its events become the reference
+//! history. Only revisions that it has seen are compacted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -27,35 +25,35 @@ use crate::record::{Clock, Content, Response, Spec, Watch};
 use crate::support::client::Clients;
 use crate::support::read_back::EVERYTHING;
 
-/// How long a watcher that may go elsewhere waits for a sign of life.
+/// How long an unpinned watcher waits for a response before it reconnects.
 const IDLE: Duration = Duration::from_millis(1500);
 
-/// And one that may not: its member may be paused or cut off meanwhile.
+/// A pinned watcher waits longer, because its member may be paused or partitioned.
 const IDLE_PINNED: Duration = Duration::from_secs(30);
 
-/// Between two attempts to open a stream.
+/// Delay between attempts to open a stream.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What all watchers of a trial share.
+/// State shared by all watchers of a trial.
 #[derive(Clone)]
 pub struct Surroundings {
     pub urls: Arc<[String]>,
     pub clock: Clock,
     /// Every revision up to here has been collected.
     pub collected: Arc<AtomicI64>,
-    /// Set when the trial ends: watchers go on up to this revision.
+    /// Set when the trial ends. Watchers stop once they reach this revision.
     pub last: watch::Receiver<Option<i64>>,
 }
 
 pub struct Watcher {
     pub number: usize,
-    /// Where it stays, unless it is to resume at any member.
+    /// The member that the watcher is pinned to, if any.
     pub home: Option<usize>,
     pub spec: Spec,
-    /// The first revision to ask for; 0: from now on.
+    /// The start revision of the next watch. 0 starts after the current revision.
     pub next: i64,
     pub progress_requests: Duration,
-    /// Reads slower than events come, through small windows.
+    /// Reads slowly, with small flow-control windows.
     pub is_slow: bool,
     pub is_collector: bool,
     pub random: StdRng,
@@ -63,7 +61,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// The one that collects the history.
+    /// The watcher that collects the reference history.
     pub fn collector(surroundings: Surroundings, random: StdRng) -> Watcher {
         Watcher {
             number: 0,
@@ -86,7 +84,7 @@ impl Watcher {
         }
     }
 
-    /// Any other, with its properties drawn.
+    /// A watcher with random options.
     pub fn drawn(
         number: usize,
         surroundings: Surroundings,
@@ -102,7 +100,7 @@ impl Watcher {
         let filter = random.random_range(0..6);
         Watcher {
             number,
-            // Every member has watchers that stay with it.
+            // Pin two of every three watchers.
             home: (!number.is_multiple_of(3)).then_some(number % members),
             spec: Spec {
                 key,
@@ -122,7 +120,7 @@ impl Watcher {
         }
     }
 
-    /// Watches until everything up to the last revision has come.
+    /// Watches until it reaches the trial's last revision.
     pub async fn run(mut self) -> Vec<Watch> {
         let mut watches = Vec::new();
         while !self.is_done() {
@@ -140,7 +138,7 @@ impl Watcher {
         last.is_some_and(|last| self.next > last)
     }
 
-    /// One stream from beginning to end. That it breaks is no failure.
+    /// Records one stream until it ends. A broken stream is not a failure.
     async fn watch(&mut self) -> Watch {
         let members = self.surroundings.urls.len();
         let member = match self.home {
@@ -148,7 +146,7 @@ impl Watcher {
             None => self.random.random_range(0..members),
         };
         if !self.is_collector && self.surroundings.last.borrow().is_none() {
-            // At times for what is not there yet, or for much of the past.
+            // Sometimes start in the future, or far in the past.
             match self.random.random_range(0..10) {
                 0 => self.next += self.random.random_range(1..30),
                 1 => self.next = (self.next - self.random.random_range(1..4_000)).max(1),
@@ -198,10 +196,10 @@ impl Watcher {
                 }
                 _ = ticks.tick() => {
                     let ask = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    // A full queue means that one is under way already.
+                    // If the queue is full, a request is already pending.
                     drop(requests.try_send(WatchRequest { request_union: Some(ask) }));
                 }
-                // Only so that the end is noticed.
+                // Wake up when the trial ends.
                 Ok(()) = last.changed() => {}
                 () = tokio::time::sleep_until(reopened), if last.borrow().is_none() => break,
             }

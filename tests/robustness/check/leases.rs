@@ -1,15 +1,13 @@
-//! Leases end when they should: not before their time is up since the last
-//! renewal, whoever led meanwhile (etcd issue 15247), and for good (20615).
+//! Checks that a lease never expires early, even across leader changes (etcd issue 15247), and
+//! never comes back afterwards (etcd issue 20615).
 //!
-//! A lease's clock begins anew somewhere between the call of a renewal and its
-//! answer, so it may not end within its seconds after the *call*; that it has
-//! ended is known at the latest when somebody sees it. Both bounds err on the
-//! side of the server.
+//! A renewal takes effect between its request and its response, so the TTL is counted from the
+//! *request*. A lease counts as ended from the moment a client first sees that. Both bounds favour
+//! the server.
 //!
-//! Renewals do not pass the log: a leader that was cut off may answer a few
-//! until it notices, and etcd 3.7 (FastLeaseKeepAlive, on by default) does not
-//! wait for entries that it has yet to apply. So a renewal of a lease that has
-//! just ended is tolerated for a while, where a trial says so.
+//! Renewals bypass the raft log. A partitioned leader may accept a few before it notices, and etcd
+//! 3.7 does not wait for unapplied entries (FastLeaseKeepAlive, on by default). So a trial can
+//! tolerate renewals for a short time after a lease has ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,20 +16,20 @@ use super::linear::{Cause, Found, Sighting, first_seen};
 use crate::record::{Operation, Outcome, Request};
 use crate::support::operation::{Change, Intent};
 
-/// All that happened to one lease.
+/// The history of one lease.
 #[derive(Default)]
 struct Lease<'a> {
     renewals: Vec<&'a Operation>,
-    /// Keep-alives that found nothing.
+    /// Keep-alives that did not find the lease.
     misses: Vec<&'a Operation>,
-    /// Puts with it that succeeded, with their revision.
+    /// Successful puts with this lease, and their revisions.
     puts: Vec<(&'a Operation, i64)>,
     revokes: Vec<&'a Operation>,
     /// The revision that deleted its keys.
     end: Option<i64>,
 }
 
-/// `tolerance`: for how long a lease that has ended may be renewed.
+/// `tolerance` is how long after its end a lease may still be renewed.
 pub fn check(
     operations: &[Operation],
     found: &Found<'_>,
@@ -65,7 +63,7 @@ fn gather<'a>(operations: &'a [Operation], found: &Found<'_>) -> BTreeMap<i64, L
                 };
                 list.push(operation);
             }
-            // Refused: there was no such lease any more.
+            // Skip refused revokes: the lease was already gone.
             (Request::Write(Intent::Revoke { lease }), outcome)
                 if !matches!(outcome, Outcome::Refused(_)) =>
             {
@@ -102,7 +100,7 @@ fn gather<'a>(operations: &'a [Operation], found: &Found<'_>) -> BTreeMap<i64, L
 }
 
 impl Lease<'_> {
-    /// It did not end by itself too early. `seen`: when its end was.
+    /// Checks that the lease did not expire early. `seen` is when its end was first observed.
     fn check_time(&self, seen: Option<Duration>) -> Result<(), String> {
         if !self.revokes.is_empty() {
             return Ok(());
@@ -126,7 +124,7 @@ impl Lease<'_> {
         Ok(())
     }
 
-    /// Nothing succeeded with it after its end.
+    /// Checks that no renewal or put succeeded after the lease had ended.
     fn check_end(&self, seen: Option<Duration>, tolerance: Duration) -> Result<(), String> {
         let revoked = self
             .revokes

@@ -1,20 +1,17 @@
-//! Linearizability of all requests, exactly and in one pass.
+//! An exact linearizability check in one pass.
 //!
-//! In general that is a search over orders (what porcupine and the crates like
-//! it do, at exponential cost). Here no search is needed, because etcd says
-//! where each request stands: a write at the revision it made, anything else
-//! at the revision in its header. So there is one candidate order, and it is
-//! right if and only if
+//! General checkers such as porcupine search all orders, at exponential cost. We need no search,
+//! because the responses give the order: a write happens at the revision it created, and any other
+//! request at the revision in its header. This order is valid if and only if:
 //!
-//! 1. each revision is exactly what one request did to the state before, a
-//!    request that was acknowledged with that revision or one whose outcome is
-//!    unknown, and no request did two;
-//! 2. each read shows the state of the revision it names;
-//! 3. no request that began after a revision had been seen stands before it, a
-//!    write not even at it; and no revision was seen before its request began.
+//! 1. Each revision is the effect of exactly one request on the previous state. That request was
+//!    acknowledged with this revision or has an unknown outcome, and it caused no other revision.
+//! 2. Each read returns the state at its revision.
+//! 3. A request that starts after revision r was seen is ordered at r or later, and a write
+//!    strictly later. No revision is seen before its request starts.
 //!
-//! Serializable reads may be late, so only 2 and the second half of 3 bind
-//! them; but what one has shown counts as seen, as do events of watches.
+//! Serializable reads may be stale, so the first sentence of rule 3 does not apply to them. But
+//! their revisions count as seen, and so do those of watch events.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -26,22 +23,22 @@ use super::timeline::{Timeline, apply};
 use crate::record::{Operation, Outcome, Read, Request};
 use crate::support::operation::{Change, Intent, State};
 
-/// A moment at which somebody had seen a revision.
+/// A time, and a revision that a client had seen by then.
 pub type Sighting = (Duration, i64);
 
 /// Which request made a revision.
 #[derive(Clone, Copy, Debug)]
 pub enum Cause<'a> {
     Request(&'a Operation),
-    /// Nobody: this lease has ended by itself.
+    /// No request: this lease expired.
     Expiry(i64),
 }
 
-/// What was found out on the way.
+/// Results that other checks use.
 #[derive(Debug, Default)]
 pub struct Found<'a> {
     pub causes: BTreeMap<i64, Cause<'a>>,
-    /// How many requests with an unknown outcome have happened.
+    /// How many requests with an unknown outcome took effect.
     pub settled: usize,
 }
 
@@ -89,14 +86,14 @@ pub fn check<'a>(
     Ok(found)
 }
 
-/// Requests that are waiting for the revision they have made.
+/// Writes that have not been matched to a revision yet.
 struct Claims<'a> {
     acknowledged: BTreeMap<i64, &'a Operation>,
-    /// Of unknown outcome, by a value they put.
+    /// Writes with an unknown outcome, indexed by a value that they put.
     puts: HashMap<Bytes, &'a Operation>,
-    /// Of unknown outcome, the oldest first, by the key.
+    /// Deletes with an unknown outcome, by key, oldest first.
     deletes: HashMap<Bytes, VecDeque<&'a Operation>>,
-    /// Revokes by their lease, those of unknown outcome too.
+    /// Revokes by lease, including those with an unknown outcome.
     revokes: HashMap<i64, Vec<&'a Operation>>,
 }
 
@@ -157,8 +154,8 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// Finds the request that has made these events of the state before.
-    /// `seen`: when somebody saw them.
+    /// Finds the request that produces `events` from `state`. `seen` is when the revision was first
+    /// observed.
     fn cause(
         &mut self,
         state: &State,
@@ -209,8 +206,8 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// Who ended a lease: a revoke that was told so, one that was told nothing
-    /// and came in time, or the server since the lease's time was up.
+    /// Finds what ended a lease: an acknowledged revoke, an unanswered revoke that started early
+    /// enough, or expiry.
     fn end(&self, lease: i64, at: i64, seen: Option<Duration>) -> Cause<'a> {
         let requests = self.revokes.get(&lease).map_or(&[][..], Vec::as_slice);
         let told = requests.iter().find(
@@ -246,7 +243,7 @@ fn lease_that_ended(state: &State, events: &[Event]) -> Option<i64> {
 
 type Views<'a> = BTreeMap<i64, Vec<&'a Operation>>;
 
-/// What was shown, by the revision of the state that it must fit.
+/// Groups read results by the revision that they must match.
 fn views(operations: &[Operation]) -> Views<'_> {
     let mut views = Views::new();
     for operation in operations {
@@ -272,7 +269,7 @@ fn check_views(views: &mut Views<'_>, revision: i64, state: &State) -> Result<()
     Ok(())
 }
 
-/// Whether the answer fits the state it names.
+/// Whether the response matches `state`.
 fn is_shown(operation: &Operation, state: &State) -> bool {
     let is_same = |kvs: &[KeyValue], read: &Read| {
         let expected = state.values().filter(|kv| read.contains(&kv.key));
@@ -294,9 +291,9 @@ fn is_shown(operation: &Operation, state: &State) -> bool {
     }
 }
 
-/// When which revision had been seen by somebody.
+/// When each revision was first observed.
 struct Seen {
-    /// The highest revision seen up to each moment, ascending in both.
+    /// The highest revision seen up to each time. Both values increase.
     highest: Vec<Sighting>,
 }
 
@@ -322,24 +319,24 @@ impl Seen {
         Seen { highest }
     }
 
-    /// The highest revision that somebody had seen before that moment.
+    /// The highest revision that any client had seen before `time`.
     fn before(&self, time: Duration) -> i64 {
         let count = self.highest.partition_point(|(seen, _)| *seen < time);
         count.checked_sub(1).map_or(0, |last| self.highest[last].1)
     }
 
-    /// When that revision or a later one was seen first.
+    /// When this revision or a later one was first seen.
     fn first(&self, revision: i64) -> Option<Duration> {
         let index = self.highest.partition_point(|(_, seen)| *seen < revision);
         self.highest.get(index).map(|(time, _)| *time)
     }
 
-    /// The first half of the third rule.
+    /// Checks the first sentence of rule 3.
     fn check_order(&self, operations: &[Operation], found: &Found<'_>) -> Result<(), String> {
         for operation in operations {
             let seen = self.before(operation.invoked);
             let is_late = match (&operation.request, &operation.outcome) {
-                // Bound to nothing but its revision.
+                // Serializable reads may be stale.
                 (Request::Read(read), _) if read.is_serializable => false,
                 (_, Outcome::Shown { revision, .. } | Outcome::Unchanged { revision }) => {
                     *revision < seen
@@ -363,7 +360,7 @@ impl Seen {
     }
 }
 
-/// When a revision was seen first, for other checks.
+/// Returns a function that tells other checks when a revision was first seen.
 pub fn first_seen(
     operations: &[Operation],
     sightings: &[Sighting],

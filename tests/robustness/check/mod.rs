@@ -1,9 +1,8 @@
-//! Whether what clients and watchers have seen is what etcd promises.
+//! Checks the records of a finished trial against etcd's guarantees.
 //!
-//! [`timeline`] is the order of all revisions that everything else is compared
-//! with; [`linear`] checks requests, [`leases`] the ends of leases, [`watches`]
-//! what watchers got. All of them look at a finished trial, and each has tests
-//! that plant a fault and see it found.
+//! [`timeline`] builds the reference history of all revisions. [`linear`] compares requests with
+//! it, [`leases`] checks when leases ended, and [`watches`] checks the watch responses. Each has
+//! tests that plant a fault and expect it to be found.
 
 pub mod leases;
 pub mod linear;

@@ -1,5 +1,5 @@
-//! The checks themselves: a small trial without fault passes, and each fault
-//! that is planted in it is found, by the check that is there for it.
+//! Tests of the checkers. A small correct history must pass, and each fault planted in it must be
+//! found by the right check.
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ fn delete(key: &'static str) -> Change {
     }
 }
 
-/// The writes of the trial; revision 2, 3 and so on, each at its revision times
-/// 100 ms and answered 50 ms later.
+/// The writes for revisions 2, 3 and so on. The write of revision r starts at r * 100 ms and takes
+/// 50 ms.
 fn intents() -> Vec<Intent> {
     let write = |changes: &[Change]| Intent::Write(changes.to_vec());
     vec![
@@ -89,8 +89,8 @@ fn unknown() -> Outcome {
     Outcome::Unknown("lost".to_owned())
 }
 
-/// A linearizable or serializable read of everything, 10 ms after the write of
-/// `when` was answered, that shows `revision`.
+/// A read of all keys that returns `revision`. It starts 10 ms after the write of revision `when`
+/// was acknowledged.
 fn read(when: u64, revision: i64, is_serializable: bool) -> Operation {
     let read = Read {
         key: EVERYTHING,
@@ -122,7 +122,7 @@ pub fn assert_found(result: Result<(), String>, words: &str) {
 fn a_right_history_is_accepted() {
     let mut operations = writes();
     operations.extend((2..9).map(|when| read(when, i64::try_from(when).unwrap(), false)));
-    // Late, and allowed to be.
+    // A stale serializable read is allowed.
     operations.push(read(6, 3, true));
     assert_eq!(linear(&operations), Ok(()));
 }
@@ -145,7 +145,7 @@ fn a_lost_write_is_found() {
     let request = Request::Write(Intent::Write(vec![put("d", "6", 0)]));
     operations.push(operation(request, 900, 950, Outcome::Wrote { revision: 9 }));
     assert_found(linear(&operations), "lost");
-    // In the middle it shows as a revision that belongs to another.
+    // A write lost in the middle shows up as a revision with another request's events.
     let mut operations = writes();
     operations[1].request = Request::Write(Intent::Write(vec![put("d", "6", 0)]));
     assert_found(linear(&operations), "was acknowledged for");
@@ -205,7 +205,7 @@ fn a_stale_read_is_found() {
     let mut operations = writes();
     operations.push(read(6, 5, false));
     assert_found(linear(&operations), "had been seen before");
-    // What a watch or a serializable read has shown is seen too.
+    // A revision also counts as seen if a watch or a serializable read returned it.
     let mut operations = writes();
     operations[4].outcome = unknown();
     operations.push(read(6, 5, false));
@@ -324,7 +324,7 @@ fn a_lease_that_ends_too_early_is_found() {
     let check = |seen: u64| {
         let grant = Request::Write(Intent::Grant { lease: 7 });
         let mut operations = writes();
-        // Nobody has revoked it; revision 8 is its end.
+        // Without the revoke, revision 8 is an expiry.
         operations.pop();
         let granted = Outcome::Lives { ttl_seconds: 3 };
         operations.push(operation(grant, 650, 660, granted));
@@ -356,7 +356,7 @@ fn a_lease_that_is_missed_and_comes_back_is_found() {
     );
 }
 
-// Right watches, for the tests of the timeline and of watches.
+// Correct watches, for the tests of the timeline and of watches.
 
 pub fn all() -> Spec {
     Spec {
@@ -385,7 +385,7 @@ pub fn sent(events: &[Event]) -> Content {
     }
 }
 
-/// A right watch: a response a revision, then progress.
+/// A correct watch: one response per revision, then progress.
 pub fn watch(start_revision: i64, spec: Spec) -> Watch {
     let mut responses = vec![response(1, Content::Created)];
     for (revision, events) in timeline().revisions() {

@@ -1,5 +1,4 @@
-//! Faults planted in watches: each breaks one of the nine rules, by whose name
-//! it is found.
+//! Plants faults in watches. Each breaks one of the nine rules, and the error must name that rule.
 
 use bytes::Bytes;
 
@@ -18,7 +17,7 @@ fn after_compaction(compacted: i64) -> Allowances {
     }
 }
 
-/// A right watch of everything with something changed.
+/// Checks a correct watch of all keys after applying `change` to its responses.
 fn changed(change: impl FnOnce(&mut Vec<Response>)) -> Result<(), String> {
     let mut watch = watch(0, all());
     change(&mut watch.responses);
@@ -138,7 +137,7 @@ fn resumable() {
 fn bookmarkable() {
     let ahead = changed(|responses| responses.insert(3, response(4, Content::Progress)));
     assert_found(ahead, "bookmarkable");
-    // The events of the same revision must be there as well.
+    // Progress at a revision also requires that revision's own events.
     let ahead = changed(|responses| responses.insert(4, response(5, Content::Progress)));
     assert_found(ahead, "bookmarkable");
 }
@@ -161,7 +160,7 @@ fn previous_values() {
     events_of(&mut compacted.responses[3])[0].prev_kv = None;
     let checked = watches::check(&timeline(), &[compacted.clone()], after_compaction(4));
     assert!(checked.is_ok());
-    // The third response with events.
+    // The previous value is missing in the third response with events.
     for (bare_responses, is_right) in [(2, false), (3, true)] {
         let allowances = Allowances {
             bare_responses,

@@ -1,9 +1,8 @@
-//! All revisions in order, each with its events: what the collector was sent.
+//! The reference history: the events of all revisions, as the collecting watcher received them.
 //!
-//! A timeline is taken only if it is possible at all: no revision is missing,
-//! and each event follows from those before (create revision, version, previous
-//! value). Since the collector is a watcher like others, the final state of the
-//! members and every acknowledged write are compared with it.
+//! A timeline must be consistent: no revision is missing, and each event's create revision, version
+//! and previous value follow from earlier events. The collector is an ordinary watcher and could be
+//! wrong, so it is also compared with every acknowledged write and the members' final state.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +20,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// From the watches of the collector, which resumed one another.
+    /// Builds the timeline from the collector's consecutive watches.
     pub fn collect(watches: &[Watch]) -> Result<Timeline, String> {
         let mut revisions: BTreeMap<i64, Vec<Event>> = BTreeMap::new();
         for watch in watches {
@@ -67,9 +66,8 @@ impl Timeline {
         Timeline::new(revisions.into_values().collect())
     }
 
-    /// From the events of revision 2, 3 and so on.
-    /// Previous values that are missing are filled in: whether they came is
-    /// checked with the watches, of which the collector's are some.
+    /// Builds the timeline from the events of revisions 2, 3 and so on. Fills in missing previous
+    /// values; the watch checker reports them if they should have been sent.
     pub fn new(mut revisions: Vec<Vec<Event>>) -> Result<Timeline, String> {
         let mut state = State::new();
         for (revision, events) in (2..).zip(&mut revisions) {
@@ -107,7 +105,7 @@ impl Timeline {
     }
 }
 
-/// Carries checked events out.
+/// Applies events that have already been validated.
 pub fn apply(state: &mut State, events: &[Event]) {
     for event in events {
         let Some(kv) = &event.kv else { continue };
@@ -119,7 +117,7 @@ pub fn apply(state: &mut State, events: &[Event]) {
     }
 }
 
-/// The same changes, whatever is known of the values before.
+/// Compares events, ignoring previous values.
 fn is_same(one: &[Event], other: &[Event]) -> bool {
     let change = |event: &Event| (event.r#type, event.kv.clone());
     one.iter().map(change).eq(other.iter().map(change))
@@ -138,7 +136,7 @@ pub fn key_of(event: &Event) -> &Bytes {
     event.kv.as_ref().map_or(&NONE, |kv| &kv.key)
 }
 
-/// Carries an event out after checking that it may follow.
+/// Validates an event against `state` and applies it.
 fn replay(state: &mut State, revision: i64, event: &mut Event) -> Result<(), &'static str> {
     if event.prev_kv.is_none() {
         event.prev_kv = state.get(key_of(event)).cloned();

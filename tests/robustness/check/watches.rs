@@ -1,19 +1,19 @@
-//! What every watch must be, by the nine rules of etcd's robustness suite.
+//! Checks watches against the nine rules of etcd's robustness suite.
 //!
-//! | rule | what it says here |
+//! | rule | requirement |
 //! |---|---|
-//! | filter | only events of the range, kind and revisions that were asked for; no progress before the first revision asked for |
-//! | ordered | revisions never go back, in events and in progress |
-//! | unique | no event comes twice |
-//! | atomic | the events of a revision come in one response, or in its fragments without anything between |
-//! | reliable | no event is left out between the first asked for and the last sent; a watch is cancelled only if what comes next is compacted |
-//! | resumable | a watch with a start revision begins with the first event at or after it |
-//! | bookmarkable | at a progress response everything up to its revision has been sent |
-//! | prev_kv | the value before, if and only if asked for (compaction may take it away) |
-//! | is-create | creation, version and value are those of the history |
+//! | filter | only the requested keys, types and revisions; no progress before the start revision |
+//! | ordered | the revisions of events and progress never decrease |
+//! | unique | no event arrives twice |
+//! | atomic | a revision arrives in one response, or in consecutive fragments |
+//! | reliable | no gaps; a watch is cancelled only if its next revision is compacted |
+//! | resumable | a watch begins with the first event at or after its start revision |
+//! | bookmarkable | progress follows all events up to its revision |
+//! | prev_kv | the previous value is sent exactly when requested, unless it is compacted |
+//! | is-create | create revision, version and value match the history |
 //!
-//! Each stream is compared with the timeline event by event. That a watch gets
-//! everything *in the end* is shown by the trial, which ends only when all have.
+//! Each stream is compared with the timeline event by event. The trial checks completeness: it ends
+//! only when every watcher has reached the last revision.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use super::linear::Sighting;
 use super::timeline::{Timeline, is_put, key_of, revision_of};
 use crate::record::{Content, Response, Spec, Watch, is_in_range};
 
-/// How much was compared.
+/// Counts of the checked items.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compared {
     pub streams: usize,
@@ -33,15 +33,13 @@ pub struct Compared {
     pub compacted: usize,
 }
 
-/// What may be missing without being wrong.
+/// The cases in which data may be missing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Allowances {
-    /// The highest revision that a compaction was ever asked for.
+    /// The highest revision in any compaction request.
     pub compacted: i64,
-    /// So many responses with events at the beginning of a stream may come
-    /// without previous values. Not zero for etcd alone: it enters a watch
-    /// before it notes that previous values are wanted (3.7.3,
-    /// v3rpc/watch.go), and events in between go without.
+    /// This many initial event responses may lack previous values. Only etcd needs this: it starts
+    /// a watch before it records the `prev_kv` option (3.7.3, v3rpc/watch.go).
     pub bare_responses: usize,
 }
 
@@ -77,7 +75,7 @@ pub fn check(
     Ok(compared)
 }
 
-/// What was seen of the store's revision through watches.
+/// The revisions that watchers observed, with their times.
 pub fn sightings(watches: &[Watch]) -> Vec<Sighting> {
     let newest = |response: &Response| -> Option<(Duration, i64)> {
         let revision = match &response.content {
@@ -102,20 +100,20 @@ fn matches(spec: &Spec, event: &Event) -> bool {
     is_wanted && is_in_range(key_of(event), &spec.key, &spec.end)
 }
 
-/// One stream, read up to some response.
+/// The checker's position in one stream.
 struct Reader<'a> {
     timeline: &'a Timeline,
     spec: &'a Spec,
     allowances: Allowances,
-    /// How many with events have come.
+    /// The number of event responses so far.
     responses: usize,
     /// The first revision asked for.
     start: i64,
-    /// All events that should come.
+    /// All events that the stream should contain.
     expected: Vec<&'a Event>,
-    /// How many of them have come.
+    /// How many of them have arrived.
     sent: usize,
-    /// The last response said that more of its revision follows.
+    /// The last response was a fragment, so more must follow.
     is_open: bool,
     progress: i64,
 }
@@ -161,7 +159,7 @@ impl<'a> Reader<'a> {
         self.expected = events.filter(|event| matches(spec, event)).collect();
     }
 
-    /// The revision of the last event that came.
+    /// The revision of the last received event.
     fn newest(&self) -> i64 {
         let last = self.sent.checked_sub(1);
         last.map_or(0, |last| revision_of(self.expected[last]))
@@ -180,7 +178,7 @@ impl<'a> Reader<'a> {
         for event in events {
             let revision = revision_of(event);
             if revision > self.timeline.last() {
-                // Later than everything that was collected.
+                // The event is past the end of the timeline.
                 return Ok(());
             }
             if revision > response.revision {
@@ -212,7 +210,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Why an event is not the one to come next.
+    /// Describes which rule an unexpected event breaks.
     fn misplaced(&self, event: &Event, expected: Option<&Event>) -> String {
         let was_sent = self.expected[..self.sent]
             .iter()
@@ -237,7 +235,7 @@ impl<'a> Reader<'a> {
             return Err(format!("is-create: {event:?} instead of {expected:?}"));
         }
         let is_right = if self.spec.has_previous {
-            // It is read at the revision before, which may be gone.
+            // The previous value belongs to the revision before, which may be compacted.
             let may_lack = revision_of(event) - 1 < self.allowances.compacted
                 || self.responses <= self.allowances.bare_responses;
             event.prev_kv == expected.prev_kv || (event.prev_kv.is_none() && may_lack)
@@ -278,8 +276,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Events after the last one sent must be gone. A member remembers how far
-    /// a watch has come by its events only, so progress does not count.
+    /// The revision after the last event must really be compacted. Progress does not count, because
+    /// a member may track a watch's position by its events alone.
     fn check_compacted(&self, compact_revision: i64) -> Result<(), String> {
         let next = self.start.max(self.newest() + 1);
         if compact_revision <= next || compact_revision > self.allowances.compacted {
@@ -293,7 +291,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The same change: the same key at the same revision, put or deleted.
+/// Whether two events have the same key, revision and type.
 fn is_same(one: &Event, other: &Event) -> bool {
     revision_of(one) == revision_of(other)
         && key_of(one) == key_of(other)
