@@ -1,9 +1,8 @@
-//! The audit log: who has asked for what, and how it ended (`--stele-audit-log`).
+//! The audit log records the user, the request and the outcome of calls (`--stele-audit-log`).
 //!
-//! Owns what a line says of each request. A line never has a value or a password in it,
-//! since a request is not printed: what may be told of it is picked out here. Which
-//! methods and keys are logged, and what happens when the disk does not keep up, is left
-//! to [`crate::logging`]. A method that is not logged costs a look at an option.
+//! This file picks the fields of each request that are safe to log, so a line never contains a
+//! value or a password. [`crate::logging`] decides which methods and keys are logged, and what
+//! happens when the disk falls behind.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -37,8 +36,8 @@ use crate::proto::v3electionpb::{
 };
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-/// Methods that change nothing, whatever their service. `Snapshot` takes all data away,
-/// which is no mere read.
+/// Methods that change nothing. `Snapshot` copies the whole database out, so it is logged as
+/// admin instead.
 const READS: [&str; 11] = [
     "Range",
     "RangeStream",
@@ -63,15 +62,15 @@ fn class(path: &str) -> AuditClass {
     }
 }
 
-/// Writes lines for all methods that are to be logged.
+/// The state that all logged methods share.
 #[derive(Clone)]
 pub(super) struct Auditor {
     pub(super) log: Arc<AuditLog>,
-    /// Knows whose call it is.
+    /// Resolves a caller to a user name.
     pub(super) authorizer: Arc<Authorizer>,
 }
 
-/// Writes those of one method.
+/// Logs the calls of one method.
 #[derive(Clone)]
 pub(super) struct MethodAuditor {
     auditor: Auditor,
@@ -80,7 +79,7 @@ pub(super) struct MethodAuditor {
 }
 
 impl Auditor {
-    /// `None` if the method, `/package.Service/Method`, is not to be logged.
+    /// Returns `None` if the method `/package.Service/Method` is not logged.
     pub(super) fn of_method(&self, path: &'static str) -> Option<MethodAuditor> {
         self.log.has_class(class(path)).then(|| MethodAuditor {
             auditor: self.clone(),
@@ -90,8 +89,8 @@ impl Auditor {
 }
 
 impl MethodAuditor {
-    /// A call that is about to be answered; `None` if it is not to be logged. Boxed, so
-    /// that those need not carry it.
+    /// Starts the record of a call, or returns `None` if the call is not logged. The box keeps
+    /// such calls small.
     pub(super) fn begin(&self, caller: &Caller, message: &dyn Any) -> Option<Box<Record>> {
         let mut subject = Subject::default();
         describe(message, &mut subject);
@@ -120,8 +119,7 @@ impl MethodAuditor {
     }
 }
 
-/// A call that is under way. Dropped before it is finished, it was given up by the
-/// client.
+/// The record of a running call. If it is dropped unfinished, the client has cancelled.
 pub(super) struct Record {
     auditor: Auditor,
     line: Line,
@@ -144,7 +142,7 @@ impl Drop for Record {
     fn drop(&mut self) {
         let line = &mut self.line;
         if line.user.is_none() {
-            // A login that this member had not heard of when the call came.
+            // This member may not have applied the login when the call arrived.
             line.user = self.auditor.authorizer.name(&self.caller);
         }
         line.ts = timestamp();
@@ -159,7 +157,7 @@ impl Drop for Record {
 #[derive(Serialize)]
 struct Line {
     ts: String,
-    /// By the token or the certificate; none: nobody has signed in.
+    /// From the token or the certificate. `None` for an anonymous call.
     #[serde(serialize_with = "as_text")]
     user: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -167,15 +165,15 @@ struct Line {
     method: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keys: Vec<KeyRange>,
-    /// The user that it is about.
+    /// The user that the request reads or changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<String>,
-    /// Of a lease or a member, in hex.
+    /// The ID of a lease or a member, in hex.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// Of the store, in the answer.
+    /// The revision in the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
     code: &'static str,
@@ -203,7 +201,8 @@ impl From<KeyUse<'_>> for KeyRange {
     }
 }
 
-/// A key as text: a byte that is part of none is `\xff`, and a backslash is two.
+/// Formats a key. Bytes that are invalid UTF-8 are escaped like `\xff`, and backslashes are
+/// doubled.
 fn text(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     for chunk in key.utf8_chunks() {
@@ -218,7 +217,7 @@ fn text(key: &[u8]) -> String {
 /// The access as the log names it, the key and the range end.
 type KeyUse<'a> = (&'static str, Cow<'a, [u8]>, Cow<'a, [u8]>);
 
-/// What may be told of a request.
+/// The fields of a request that are safe to log.
 #[derive(Default)]
 struct Subject<'a> {
     keys: Vec<KeyUse<'a>>,
@@ -273,7 +272,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Lines of: a request and its name, what may be told of it.
+/// Each line names a request type and records its fields.
 macro_rules! subjects {
     ($message:ident; $($request:ident($each:ident) => $telling:expr;)*) => {$(
         if let Some($each) = $message.downcast_ref::<$request>() {
@@ -282,7 +281,7 @@ macro_rules! subjects {
     )*};
 }
 
-/// Of requests that have no line here there is nothing to tell but that they came.
+/// Requests that are not listed here are logged without fields.
 fn describe<'a>(message: &'a dyn Any, subject: &mut Subject<'a>) {
     subjects! { message;
         RangeRequest(range) => subject.reads(&range.key, &range.range_end);
@@ -334,7 +333,7 @@ fn describe<'a>(message: &'a dyn Any, subject: &mut Subject<'a>) {
     }
 }
 
-/// The store's revision in an answer, if it has one.
+/// The revision in a response's header.
 fn revision(reply: &dyn Any) -> Option<i64> {
     macro_rules! headers {
         ($($reply:ident)*) => {

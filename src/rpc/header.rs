@@ -1,12 +1,12 @@
-//! The response header: who answered, in which term, at which revision.
+//! Fills in the response header: cluster, member, term and revision.
 //!
-//! Replies of the state machine carry only a revision (GEN-5); the services
-//! add the rest here, to the outermost response alone.
+//! Replies of the state machine carry only a revision (GEN-5). The other fields are added here,
+//! and only to the outermost response.
 
 use crate::consensus::Consensus;
 use crate::proto::etcdserverpb::ResponseHeader;
 
-/// What every header says about this member.
+/// Provides the header fields that describe this member.
 #[derive(Clone)]
 pub struct HeaderSource {
     pub cluster_id: u64,

@@ -49,7 +49,7 @@ pub(super) fn read_txn(
     };
     let outcome = txn::read_only(&view, request);
     Ok(match view.stopped_at.get() {
-        // The outcome is void, even an error: it may come from the wrong branch.
+        // Discard the outcome, even an error: it may come from the wrong branch.
         Some(usage) => Err(usage),
         None => Ok(outcome?),
     })

@@ -1,8 +1,8 @@
 //! `Maintenance.Snapshot`: the store as etcd's database, piece by piece (MNT-24).
 //!
-//! A few snapshots are made at a time; further callers wait for a turn. Each is of one
-//! revision, and writes go on. It ends with its client, with the server, and when the
-//! client is too slow (see [`Patience`]).
+//! A few snapshots run at a time, and further callers wait. Each shows one revision while
+//! writes continue. A snapshot is aborted if the client leaves or is too slow (see
+//! [`Patience`]), or if the server stops.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,11 +22,10 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::snapshot::{self, Piece, STORAGE_VERSION, SaveError};
 
-/// Pieces of 32 KiB that are made before the client has taken them: enough to make
-/// some while others are sent.
+/// Pieces of 32 KiB that may wait for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
 
-/// How long a client may take nothing at all.
+/// How long a client may pause.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// Time that a client earns with each piece. This makes the lowest pace 1 MiB/s.
@@ -38,17 +37,14 @@ const TOO_SLOW: &str = "stele: the snapshot was read too slowly; try again, with
 /// Snapshots at a time. Each takes a thread and tens of megabytes.
 const TURNS: usize = 3;
 
-/// Makes snapshots.
 pub(super) struct Snapshots {
     store: Store,
     turn: Arc<Semaphore>,
-    /// The server stops.
     shutdown: CancellationToken,
 }
 
 type Answer = Result<SnapshotResponse, Status>;
 
-/// What a client gets, in order.
 pub(super) type Answers = ReceiverStream<Answer>;
 
 impl Snapshots {
@@ -60,7 +56,7 @@ impl Snapshots {
         }
     }
 
-    /// Begins one as of now, or as soon as it is its turn.
+    /// Waits for a turn, then starts a snapshot of the current revision.
     pub(super) async fn begin(&self) -> Result<Answers, Status> {
         let turn = tokio::select! {
             turn = Arc::clone(&self.turn).acquire_owned() => turn,
@@ -68,7 +64,8 @@ impl Snapshots {
         };
         let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
         let (answers, stream) = mpsc::channel(PIECES_AHEAD + 1);
-        // Reserved, or a stream that fails with a full queue would end with OK.
+        // Reserve a slot for the error. Otherwise a failure with a full queue would end with
+        // OK.
         let failure = answers.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
         let client = Client {
@@ -79,7 +76,7 @@ impl Snapshots {
             runtime: Handle::current(),
         };
         let store = self.store.clone();
-        // A thread of its own, which the runtime does not wait for when it stops.
+        // Not a blocking task, because the runtime would wait for that when it stops.
         let work = move || {
             let _turn = turn;
             if let Err(status) = send(&store, &client) {
@@ -131,7 +128,7 @@ fn send(store: &Store, client: &Client) -> Result<(), Status> {
     }
 }
 
-/// Who gets a snapshot, from the thread that makes it.
+/// The snapshot thread's handle to the client.
 struct Client {
     answers: mpsc::Sender<Answer>,
     patience: Patience,
@@ -145,7 +142,7 @@ impl Client {
         self.answers.is_closed() || self.shutdown.is_cancelled()
     }
 
-    /// Waits until the client takes it. False when it does not.
+    /// Blocks until the piece is queued. Returns false if the snapshot must stop.
     fn send(&self, piece: Piece) -> bool {
         let answer = SnapshotResponse {
             header: None,
@@ -192,15 +189,14 @@ impl Patience {
     }
 }
 
-/// Leaves the processor to clients for a part of the time. What counts is the time
-/// that has passed: on a busy machine the work takes longer, and so does the rest
-/// after it.
+/// Pauses the snapshot regularly to leave the processor to clients. It measures elapsed time,
+/// so on a busy machine the pauses grow along with the work.
 struct Pace {
     working_since: Instant,
 }
 
 impl Pace {
-    /// Short beside what a client notices.
+    /// Too short for clients to notice.
     const WORK: Duration = Duration::from_millis(2);
 
     fn new() -> Pace {

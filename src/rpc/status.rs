@@ -1,10 +1,9 @@
 //! The one place where domain errors become gRPC statuses.
 //!
-//! Clients of etcd match on the text more often than on the code, so both are
-//! etcd's to the byte (`tests/data/errors.tsv`; a test compares). Two codes
-//! look wrong and are right: etcd forgets to map "too many requests", which
-//! therefore travels as Unknown (LIM-7), and a transaction operation without
-//! content is "key not found" (TXN-25).
+//! etcd's clients match the text more often than the code, so both are exactly etcd's. A test
+//! compares them with `tests/data/errors.tsv`. Two cases look wrong but match etcd: "too many
+//! requests" has the code Unknown (LIM-7), and an empty operation in a transaction is "key not
+//! found" (TXN-25).
 
 use tonic::{Code, Status};
 
@@ -38,7 +37,7 @@ macro_rules! refusals {
 }
 
 refusals! {
-    // Requests that are wrong in themselves
+    // Invalid requests
     EMPTY_KEY = InvalidArgument, "etcdserver: key is not provided";
     KEY_NOT_FOUND = InvalidArgument, "etcdserver: key not found";
     VALUE_PROVIDED = InvalidArgument, "etcdserver: value is provided";
@@ -51,7 +50,7 @@ refusals! {
     STREAM_SORT = Unimplemented, "RangeStream does not support custom sort orders";
     STREAM_FILTERS = Unimplemented, "RangeStream does not support revision filters";
 
-    // Requests that the state refuses
+    // Requests that conflict with the state
     COMPACTED = OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     FUTURE_REVISION = OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     NO_SPACE = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
@@ -79,20 +78,20 @@ refusals! {
     VERIFY_ONLY = Unknown, "auth: token signing attempted with verify-only key";
     PASSWORD_TOO_LONG = Unknown, "bcrypt: password length exceeds 72 bytes";
 
-    // Whoever asks
+    // The caller's identity and permissions
     INVALID_AUTH_TOKEN = Unauthenticated, "etcdserver: invalid auth token";
     AUTH_OLD_REVISION = InvalidArgument, "etcdserver: revision of auth store is old";
     USER_EMPTY = InvalidArgument, "etcdserver: user name is empty";
     USER_NOT_FOUND = FailedPrecondition, "etcdserver: user name not found";
     PERMISSION_DENIED = PermissionDenied, "etcdserver: permission denied";
 
-    // Locks and elections, as clients' own recipes say it
+    // Locks and elections, with the texts of etcd's `concurrency` package
     SESSION_EXPIRED = Unknown, "mutex: session is expired";
     NOT_ELECTED = Unknown, "election: not leader";
     NOBODY_ELECTED = Unknown, "election: no leader";
     NO_LEADER_KEY = Unknown, "\"leader\" field must be provided";
 
-    // The members
+    // Membership
     MEMBER_EXISTS = FailedPrecondition, "etcdserver: member ID already exist";
     PEER_URL_EXISTS = FailedPrecondition, "etcdserver: Peer URLs already exists";
     MEMBER_NOT_ENOUGH_STARTED = Unknown, "etcdserver: re-configuration failed due to not enough started members";
@@ -112,7 +111,7 @@ refusals! {
     DOWNGRADE_IN_PROGRESS = FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
     UNKNOWN_METHOD = Unknown, "etcdserver: unknown method";
 
-    // The cluster, now
+    // Availability
     NO_LEADER = Unavailable, "etcdserver: no leader";
     LEADER_CHANGED = Unavailable, "etcdserver: leader changed";
     NOT_LEADER = FailedPrecondition, "etcdserver: not leader";
@@ -127,7 +126,7 @@ refusals! {
     DEADLINE_EXCEEDED = DeadlineExceeded, "context deadline exceeded";
 }
 
-/// Faults of this server that etcd has no words for.
+/// This error and the following ones have no equivalent in etcd.
 pub const HISTORY_FAILED: Refusal = Refusal {
     code: Code::Unavailable,
     text: "stele: failed to read the watched history",
@@ -136,7 +135,7 @@ pub const WATCH_FAILED: Refusal = Refusal {
     code: Code::Internal,
     text: "stele: watch failed",
 };
-/// What is stored was encoded here, so this is damage that no checksum has shown.
+/// We encoded the record ourselves, so this means corruption that no checksum detected.
 pub const RECORD_DAMAGED: Refusal = Refusal {
     code: Code::Unknown,
     text: "stele: a stored record does not decode",
@@ -159,8 +158,7 @@ impl From<ReadError> for Status {
 }
 
 impl From<StorageError> for Status {
-    /// A read that the disk failed: logged here, since the client can do
-    /// nothing with the details.
+    /// The error is logged here, since only the operator can act on it.
     fn from(error: StorageError) -> Status {
         tracing::error!(%error, "failed to read from storage");
         Status::unknown(error.to_string())
@@ -188,7 +186,7 @@ impl From<CommandError> for Status {
             CommandError::LeaderChanged => LEADER_CHANGED,
             CommandError::Auth(error) => return error.into(),
             CommandError::AuthNotEnabled => AUTH_NOT_ENABLED,
-            // The edge tries again.
+            // `Authenticate` retries on this error.
             CommandError::LoginOutdated => AUTH_FAILED,
         }
         .into()
@@ -283,13 +281,12 @@ impl From<ProposeError> for Status {
     }
 }
 
-/// What a client would be told of this error; health checks say the same.
+/// The text that clients see for this error. Health checks use it too.
 pub fn text(error: ProposeError) -> String {
     Status::from(error).message().to_owned()
 }
 
-/// The refusal of an answer that no message can hold, in the words of Go's
-/// library.
+/// grpc-go's error for a response that exceeds the size limit of a message.
 pub fn too_large(bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: {TOO_LARGE} ({bytes} vs. {MAX_MESSAGE_BYTES})"
@@ -324,7 +321,7 @@ pub fn code_name(code: Code) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Every refusal stands in etcd's table with the same code and text.
+    /// Every refusal is in etcd's table with the same code and text.
     #[test]
     fn refusals_are_those_of_etcd() {
         let table = include_str!("../../tests/data/errors.tsv");
@@ -341,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn each_text_stands_once() {
+    fn texts_are_unique() {
         for (index, refusal) in ALL.iter().enumerate() {
             let twin = ALL[..index].iter().find(|other| other.text == refusal.text);
             assert_eq!(twin, None);

@@ -1,6 +1,5 @@
-//! Services of members in situations that a single server never is in: only
-//! learning, without a leader, about to grow. Called in process, with
-//! everything around the calls; the other members are never there.
+//! Tests the services in process, on a member that is a learner, has no leader, or adds
+//! members. The other members never run.
 
 mod large_calls;
 mod raw;
@@ -53,7 +52,7 @@ struct Fixture {
     _dir: tempfile::TempDir,
 }
 
-/// A store of that many keys under `k`, with values of so many zeros.
+/// Creates a store with `keys` keys under `k`, whose values are zeros.
 pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(dir.path(), &storage::Settings::default()).unwrap();
@@ -73,7 +72,7 @@ fn member(id: u64, is_learner: bool) -> Member {
     Member {
         id,
         name: format!("m{id}"),
-        // Nobody listens there.
+        // No server listens on this port.
         peer_ur_ls: vec![format!("http://127.0.0.1:{id}")],
         is_learner,
         ..Member::default()
@@ -81,7 +80,7 @@ fn member(id: u64, is_learner: bool) -> Member {
 }
 
 impl Fixture {
-    /// Member 1 of a cluster of these.
+    /// Starts member 1 of a cluster with these members.
     fn new(members: &[Member]) -> Fixture {
         Fixture::with_audit_log(members, None)
     }
@@ -205,7 +204,7 @@ impl Fixture {
         MaintenanceClient::new(self.services.clone())
     }
 
-    /// The answer to one keep-alive.
+    /// Sends one keep-alive and returns the TTL.
     async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
         let answers = self.lease().lease_keep_alive(requests).await?;
@@ -243,8 +242,7 @@ fn assert_refused<T: std::fmt::Debug>(outcome: Result<Response<T>, Status>, refu
     );
 }
 
-/// A method that is declared and has no line in `api` could not be called; with a
-/// line it says what it needs.
+/// Every declared method needs an entry in `api`, which also sets its permission.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_that_is_declared_has_its_line() {
     let fixture = Fixture::new(&[member(1, false)]);
@@ -375,7 +373,7 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
     assert!(has_checkpoint());
     assert_eq!(fixture.keep_alive(7).await.unwrap(), 3600);
     assert!(!has_checkpoint());
-    // What was measured before the renewal comes too late.
+    // A checkpoint that was measured before the renewal has no effect.
     fixture
         .consensus
         .propose(Origin::Member, checkpoint(due.sequence))
@@ -384,12 +382,12 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
     assert!(!has_checkpoint());
 }
 
-/// Expired by the leader's clock, but not revoked: LEA-19.
+/// The lease has expired by the leader's clock, but is not revoked yet (LEA-19).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
     let fixture = Fixture::new(&[member(1, false)]);
     fixture.grant(7, 1).await;
-    // Not later: the first look as leader starts the lease's time anew.
+    // This must come before the sleep, because a new leader restarts every lease's TTL.
     let now = Instant::now();
     fixture.lessor.lead(fixture.consensus.status().term, now);
     tokio::time::sleep(Duration::from_millis(1300)).await;
@@ -401,7 +399,7 @@ async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
             id: 7,
             term: term - 1,
         };
-        // Of a leader that was: void.
+        // A revocation from an earlier leader has no effect.
         assert!(
             fixture
                 .consensus
@@ -499,7 +497,7 @@ async fn a_single_member_grows_only_as_far_as_is_safe() {
     let outcome = cluster.member_remove(remove(learner.id)).await;
     assert_refused(outcome, status::MEMBER_NOT_FOUND);
     assert!(fixture.published.is_removed(learner.id));
-    // The second voter is let in, and then nobody else before it has started.
+    // A second voter is accepted. A third is refused until the second has started.
     cluster
         .member_add(add("http://127.0.0.1:5", false))
         .await
@@ -515,10 +513,9 @@ async fn lock(services: Services, lease: i64) -> Result<Vec<u8>, Status> {
     Ok(locked.into_inner().key.to_vec())
 }
 
-/// A client that asks again for what it holds, and does not wait for the answer,
-/// holds it still.
+/// A client keeps its lock if it requests it again and cancels that call.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_call_that_is_given_up_leaves_the_lock_that_is_held() {
+async fn cancelling_a_second_call_keeps_a_held_lock() {
     let fixture = Fixture::new(&[member(1, false)]);
     fixture.grant(1, 600).await;
     let key = lock(fixture.services.clone(), 1).await.unwrap();
@@ -534,9 +531,9 @@ async fn a_second_call_that_is_given_up_leaves_the_lock_that_is_held() {
     }
 }
 
-/// LCK-7, also for the place that an earlier call has taken.
+/// LCK-7 also applies to a key that an earlier call created.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_call_that_is_given_up_while_it_waits_takes_the_place_along() {
+async fn cancelling_a_second_waiting_call_deletes_the_key() {
     let fixture = Fixture::new(&[member(1, false)]);
     fixture.grant(1, 600).await;
     fixture.grant(2, 600).await;
@@ -550,7 +547,6 @@ async fn a_second_call_that_is_given_up_while_it_waits_takes_the_place_along() {
     assert_eq!(ended.message(), status::SESSION_EXPIRED.text);
 }
 
-/// What was asked for, by whom and with which outcome, and nothing that is secret.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_are_logged_without_values_and_passwords() {
     let dir = tempfile::tempdir().unwrap();
@@ -615,7 +611,7 @@ async fn calls_are_logged_without_values_and_passwords() {
     };
     let mut locks = LockClient::new(fixture.services.clone());
     locks.lock(request).await.unwrap();
-    // The calls' records go before their answers, the lines follow.
+    // The lines are queued before the responses are sent, but written later.
     let expected = [
         r#""user":null,"method":"etcdserverpb.KV/Put","keys":[{"access":"write","key":"a"}],"revision":2,"code":"OK"}"#,
         r#""user":null,"method":"etcdserverpb.KV/Put","keys":[{"access":"write","key":"a"}],"code":"NotFound"}"#,

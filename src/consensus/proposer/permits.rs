@@ -1,10 +1,9 @@
-//! How many commands may be under way, and how many may wait for that.
+//! Limits the commands in flight, and the callers that wait to propose one.
 //!
-//! A command takes permits by its size, so that number and bytes of those under
-//! way are bounded together. A caller that finds none left waits, in order. Waiting callers
-//! hold their decoded requests, so they are bounded in the same way, by far
-//! more: enough for every load that a member works off within the request
-//! timeout. Beyond that clients are told to slow down (LIM-7), as etcd tells them.
+//! A command takes permits by its size, which bounds both count and bytes. When no permits are
+//! left, callers wait in order. They hold their decoded requests, so they have a similar limit,
+//! large enough for any backlog that a member can clear within the request timeout. Beyond
+//! that, clients get "too many requests", as in etcd (LIM-7).
 
 use std::sync::Arc;
 
@@ -33,15 +32,14 @@ impl Permits {
         }
     }
 
-    /// For a command of so many bytes; its permits return when the result is
-    /// dropped.
+    /// Takes the permits for a command of this size. Dropping the result returns them.
     ///
     /// # Errors
     /// `TooManyRequests` when too much is waiting already.
     pub(super) async fn acquire(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ProposeError> {
         let needed = u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(PERMITS);
         let needed = needed.clamp(1, PERMITS);
-        // Nobody is overtaken: while some wait, none are left.
+        // This cannot overtake waiting callers, because released permits go to them first.
         match self.under_way.clone().try_acquire_many_owned(needed) {
             Ok(permit) => return Ok(permit),
             Err(TryAcquireError::Closed) => return Err(ProposeError::Stopped),
