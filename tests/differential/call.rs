@@ -1,8 +1,7 @@
-//! One server as the tester sees it: bytes in, bytes and a status out.
+//! A raw gRPC client: it sends bytes and returns bytes and a status.
 //!
-//! Everything is sent as a stream of one message and read as a stream of any
-//! number, which on the wire is what unary calls are too. So one function
-//! serves every method, and bodies that no encoder makes can be sent.
+//! Every call is treated as a stream with one request, which is identical to a unary call on the
+//! wire. So one function serves all methods and can also send malformed bodies.
 
 use std::time::Duration;
 
@@ -16,10 +15,10 @@ use tonic::{Code, Status};
 use super::gateway::Gateway;
 use super::request::Request;
 
-/// No server needs so long; it bounds a test that would hang otherwise.
+/// A generous timeout that only keeps the test from hanging.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What came back: the messages, and the status if it was not OK.
+/// The response messages, and the status if it was not OK.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub messages: Vec<Bytes>,
@@ -35,9 +34,8 @@ pub struct Failure {
 #[derive(Clone)]
 pub struct Caller {
     grpc: Grpc<Channel>,
-    /// Asked instead, where a request has a form in JSON.
+    /// If set, requests that can be expressed in JSON go through the gateway.
     gateway: Option<Gateway>,
-    /// What a login has given.
     token: Option<String>,
 }
 
@@ -53,7 +51,7 @@ impl Caller {
         }
     }
 
-    /// The same connection, used in somebody's name.
+    /// A caller on the same connection with another auth token.
     pub fn with_token(&self, token: Option<String>) -> Caller {
         Caller {
             token,
@@ -107,7 +105,7 @@ impl Caller {
     }
 }
 
-/// Passes messages on as they are.
+/// A codec that passes bytes through unchanged.
 struct Verbatim;
 
 impl Codec for Verbatim {

@@ -1,11 +1,10 @@
-//! Whether two outcomes of one request are the same, as far as they must be.
+//! Decides whether two outcomes of a request are equivalent.
 //!
-//! Three freedoms are granted besides those that [`Outcome`] has taken out:
-//! - keys that are equal under a range's sort target come in any order (RNG-16),
-//!   and where a limit cuts through such keys, any of them may be the ones left;
-//! - a body that etcd cannot decode must be refused with the same code, but the
-//!   text is the decoder's own;
-//! - [`Damage::Garbage`] may be refused by our decoder where Go's skips a field.
+//! Besides the fields that [`Outcome`] masks, three differences are allowed:
+//! - Keys that tie under a range's sort target may come in any order (RNG-16). If a limit cuts
+//!   through a tie, any of those keys may be returned.
+//! - A body that etcd cannot decode must fail with the same code, but the text may differ.
+//! - Our decoder may reject [`Damage::Garbage`] where Go's skips a field.
 
 use std::collections::HashMap;
 
@@ -25,8 +24,7 @@ use super::request::{Damage, Request};
 pub enum Verdict {
     Same,
     Different,
-    /// Two answers to this range that agree but for which keys a limit has
-    /// left of equal ones: [`are_candidates`] can tell.
+    /// The responses differ only where the limit cut through a tie. [`are_candidates`] decides.
     CutThroughTies(RangeRequest),
 }
 
@@ -42,7 +40,7 @@ pub fn compare(request: &Request, reference: &Outcome, subject: &Outcome) -> Ver
         return compare(meaning, reference, subject);
     }
     if reference == subject {
-        // What breaks the protocol is no agreement, even when both do it.
+        // A protocol violation is a failure even if both servers agree.
         return match reference {
             Outcome::Broken(_) => Verdict::Different,
             _ => Verdict::Same,
@@ -78,8 +76,8 @@ fn is_undecodable(outcome: &Outcome) -> bool {
         if text.contains("unmarshal"))
 }
 
-/// Nested ranges cannot be asked again at the moment they ran, so where a
-/// limit has cut through ties only the sort order is compared.
+/// A nested range cannot be repeated against the state that it saw. So if its limit cuts through a
+/// tie, only the sort order is compared.
 fn are_txns_same(request: &TxnRequest, reference: &TxnResponse, subject: &TxnResponse) -> bool {
     if reference.header != subject.header
         || reference.succeeded != subject.succeeded
@@ -128,7 +126,7 @@ fn compare_ranges(
     }
     let is_cut = reference.more;
     if request.keys_only && request.sort_target() == SortTarget::Value {
-        // The values that decided about the order are not shown.
+        // The response omits the values that determine the order.
         return match (is_cut, are_same_keys(&reference.kvs, &subject.kvs)) {
             (true, _) => Verdict::CutThroughTies(request.clone()),
             (false, true) => Verdict::Same,
@@ -160,7 +158,7 @@ fn compare_ranges(
     Verdict::Same
 }
 
-/// What a key is sorted by.
+/// A key's sort value.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Number(i64),
@@ -186,7 +184,7 @@ fn are_same_keys(reference: &[KeyValue], subject: &[KeyValue]) -> bool {
     sorted(reference) == sorted(subject)
 }
 
-/// The request whose answer holds every key that `request` may show.
+/// A request for all keys that `request` could return.
 pub fn candidates(request: &RangeRequest) -> RangeRequest {
     RangeRequest {
         limit: 0,
@@ -197,8 +195,8 @@ pub fn candidates(request: &RangeRequest) -> RangeRequest {
     }
 }
 
-/// Whether `kvs` is one of the right answers to `request`: distinct keys out
-/// of `all`, in order, and ranked as the reference's answer is.
+/// Whether `subject` is a valid result for `request`: distinct keys from `all`, with the same
+/// sequence of sort values as `reference`.
 pub fn are_candidates(
     request: &RangeRequest,
     all: &[KeyValue],
@@ -272,7 +270,7 @@ mod tests {
         )
     }
 
-    /// Every way in which one answer can be wrong is found.
+    /// A difference in any field of the response is detected.
     #[test]
     fn planted_differences_in_a_range_are_found() {
         let right = reply(

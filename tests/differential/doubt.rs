@@ -1,13 +1,12 @@
-//! When a difference counts.
+//! Separates real differences from flaky responses of etcd.
 //!
-//! Both servers run on a busy machine, and of the two only etcd may have a bad
-//! moment. So a seed with a difference runs again, [`RUNS`] times at most, and
-//! the difference is etcd's own if etcd now gives the answer that the subject
-//! gave the first time, or gives one where it gave none. If etcd repeats
-//! itself, the difference stands, also when the subject has changed its answer.
-//! A seed fixes the order of all comparisons, so one is known by its number.
+//! On a busy machine we tolerate a flaky response from etcd, but never from the subject. A seed
+//! with a difference runs up to [`RUNS`] times. The difference is dismissed if etcd then returns
+//! the subject's earlier response, or responds where it had failed to. If etcd repeats its
+//! response, the test fails, even if the subject's has changed. A seed fixes the order of
+//! comparisons, so they are identified by number.
 //!
-//! Each repetition is announced on stderr itself, past the test runner's capture.
+//! Each repetition is reported directly on stderr, bypassing the test runner's capture.
 
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,25 +14,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// How often a seed runs at most.
 pub const RUNS: usize = 3;
 
-/// Whose fault a difference can be.
+/// Which server may be at fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The reference gave no answer, or broke a rule that needs no comparison.
+    /// The reference did not respond, or violated the protocol.
     Reference,
-    /// The same of the subject.
+    /// The subject did not respond, or violated the protocol.
     Subject,
-    /// The two answers are not equal.
+    /// The responses differ.
     Either(Doubt),
 }
 
-/// A comparison that has failed, and what the subject had answered.
+/// A failed comparison, with the subject's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doubt {
     number: u64,
     subject: String,
 }
 
-/// Counts the comparisons of a seed. Clones count together.
+/// Numbers the comparisons of a seed. Clones share the counter.
 #[derive(Clone, Default)]
 pub struct Ledger(Arc<Mutex<Entries>>);
 
@@ -44,7 +43,7 @@ struct Entries {
 }
 
 impl Ledger {
-    /// For a repetition, which is to look at what was in doubt.
+    /// `doubt` is the failed comparison that this run must check again, if any.
     pub fn new(doubt: Option<Doubt>) -> Ledger {
         Ledger(Arc::new(Mutex::new(Entries { compared: 0, doubt })))
     }
@@ -59,7 +58,7 @@ impl Ledger {
         entries.doubt.take_if(is_confirmed);
     }
 
-    /// The cause of a difference in the comparison that was counted last.
+    /// Describes a difference in the latest comparison.
     pub fn differs(&self, subject: &dyn Debug) -> Cause {
         Cause::Either(Doubt {
             number: self.entries().compared,
@@ -67,7 +66,7 @@ impl Ledger {
         })
     }
 
-    /// Whether the reference has confirmed what was in doubt.
+    /// Whether no doubt remains, because the reference has confirmed the subject's response.
     pub fn is_settled(&self) -> bool {
         self.entries().doubt.is_none()
     }
@@ -77,8 +76,8 @@ impl Ledger {
     }
 }
 
-/// Runs a seed until its outcome counts. `attempt` gets what is in doubt; it
-/// answers its result and whether that is settled, or a difference.
+/// Runs a seed until the result is conclusive. `attempt` gets the open doubt. It returns either a
+/// difference, or its result and whether the doubt was resolved.
 pub async fn certain<T, E, F>(
     mut attempt: impl FnMut(Option<Doubt>) -> F,
     cause: impl Fn(&E) -> Cause,
@@ -100,7 +99,7 @@ where
         announce(&difference);
         match attempt(doubt).await {
             Ok((result, true)) => return Ok(result),
-            // The reference repeats itself, and the subject does not.
+            // The reference repeated its response, so the subject's earlier one was wrong.
             Ok((_, false)) => break,
             Err(again) => difference = again,
         }
@@ -112,7 +111,7 @@ where
 mod tests {
     use super::*;
 
-    /// Plays runs of one comparison: what each side answers in each of them.
+    /// Simulates runs of one comparison, given both servers' responses in each run.
     async fn play(runs: &[(&str, &str)]) -> (bool, usize) {
         let mut made = 0;
         let attempt = |doubt| {
@@ -146,7 +145,7 @@ mod tests {
         );
     }
 
-    /// A wrong answer now and then is a fault of ours.
+    /// An occasional wrong response from the subject is a failure.
     #[tokio::test]
     async fn an_answer_that_the_subject_takes_back_is_one() {
         assert_eq!(play(&[("2", "3"), ("2", "2")]).await, (false, 2));

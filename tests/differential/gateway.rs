@@ -1,9 +1,8 @@
-//! The same requests through the JSON gateway: written as JSON, in one of the
-//! many ways there are, and the answer read back into the message it stands for.
+//! Sends requests through the JSON gateway, in varying JSON styles, and converts the responses back
+//! to protobuf.
 //!
-//! Every message has one form in JSON that a gateway of etcd answers with. An
-//! answer in any other is broken, so that two documents are equal if and only if
-//! their messages are, and these are compared like all others.
+//! etcd's gateway has exactly one JSON form for each message, and any other form counts as broken.
+//! So two responses are equal exactly when their messages are, and the usual comparison applies.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -18,11 +17,11 @@ use tonic::Code;
 use crate::call::{Answer, Failure, PATIENCE};
 use crate::support::web::{Lines, Web};
 
-/// What a reader of JSON goes down to at most is 127; a txn is three levels.
+/// The JSON parser allows 127 levels of nesting, and each txn uses three.
 const DEEPEST: usize = 120;
 
-/// What etcd's gateway says when it has not reached its own server, which it asks
-/// over a connection: the request was not sent.
+/// The error of etcd's gateway when it cannot reach its own gRPC server. The request was not sent,
+/// so it can be retried.
 const NOT_CONNECTED: &str = "connection error";
 const TRIES: usize = 40;
 const PAUSE: Duration = Duration::from_millis(50);
@@ -30,11 +29,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Gateway {
     address: String,
-    /// Connections that nobody uses now.
     idle: Arc<Mutex<Vec<Web>>>,
 }
 
-/// By the path of a call: its method, and its path in HTTP.
+/// Maps a gRPC path to its method and its gateway path.
 static METHODS: LazyLock<HashMap<String, (MethodDescriptor, &'static str)>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(stele::proto::DESCRIPTORS).expect("descriptors");
     let table = include_str!("../data/api.tsv");
@@ -67,7 +65,7 @@ impl Gateway {
         }
     }
 
-    /// None if a request has no form in JSON.
+    /// Returns `None` if the request cannot be expressed in JSON.
     pub async fn call(&self, path: &str, body: &Bytes) -> Option<Answer> {
         let (method, path) = METHODS.get(path)?;
         let text = request_text(method, body)?;
@@ -141,7 +139,7 @@ impl Gateway {
     }
 }
 
-/// A request in one of its forms, which its bytes decide.
+/// Converts a request to JSON. A checksum of the body selects the style.
 fn request_text(method: &MethodDescriptor, body: &Bytes) -> Option<String> {
     let message = DynamicMessage::decode(method.input(), body.clone()).ok()?;
     let style = crc32c::crc32c(body);
@@ -159,7 +157,7 @@ fn request_text(method: &MethodDescriptor, body: &Bytes) -> Option<String> {
         return None;
     }
     if has(4) {
-        // No string of these requests is anything but bytes in base64.
+        // Switch to URL-safe base64. These characters occur only in base64 values.
         text = text.replace('+', "-").replace('/', "_").replace('=', "");
     }
     if has(5) {
@@ -188,7 +186,7 @@ fn nesting(text: &str) -> usize {
     deepest
 }
 
-/// The message, or the failure, that a document stands for.
+/// Converts a JSON response to its message or error.
 fn read(method: &MethodDescriptor, mut document: Value) -> Result<Result<Bytes, Failure>, String> {
     if method.is_server_streaming() {
         document = match (document.get("result"), document.get("error")) {
@@ -221,7 +219,7 @@ fn canonical(message: &DynamicMessage) -> Result<Value, String> {
         .map_err(|error| error.to_string())
 }
 
-/// What each code has to come with.
+/// The HTTP status required for each gRPC code.
 fn http_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,

@@ -1,24 +1,24 @@
-//! The same random requests to real etcd and to stele: every answer equal.
+//! Sends the same random requests to real etcd (the *reference*) and to stele (the *subject*), and
+//! requires equal responses.
 //!
-//! A seed determines the whole stream of requests ([`generate`]); both servers
-//! start empty, and each response, code and text is compared ([`compare`]),
-//! watch events at sync points ([`watches`]). A difference counts when etcd
-//! repeats its answer ([`doubt`]). Runs only when real etcd is asked for, by
-//! `make compat`.
+//! A seed determines all requests ([`generate`]). Both servers start empty. Every response, error
+//! code and error text is compared ([`compare`]), and watch events are compared at sync points
+//! ([`watches`]). A difference fails the test if etcd repeats its response ([`doubt`]).
+//! `make compat` runs these tests.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_REFERENCE_ETCD | the etcd to compare with | `etcd` of the search path |
-//! | STELE_DIFF_REQUESTS | requests altogether | 20,000 |
-//! | STELE_DIFF_SEEDS | over how many seeds | 5 |
-//! | STELE_DIFF_SEED | replay this one seed (with the same number of requests a seed) | |
-//! | STELE_DIFF_FIRST | the first of the seeds | by the clock |
-//! | STELE_DIFF_JOBS | seeds at a time | 2 |
-//! | STELE_DIFF_MEMBERS | of how many members the subject is a cluster; real etcd is always alone | 1 |
-//! | STELE_DIFF_GATEWAY | ask through the JSON gateways of both | unset: by gRPC |
-//! | STELE_DIFF_SUBJECT | `etcd`: compare etcd with itself, which tests the tester | `stele` |
+//! | STELE_REFERENCE_ETCD | the etcd to compare with | `etcd` in `PATH` |
+//! | STELE_DIFF_REQUESTS | total number of requests | 20,000 |
+//! | STELE_DIFF_SEEDS | number of seeds | 5 |
+//! | STELE_DIFF_SEED | replay only this seed, with the same number of requests per seed | |
+//! | STELE_DIFF_FIRST | the first seed | from the clock |
+//! | STELE_DIFF_JOBS | seeds that run concurrently | 2 |
+//! | STELE_DIFF_MEMBERS | members in the subject's cluster; the reference has one | 1 |
+//! | STELE_DIFF_GATEWAY | use the JSON gateways of both servers | unset: gRPC |
+//! | STELE_DIFF_SUBJECT | `etcd` compares etcd with itself, to test the harness | `stele` |
 
-// `pub` marks what a file offers to the others; there is no public interface.
+// `pub` only shares items between the files of this test.
 #![allow(unreachable_pub)]
 
 mod accounts;
@@ -63,14 +63,14 @@ async fn random_requests_get_the_same_answers() {
     .await;
 }
 
-/// Users, roles, permissions, tokens and logins, and requests for keys among them.
+/// Mixes changes to users, roles and permissions with logins and key requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd; `make compat` runs it"]
 async fn random_accounts_get_the_same_answers() {
     run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed, chosen.subject)).await;
 }
 
-/// What is asked for from outside.
+/// The settings from the environment.
 #[derive(Clone, Copy)]
 struct Chosen {
     first_seed: u64,
@@ -100,7 +100,7 @@ impl Chosen {
     }
 }
 
-/// Runs the chosen seeds, some at a time, and prints what became of each.
+/// Runs the chosen seeds, a few at a time, and prints each result.
 async fn run_all<F>(begin: impl Fn(Chosen, u64) -> F)
 where
     F: Future<Output = Result<String, Box<Difference>>> + Send + 'static,
@@ -141,7 +141,7 @@ where
     );
 }
 
-/// The tester itself: a write that only one of two etcds gets is noticed.
+/// Tests the harness: it must notice a write that only one of two etcd servers gets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd; `make compat` runs it"]
 async fn a_planted_difference_is_found() {

@@ -1,10 +1,8 @@
-//! What a request led to, with everything taken out in which two servers may
-//! rightly differ.
+//! The outcome of a request, normalised so that two correct servers produce equal values.
 //!
-//! Taken out: the numbers of cluster, member and term in headers (only whether
-//! they are set remains), how much of a lease's time is left, the order of a
-//! lease's keys, and how a RangeStream is cut into messages. What breaks the
-//! protocol itself is kept as [`Outcome::Broken`].
+//! Normalising removes the values of cluster id, member id and term (but not whether they are set),
+//! a lease's remaining time, the order of a lease's keys, and the chunking of a RangeStream. A
+//! protocol violation becomes [`Outcome::Broken`].
 
 use std::fmt::Debug;
 
@@ -23,18 +21,18 @@ use super::request::Request;
 pub enum Outcome {
     Reply(Reply),
     Failure(Failure),
-    /// The answer is not one that any request can have; the text says why.
+    /// The response violates the protocol, for the given reason.
     Broken(String),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Also a RangeStream, its messages put together.
+    /// Also used for the merged messages of a RangeStream.
     Range(RangeResponse),
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
-    /// A txn nested more deeply than our decoder goes.
+    /// A txn that is nested too deeply for our decoder.
     DeepTxn(DeepTxnResponse),
     Compact(CompactionResponse),
     HashKv(HashKvResponse),
@@ -44,7 +42,7 @@ pub enum Reply {
     LeaseTimeToLive(LeaseTimeToLiveResponse),
     LeaseLeases(LeaseLeasesResponse),
     Alarm(AlarmResponse),
-    /// Of the Auth service, already masked.
+    /// A response of the Auth service, already masked.
     Account(String),
 }
 
@@ -71,7 +69,7 @@ impl Outcome {
         }
     }
 
-    /// The store's revision as far as this outcome tells.
+    /// The revision in the response header, if there is one.
     pub fn revision(&self) -> Option<i64> {
         let Outcome::Reply(reply) = self else {
             return None;
@@ -90,7 +88,7 @@ impl Outcome {
             Reply::LeaseTimeToLive(reply) => &reply.header,
             Reply::LeaseLeases(reply) => &reply.header,
             Reply::Alarm(reply) => &reply.header,
-            // Changes no keys.
+            // Auth requests change no keys.
             Reply::Account(_) => return None,
         };
         header.as_ref().map(|header| header.revision)
@@ -125,7 +123,7 @@ fn read_reply(request: &Request, answer: &Answer) -> Result<Reply, String> {
     })
 }
 
-/// The only message there is.
+/// Decodes a response that must consist of exactly one message.
 pub fn only<M: Message + Default + Debug>(answer: &Answer) -> Result<M, String> {
     let [bytes] = answer.messages.as_slice() else {
         return Err(format!("{} messages instead of one", answer.messages.len()));
@@ -133,7 +131,7 @@ pub fn only<M: Message + Default + Debug>(answer: &Answer) -> Result<M, String> 
     decoded(bytes)
 }
 
-/// Decodes a message; nothing in it may be unknown, or encoded in two ways.
+/// Decodes a message, and rejects unknown fields and non-minimal encodings.
 fn decoded<M: Message + Default + Debug>(bytes: &[u8]) -> Result<M, String> {
     let message = M::decode(bytes).map_err(|error| format!("not decodable: {error}"))?;
     let again = message.encoded_len();
@@ -146,8 +144,7 @@ fn decoded<M: Message + Default + Debug>(bytes: &[u8]) -> Result<M, String> {
     Ok(message)
 }
 
-/// Puts the messages of a RangeStream together; all but the last carry keys
-/// and nothing else (RST-2).
+/// Merges the messages of a RangeStream. All but the last must contain only keys (RST-2).
 fn merged(answer: &Answer) -> Result<RangeResponse, String> {
     let total = answer.messages.len();
     let mut whole = RangeResponse::default();
@@ -215,7 +212,7 @@ fn mask_txn(txn: &mut TxnResponse) {
     }
 }
 
-/// Leaves the revision, and of the other numbers whether they are set.
+/// Keeps the revision, and reduces the other fields to 0 or 1.
 pub fn mask_header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = header.cluster_id.min(1);

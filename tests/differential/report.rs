@@ -1,4 +1,4 @@
-//! A difference, for the person who has to find its cause.
+//! Formats a difference with the context needed to debug it.
 
 use std::fmt::{self, Debug};
 use std::io::Write as _;
@@ -25,9 +25,9 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Says on stderr, which no test runner holds back, that the seed runs again.
+    /// Reports on stderr, bypassing the test runner's capture, that the seed runs again.
     pub fn announce_repetition(&self) {
-        // A runner without stderr still has the outcome.
+        // A failed write to stderr does not affect the test's result.
         let _ = writeln!(
             std::io::stderr(),
             "\nREPEATED seed {}: real etcd may have answered by chance; it runs again.\n{self}",
@@ -63,7 +63,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The parts of two answers that are not equal, line by line.
+/// Writes the lines in which two responses differ.
 fn write_difference(
     f: &mut fmt::Formatter<'_>,
     reference: &dyn Debug,
@@ -83,7 +83,7 @@ fn write_difference(
         .zip(right[before..].iter().rev())
         .take_while(|(left, right)| left == right)
         .count();
-    // Enough lines before to see which field of which key it is.
+    // Show enough context to identify the key and the field.
     let context = before.saturating_sub(12);
     for line in &left[context..before] {
         writeln!(f, "           {line}")?;

@@ -1,4 +1,4 @@
-//! One request of any kind, and how it goes onto the wire.
+//! One type for all requests, and their wire encoding.
 
 use std::fmt::Write;
 
@@ -29,8 +29,7 @@ pub enum Request {
     LeaseLeases(LeaseLeasesRequest),
     Alarm(AlarmRequest),
     Account(AccountRequest),
-    /// A body that no encoder makes, sent in place of the request it came
-    /// from. Where it still decodes to something, that is `meaning`.
+    /// A damaged body. `meaning` is the request that it decodes to, or else the original request.
     Malformed {
         meaning: Box<Request>,
         body: Bytes,
@@ -38,14 +37,13 @@ pub enum Request {
     },
 }
 
-/// What was done to an encoded request.
+/// How an encoded request was damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// Odd but legal protobuf (unknown fields, repeated scalar fields), or cut
-    /// short: both servers must read it the same way.
+    /// Unusual but legal protobuf (unknown fields, duplicate scalars), or a truncated message. Both
+    /// servers must treat it alike.
     Structured,
-    /// Arbitrary bytes. Go's decoder skips a known field of the wrong wire
-    /// type, prost refuses the message: both are right, see `compare`.
+    /// Random bytes. A decoder may skip a bad field or reject the message; see `compare`.
     Garbage,
 }
 
@@ -90,8 +88,8 @@ impl Request {
         Bytes::from(body)
     }
 
-    /// Whether the request may run beside others without changing what they
-    /// answer. A keep-alive may not: it moves its lease to the end of the list.
+    /// Whether the request can run concurrently without affecting other responses. A keep-alive
+    /// cannot, because it changes the order of the lease list.
     pub fn is_read(&self) -> bool {
         match self {
             Request::Range(_)
@@ -111,8 +109,8 @@ impl Request {
         }
     }
 
-    /// Whether the header of the answer is the asked member's own, while the
-    /// rest comes from the leader (LEA-22).
+    /// A keep-alive is special: its result comes from the leader, but its header from the member
+    /// that received it (LEA-22).
     pub fn is_keep_alive(&self) -> bool {
         match self {
             Request::LeaseKeepAlive(_) => true,
@@ -130,7 +128,7 @@ impl Request {
         &path[path.rfind('/').map_or(0, |slash| slash + 1)..]
     }
 
-    /// The request as a line for people.
+    /// The request as one line of text.
     pub fn summary(&self) -> String {
         let mut text = format!("{self:?}");
         shorten(&mut text, 1_500);
@@ -138,7 +136,7 @@ impl Request {
     }
 }
 
-/// Cuts a text to about `limit` bytes and says so.
+/// Truncates a text to about `limit` bytes and appends its original length.
 pub fn shorten(text: &mut String, limit: usize) {
     if text.len() <= limit {
         return;

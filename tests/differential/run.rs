@@ -1,8 +1,7 @@
-//! One seed: two fresh servers, a stream of requests, every answer compared.
+//! Runs one seed against two fresh servers and compares every response.
 //!
-//! Writes go to both servers at the same time and one after the other; reads
-//! between two writes go together in one batch, which is what makes a million
-//! requests affordable.
+//! Each write goes to both servers in parallel, one write at a time. Consecutive reads are sent
+//! concurrently, which makes a million requests affordable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -27,17 +26,15 @@ use crate::watches::{Trouble, Watches};
 /// Reads in flight at a time.
 const BATCH: usize = 32;
 
-/// How many requests before a difference its report shows.
+/// The number of preceding requests shown with a difference.
 pub const HISTORY: usize = 40;
 
-/// A lease that is granted for less lives as long (LEA-3); the generator revokes
-/// such a lease with the next request.
+/// The minimum TTL (LEA-3). The generator revokes such a short lease with the next request.
 const SHORTEST_LEASE: Duration = Duration::from_secs(2);
 
-/// What etcd 3.7.3 logs as it ends when it reads a key that it has lost: one
-/// that a transaction deletes (by a range to the end, past the check for
-/// duplicates) and puts again, after a compaction to that very revision. Its
-/// compaction keeps the deletion in place of the put.
+/// The message with which etcd 3.7.3 crashes after losing a key. A transaction deletes the key with
+/// an open range, which evades the duplicate check, and puts it again. A compaction at exactly that
+/// revision then keeps the deletion instead of the put.
 const LOST_KEY_IN_ETCD: &str = "range failed to find revision pair";
 
 #[derive(Clone, Copy, Debug)]
@@ -45,16 +42,15 @@ pub struct Plan {
     pub seed: u64,
     pub requests: u64,
     pub subject: Program,
-    /// Of how many members the subject is made.
+    /// The size of the subject's cluster.
     pub members: usize,
-    /// Both sides are asked through their JSON gateways.
+    /// Whether to use both servers' JSON gateways.
     pub speaks_json: bool,
-    /// Writes once to the subject alone, after so many requests, to see
-    /// whether the tester notices.
+    /// After this many requests, sends one write to the subject only, to test the harness.
     pub sabotage_after: Option<u64>,
 }
 
-/// What a seed has done, as a check that the stream is not trivial.
+/// Statistics of a seed, which show that its requests were not trivial.
 #[derive(Default)]
 pub struct Tally {
     pub requests: u64,
@@ -63,9 +59,9 @@ pub struct Tally {
     watchers: u64,
     events: u64,
     restarts: u64,
-    /// etcd has lost a key, and so ended, before the stream did.
+    /// The run ended early because etcd lost a key and crashed.
     is_cut_short: bool,
-    /// Per kind of request: how many, and how many succeeded.
+    /// The numbers of sent and successful requests, by kind.
     kinds: BTreeMap<&'static str, (u64, u64)>,
 }
 
@@ -86,7 +82,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Runs a seed, again if the difference may be etcd's own (see [`crate::doubt`]).
+/// Runs a seed, and repeats it if etcd may be at fault (see [`crate::doubt`]).
 pub async fn run_until_certain(plan: Plan) -> Result<Tally, Box<Difference>> {
     certain(
         |doubt| run(plan, doubt),
@@ -96,7 +92,7 @@ pub async fn run_until_certain(plan: Plan) -> Result<Tally, Box<Difference>> {
     .await
 }
 
-/// Runs a seed once. Also says whether nothing is left of `doubt`.
+/// Runs a seed once. Also returns whether `doubt` was resolved.
 pub async fn run(plan: Plan, doubt: Option<Doubt>) -> Result<(Tally, bool), Box<Difference>> {
     let (reference, subject) = tokio::join!(
         Side::start(Program::Etcd, 1, plan.speaks_json),
@@ -125,7 +121,7 @@ pub async fn run(plan: Plan, doubt: Option<Doubt>) -> Result<(Tally, bool), Box<
     run.tally.revision = run.generator.model().revision;
     run.tally.events = run.watches.events_compared;
     run.tally.watchers = run.watches.watchers_created;
-    // Where etcd ended early nothing more can be asked of it.
+    // If etcd crashed, the doubt cannot be checked and is dropped.
     let is_settled = run.ledger.is_settled() || run.tally.is_cut_short;
     Ok((run.tally, is_settled))
 }
@@ -252,7 +248,7 @@ impl Run {
                 }
             };
         if !is_same {
-            // Neither is to blame for a machine that stands still until a lease ends.
+            // If the machine stalled long enough for a short lease to expire, run the seed again.
             let is_late = matches!(request, Request::LeaseRevoke(_))
                 && self.last_answer.elapsed() > SHORTEST_LEASE / 2;
             let cause = match is_lost(&reference) || is_late {
@@ -295,9 +291,8 @@ impl Run {
         }
     }
 
-    /// Compares all events so far, after a write that no watcher is younger
-    /// than. Watchers that start a little in the future hold back progress, so
-    /// the store is moved on to where they start.
+    /// Compares all events so far. It first writes a revision newer than all watchers, and keeps
+    /// writing up to the latest start revision, because future watchers hold back progress.
     async fn sync_watches(&mut self) -> Result<(), Box<Difference>> {
         let furthest = self.watches.furthest_start();
         loop {
@@ -387,7 +382,7 @@ impl Run {
     }
 }
 
-/// Whether the server has gone away: no request of ours may get this answer.
+/// Whether the server was unavailable, which is never an expected response.
 pub fn is_lost(outcome: &Outcome) -> bool {
     matches!(
         outcome,
@@ -398,8 +393,8 @@ pub fn is_lost(outcome: &Outcome) -> bool {
     )
 }
 
-/// After a restart all leases have their whole time again, and those of one
-/// length come in any order (LEA-28, LEA-30). A follower knows no order at all.
+/// Sorts a lease list. After a restart, leases with equal TTLs come in any order (LEA-28, LEA-30),
+/// and a follower's order is always arbitrary.
 pub fn forget_lease_order(outcome: &mut Outcome) {
     if let Outcome::Reply(Reply::LeaseLeases(reply)) = outcome {
         reply.leases.sort_by_key(|lease| lease.id);

@@ -1,14 +1,12 @@
-//! One of the two servers that are compared: a single process, or a cluster of
-//! several that has to answer as if it were one.
+//! One side of the comparison: a single server, or a cluster that must behave like one.
 //!
-//! A cluster is asked at each of its members in turn, so that writes arrive at
-//! the leader and at followers, and are read where they were not written.
-//! Revisions must come out the same all the same, and they do wherever etcd
-//! promises it: a write is answered when its own member has applied it, and a
-//! linearizable read sees what was written anywhere. What a member answers from
-//! its own state alone (serializable reads, hashes, the list of leases, the
-//! start of a watch, the header of a keep-alive) may lag behind what was written
-//! through another, as in etcd; before those the member is made to catch up, by one linearizable read.
+//! Requests go to the members in turn, so writes reach both leader and followers, and reads go to
+//! other members. The revisions must still match: a member responds to a write only after applying
+//! it, and a linearizable read sees all writes.
+//!
+//! As in etcd, some responses come from local state and may lag: serializable reads, hashes, the
+//! lease list, the start of a watch, and the header of a keep-alive. Before those, a linearizable
+//! read brings the member up to date.
 
 use stele::proto::client::etcdserverpb::RangeRequest;
 
@@ -27,8 +25,7 @@ pub struct Side {
 }
 
 impl Side {
-    /// With `speaks_json` it is asked through its JSON gateway, where that has a
-    /// path for the request.
+    /// With `speaks_json`, requests use the JSON gateway where possible.
     pub async fn start(program: Program, size: usize, speaks_json: bool) -> Side {
         Side::start_with(program, size, speaks_json, &[]).await
     }
@@ -39,7 +36,7 @@ impl Side {
         speaks_json: bool,
         arguments: &[&str],
     ) -> Side {
-        // What is compared here is answers; crashes have their own test.
+        // Skip fsync. Durability has its own tests.
         let settings = Settings::new(program)
             .argument("--unsafe-no-fsync")
             .log_level("error");
@@ -69,7 +66,7 @@ impl Side {
         self.callers = callers.collect();
     }
 
-    /// To the member whose turn it is.
+    /// Sends a request to the current member.
     pub async fn call(&self, request: &Request) -> Outcome {
         Outcome::read(request, self.caller().call(request).await)
     }
@@ -78,8 +75,8 @@ impl Side {
         &self.callers[self.turn]
     }
 
-    /// For streams, which stay with one member. After [`Side::settle_watched`]
-    /// it knows all that was written.
+    /// Clients of the member that serves all watches. [`Side::settle_watched`] brings it up to
+    /// date.
     pub fn watched(&self) -> Clients {
         self.members[0].clients()
     }
@@ -89,7 +86,7 @@ impl Side {
         self.turn = (self.turn + 1) % self.members.len();
     }
 
-    /// Waits until the member whose turn it is has applied everything.
+    /// Waits until the current member has applied all writes.
     pub async fn settle(&self) {
         self.catch_up(self.turn).await;
     }
@@ -110,8 +107,7 @@ impl Side {
         }
     }
 
-    /// A kill ends all members at a time; otherwise a cluster keeps serving
-    /// while one after the other is stopped in order and started again.
+    /// Kills and restarts all members at once, or does a graceful rolling restart.
     pub async fn restart(&mut self, is_killed: bool) {
         if is_killed {
             self.members.iter_mut().for_each(Server::kill);
@@ -128,7 +124,7 @@ impl Side {
         self.connect();
     }
 
-    /// What each member printed, and whether it runs.
+    /// Each member's state and the end of its log.
     pub fn log(&mut self) -> String {
         let logs = self.members.iter_mut().map(|member| {
             let state = if member.is_running() {

@@ -1,10 +1,9 @@
-//! Watch streams to both servers, and what must be equal about them.
+//! Compares the watch streams of both servers.
 //!
-//! Answers to creates and cancels are awaited and compared at once. Events
-//! come when they come; each side files them per watcher and checks what one
-//! server alone must keep (order, whole revisions, promises of progress). At a
-//! sync point both sides are asked for progress until they promise to have
-//! sent everything, and then the sequences must be equal.
+//! Responses to creates and cancels are compared at once. Events arrive asynchronously, so each
+//! side collects them per watcher and checks order, whole revisions and progress on its own. At a
+//! sync point, both sides request progress until it reaches the current revision. Then the
+//! collected events must be equal.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -33,7 +32,7 @@ const PROGRESS_RETRY: Duration = Duration::from_millis(20);
 /// The watch id that stands for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
 
-/// What is wrong about a pair of streams, and whose fault it can be.
+/// A failure in a pair of streams, and which server may be at fault.
 #[derive(Debug)]
 pub struct Trouble {
     pub text: String,
@@ -90,8 +89,8 @@ impl Watches {
         revision: i64,
     ) -> Result<(), Trouble> {
         let pair = &mut self.streams[stream];
-        // etcd keeps the id of a watcher that compaction has ended until it is
-        // cancelled as well (WAT-36); the next free id would differ.
+        // etcd keeps the id of a compacted watcher until the client cancels it (WAT-36). Cancel
+        // those first, or the next free id would differ.
         pair.end_compacted().await?;
         if pair.retired.contains(&create.watch_id) {
             create.watch_id = 0;
@@ -113,10 +112,9 @@ impl Watches {
         Ok(())
     }
 
-    /// Cancels a watcher on both sides. Without a sync before, one side may
-    /// have sent more events than the other; then the id is not used again,
-    /// because etcd would hand what is still in its queue to the next watcher
-    /// of that id.
+    /// Cancels a watcher on both sides. Without a preceding sync, one side may have sent more
+    /// events. The id is then retired, because etcd would deliver its queued events to the next
+    /// watcher with that id.
     pub async fn cancel(
         &mut self,
         stream: usize,
@@ -130,8 +128,7 @@ impl Watches {
             .filter(|(_, watcher)| !watcher.is_compacted)
             .map(|(id, _)| *id)
             .collect();
-        // One choice more than there are watchers: an unknown id, which is not
-        // answered (WAT-15).
+        // The extra choice cancels an unknown id, which gets no response (WAT-15).
         let Some(&watch_id) = live.get(choice % (live.len() + 1)) else {
             return pair.send(cancel_request(1 << 40)).await;
         };
@@ -155,9 +152,8 @@ impl Watches {
         starts.max().unwrap_or(0)
     }
 
-    /// Waits until both sides have sent every event up to `revision`, and
-    /// compares them. It must be newer than all watchers, or a promise from
-    /// before they existed would be taken for theirs.
+    /// Waits until both sides have sent every event up to `revision`, and compares them. `revision`
+    /// must be newer than every watcher, so that earlier progress responses do not count.
     pub async fn sync(&mut self, revision: i64) -> Result<(), Trouble> {
         for (index, pair) in self.streams.iter_mut().enumerate() {
             let compared = pair.sync(revision).await;
@@ -172,11 +168,11 @@ impl Watches {
 
 struct Watcher {
     start_revision: i64,
-    /// Whether it began below the compacted revision, so that it is ended.
+    /// Whether it started below the compacted revision, so that the server will cancel it.
     is_compacted: bool,
 }
 
-/// The same stream to both servers.
+/// Two matching streams, one to each server.
 struct Pair {
     reference: Stream,
     subject: Stream,
@@ -194,7 +190,7 @@ impl Pair {
         self.subject.send(union).await.map_err(Trouble::of_subject)
     }
 
-    /// Compares one answer of both sides; `what` says to what.
+    /// Compares two responses. `what` describes the request in the error.
     fn same(
         &self,
         what: impl FnOnce() -> String,
@@ -326,28 +322,27 @@ struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     responses: mpsc::Receiver<Result<WatchResponse, Status>>,
     filed: Filed,
-    /// Watchers that compaction has ended and that were cancelled since. Only
-    /// etcd answers that cancel, so an answer is of no interest.
+    /// Compacted watchers that we have cancelled. Only etcd responds to such a cancel, so the
+    /// response is ignored.
     forgotten: HashSet<i64>,
 }
 
-/// What has arrived and was not asked for.
+/// The asynchronous responses received so far.
 #[derive(Default)]
 struct Filed {
     watchers: BTreeMap<i64, Arrived>,
-    /// The responses with which compaction has ended watchers.
+    /// The responses that cancelled watchers because of a compaction.
     ends: BTreeMap<i64, WatchResponse>,
-    /// The newest revision up to which progress was promised to all watchers
-    /// that the stream had when it was written.
+    /// The highest revision of a progress response for the whole stream.
     promised: i64,
 }
 
 #[derive(Default)]
 struct Arrived {
-    /// The store's revision when the watcher was created. Progress up to this
-    /// revision may have been promised before there was this watcher.
+    /// The store's revision when the watcher was created. Progress up to this revision may predate
+    /// the watcher.
     created_at: i64,
-    /// All its events up to here are promised to be sent.
+    /// The highest progress revision that applies to this watcher.
     promised: i64,
     events: Vec<Event>,
     newest_revision: i64,
@@ -359,12 +354,11 @@ impl Stream {
     fn open(clients: &Clients) -> Stream {
         const QUEUE: usize = 64;
         let (requests, queued) = mpsc::channel(QUEUE);
-        // All that may arrive between two looks at the stream; beyond, the
-        // server waits.
+        // Capacity for the responses between two polls. If it fills up, the server has to wait.
         const ARRIVED: usize = 1 << 16;
         let (arrived, responses) = mpsc::channel(ARRIVED);
         let mut client = clients.watch.clone();
-        // The call returns with the first response only, hence the task.
+        // Use a task, because the call returns only with the first response.
         tokio::spawn(async move {
             let mut stream = match client.watch(ReceiverStream::new(queued)).await {
                 Ok(response) => response.into_inner(),
@@ -395,7 +389,7 @@ impl Stream {
             .map_err(|_| "the stream has ended".to_owned())
     }
 
-    /// The next answer to a create or a cancel, filing everything else.
+    /// Waits for the response to a create or cancel, and records all others.
     async fn next_answer(&mut self) -> Result<WatchResponse, String> {
         let wait = async {
             loop {
@@ -435,7 +429,7 @@ impl Stream {
                 if let Ok(response) = next.await {
                     self.file_unasked(response?)?;
                 }
-                // Whatever else has arrived, before asking once more.
+                // Drain the other responses before asking again.
                 self.take_arrived()?;
             }
             Ok(())
@@ -469,7 +463,7 @@ impl Stream {
         }
     }
 
-    /// Files a response, or returns it when it answers a create or a cancel.
+    /// Records a response, or returns it if it belongs to a create or cancel.
     fn file(&mut self, mut response: WatchResponse) -> Result<Option<WatchResponse>, String> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         mask_header(&mut response.header);
@@ -530,10 +524,8 @@ impl Filed {
         }
     }
 
-    /// Files events, after checking what does not depend on the other side:
-    /// ascending revisions (WAT-21), none split over responses (WAT-22), none
-    /// at or below what progress has promised (WAT-38), and a header that is
-    /// not older than what it heads (WAT-24, WAT-25).
+    /// Checks and records events. Revisions must ascend (WAT-21), must not be split (WAT-22), must
+    /// be newer than the last progress (WAT-38), and must not exceed the header's (WAT-24, WAT-25).
     fn file_events(&mut self, response: WatchResponse, header: i64) -> Result<(), String> {
         let id = response.watch_id;
         let is_fragment_open = response.fragment;
@@ -632,7 +624,7 @@ mod tests {
         let second_half = vec![event("c", 2)];
         let whole = (two.clone(), false);
         assert!(check(&[whole.clone(), (three.clone(), false)], 1, 3).is_ok());
-        // Backwards, twice, split, after its promise, before its time.
+        // Out of order, duplicated, split, after progress, and newer than the header.
         assert!(check(&[(three.clone(), false), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), (second_half.clone(), false)], 1, 3).is_err());

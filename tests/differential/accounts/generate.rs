@@ -1,11 +1,10 @@
-//! Random users, roles and logins, and requests for keys in their name.
+//! Generates random changes to users and roles, logins, and key requests by those users.
 //!
-//! Few names, so that requests meet. The stream is a function of the seed and of
-//! the reference's answers, as that of [`Generator`], which also makes the
-//! requests for keys. Left out, because etcd's answer depends on the shape of a
-//! tree, or is a fault of its own (tests/data/differences.tsv):
-//! - ranges that end before they begin, for users with several permissions;
-//! - two permissions of one role that begin with the same key.
+//! There are few names, so that requests interact. Key requests come from [`Generator`], and the
+//! sequence likewise depends only on the seed and the reference's responses. Two cases are left out
+//! (see tests/data/differences.tsv):
+//! - Inverted ranges from users with several permissions: etcd's result depends on a tree's shape.
+//! - Two permissions of one role that start at the same key: etcd has a bug there.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,7 +33,7 @@ const USERS: [&str; 6] = [ROOT, "ann", "ben", "cid", "", "Zoë"];
 const ROLES: [&str; 5] = [ROOT, "r", "s", "t", ""];
 const PASSWORDS: [&str; 3] = ["secret", "other", ""];
 
-/// What roles may be granted, by first key: each has one end.
+/// The ranges that can be granted. No two start at the same key.
 const RANGES: [(&str, &str); 10] = [
     ("a", "b"),
     ("b", "c"),
@@ -48,10 +47,10 @@ const RANGES: [(&str, &str); 10] = [
     ("z", "a"),
 ];
 
-/// Tokens that are still tried. Some are no good any more.
+/// How many tokens are kept in use, including ones that have become invalid.
 const TOKENS: usize = 12;
 
-/// Who sends a request: nobody, or a user with a token from each server.
+/// A logged-in user, with one token from each server.
 #[derive(Clone, Debug)]
 pub struct Speaker {
     pub user: String,
@@ -62,10 +61,10 @@ pub struct Accounts {
     random: StdRng,
     keys: Generator,
     speakers: Vec<Speaker>,
-    /// As far as set by requests that succeeded.
+    /// The passwords set by successful requests.
     passwords: BTreeMap<String, String>,
     is_enabled: bool,
-    /// What belongs together and comes next.
+    /// The remaining requests of a sequence that has begun.
     due: VecDeque<Request>,
 }
 
@@ -109,7 +108,7 @@ impl Accounts {
         }
     }
 
-    /// All that it takes, whatever of it is there already.
+    /// Queues all requests needed to enable auth, even if root already exists.
     fn enable(&mut self) {
         let root = || ROOT.to_owned();
         let add = AuthUserAddRequest {
@@ -128,12 +127,12 @@ impl Accounts {
         ]);
     }
 
-    /// Tokens do not outlive the servers that gave them.
+    /// A restart invalidates all tokens.
     pub fn restarted(&mut self) {
         self.speakers.clear();
     }
 
-    /// Learns from an answer of the reference, and from the tokens in both.
+    /// Updates the model from the reference's response, and records both servers' tokens.
     pub fn observe(&mut self, request: &Request, outcome: &Outcome, tokens: [Option<String>; 2]) {
         self.keys.observe(request, outcome);
         let Request::Account(request) = request else {
@@ -172,14 +171,14 @@ impl Accounts {
         }
     }
 
-    /// A token of root must be good, or nobody could change anything.
+    /// Drops root's invalid tokens, which would block all further changes. Other users keep theirs.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
             self.speakers.retain(|speaker| speaker.user != ROOT);
         }
     }
 
-    /// A request for keys or leases that both servers must judge alike.
+    /// A key or lease request on which both servers must agree.
     fn for_keys(&mut self) -> Request {
         loop {
             let mut request = self.keys.plain_request();
@@ -225,7 +224,7 @@ impl Accounts {
 
     fn change(&mut self) -> Request {
         let (name, role) = (self.user(), self.role());
-        // Whoever may change anything must be able to log in again.
+        // Root's password never changes, so that root can always log in.
         let password = match name.as_str() {
             ROOT => PASSWORDS[0].to_owned(),
             _ => self.password(),
@@ -293,7 +292,7 @@ fn account(request: Account) -> Request {
     Request::Account(request)
 }
 
-/// Turns a range that ends before it begins.
+/// Swaps the bounds of an inverted range.
 fn straighten(key: &mut Bytes, range_end: &mut Bytes) {
     let is_open = range_end.is_empty() || &range_end[..] == b"\0";
     if !is_open && range_end < key {

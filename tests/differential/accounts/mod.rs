@@ -1,9 +1,8 @@
-//! Users, roles and logins beside real etcd: the same random requests in the
-//! same random names, every answer equal.
+//! Compares auth with real etcd: the same random requests by the same users must get equal
+//! responses.
 //!
-//! One request at a time goes to both servers, each with the token that this
-//! server has given. Nothing here depends on time: tokens outlast every run, and
-//! no two changes are under way together.
+//! Requests are sent one at a time, to each server with its own token. Nothing depends on timing:
+//! tokens outlast the run, and changes are never concurrent.
 
 mod generate;
 mod request;
@@ -27,10 +26,10 @@ use crate::side::Side;
 use crate::support::process::Program;
 use crate::support::settings::random;
 
-/// Once in so many requests both servers start again.
+/// The mean number of requests between restarts of both servers.
 const RESTARTS: u32 = 1_500;
 
-/// Runs a seed until its outcome counts (see [`crate::doubt`]).
+/// Runs a seed, and repeats it if etcd may be at fault (see [`crate::doubt`]).
 pub async fn run(seed: u64, requests: u64, subject: Program) -> Result<String, Box<Difference>> {
     certain(
         |doubt| run_once(seed, requests, subject, doubt),
@@ -75,7 +74,7 @@ async fn run_once(
         forget_lease_order(&mut left);
         forget_lease_order(&mut right);
         ledger.compared(&left);
-        // Which of equal keys a limit leaves is looked at in the other test.
+        // Limits that cut through ties are checked by the main differential test.
         if is_lost(&left) || compare(&request, &left, &right) == Verdict::Different {
             let cause = match is_lost(&left) {
                 true => Cause::Reference,
@@ -107,7 +106,7 @@ async fn run_once(
 }
 
 async fn start(program: Program) -> Side {
-    // Cheap hashes, and tokens that last.
+    // Use cheap hashes and tokens that do not expire during the run.
     Side::start_with(
         program,
         1,

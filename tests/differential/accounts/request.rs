@@ -1,4 +1,4 @@
-//! Requests about users, roles and logins, all rpcs of the Auth service alike.
+//! One request type for all RPCs of the Auth service.
 
 use prost::Message as _;
 use stele::proto::client::etcdserverpb::{
@@ -39,8 +39,7 @@ macro_rules! requests {
                 }
             }
 
-            /// The answer as text, with what two servers choose for themselves
-            /// taken out.
+            /// Formats the response, with ids, terms and tokens masked.
             pub fn read(&self, answer: &Answer) -> Result<String, String> {
                 let text = match self {
                     $(AccountRequest::$name(_) => {
@@ -79,7 +78,7 @@ requests! {
 }
 
 impl AccountRequest {
-    /// The token that a login was answered with.
+    /// The token in the response to a login.
     pub fn token(&self, answer: &Answer) -> Option<String> {
         let AccountRequest::Authenticate(_) = self else {
             return None;

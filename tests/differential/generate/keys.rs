@@ -1,4 +1,4 @@
-//! Keys, values and revisions to choose from: few, so that requests meet.
+//! Chooses keys, values and revisions from small sets, so that requests interact.
 
 use bytes::Bytes;
 use rand::Rng;
@@ -7,11 +7,11 @@ use rand::seq::IndexedRandom;
 
 use super::Model;
 
-/// How many keys a wide universe has besides the usual ones: enough for several
-/// blocks of a sparse count, and for range streams of many messages.
+/// The number of extra keys in a wide key set: enough for several blocks of the count index, and
+/// for range streams of many messages.
 const WIDE: usize = 900;
 
-/// The keys in use. Most choices fall on the first dozen.
+/// All keys in use. The first twelve are chosen most often.
 fn universe(is_wide: bool) -> Vec<Bytes> {
     let plain = [
         "a", "b", "c", "a/1", "a/2", "a/3", "b/1", "b/2", "aa", "ab", "d", "e", "k0", "k1", "k2",
@@ -44,7 +44,7 @@ fn universe(is_wide: bool) -> Vec<Bytes> {
 
 pub struct Keys {
     all: Vec<Bytes>,
-    /// Numbers the values that must differ from all others.
+    /// A counter for unique values.
     values_made: u64,
 }
 
@@ -73,7 +73,7 @@ impl Keys {
             .clone()
     }
 
-    /// A key for a request: now and then empty, which is refused.
+    /// A key for a request. Occasionally it is empty, which is invalid.
     pub fn key(&self, random: &mut StdRng) -> Bytes {
         if random.random_bool(0.01) {
             Bytes::new()
@@ -82,9 +82,8 @@ impl Keys {
         }
     }
 
-    /// The end of a range: a single key in half of the cases, else a prefix,
-    /// everything from the key on, up to another key (also a smaller one), or
-    /// one of the borderline forms (RNG-3 to RNG-7).
+    /// A `range_end`. About half select a single key. The others select a prefix, an open range, a
+    /// possibly inverted range, or an edge case (RNG-3 to RNG-7).
     pub fn range_end(&self, random: &mut StdRng, key: &[u8]) -> Bytes {
         match random.random_range(0..100) {
             0..45 => Bytes::new(),
@@ -132,8 +131,7 @@ fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from(end)
 }
 
-/// A revision to read at: mostly readable, at times compacted, in the future
-/// or negative.
+/// A revision to read at: usually valid, but sometimes compacted, in the future or negative.
 pub fn revision(random: &mut StdRng, model: &Model) -> i64 {
     let oldest = model.compacted.max(1);
     match random.random_range(0..100) {
@@ -153,7 +151,7 @@ pub fn revision(random: &mut StdRng, model: &Model) -> i64 {
     }
 }
 
-/// A bound for a revision filter or a compare: near what keys have.
+/// A bound for a revision filter or a compare, close to the revisions of existing keys.
 pub fn near_revision(random: &mut StdRng, model: &Model) -> i64 {
     match random.random_range(0..10) {
         0 => 0,

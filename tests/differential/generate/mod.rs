@@ -1,19 +1,18 @@
-//! The stream of random requests: a function of the seed and of the answers.
+//! Generates the sequence of random requests.
 //!
 //! Everything is drawn from one random number generator, and what is known of
 //! the store ([`Model`]) follows from the reference's answers. Neither depends
 //! on timing, so a seed gives the same stream again.
 //!
-//! What is left out, because etcd crashes on it, or because it answers
-//! differently each time:
-//! - txns that [`may_crash_etcd`](txn::may_crash_etcd);
-//! - leases with an id of the server's choice;
-//! - HashKV at the revision of a compaction (MNT-23: remembered for the last ten,
-//!   with the compacted revision of before, as soon as the background work is
-//!   done), and HashKV while a compaction may still be removing entries (where
-//!   no key is live, MNT-21, etcd hashes what it has not removed yet);
-//! - RangeStreams of [`is_unsteady_stream`];
-//! - an explicit watch id of -1, which is also the id of progress answers.
+//! These cases are left out, because etcd crashes or is not deterministic:
+//! - Txns for which [`may_crash_etcd`](txn::may_crash_etcd) is true.
+//! - Leases whose id the server chooses.
+//! - HashKV at the revision of a compaction. Once the background work is done, etcd returns a
+//!   cached hash with the previous compacted revision, for the last ten compactions (MNT-23).
+//! - HashKV during a compaction. If no key is live, etcd hashes the entries that it has not removed
+//!   yet (MNT-21).
+//! - RangeStreams for which [`is_unsteady_stream`] is true.
+//! - An explicit watch id of -1, which is also the id of progress responses.
 
 mod keys;
 mod txn;
@@ -37,14 +36,14 @@ use self::keys::Keys;
 use crate::outcome::Outcome;
 use crate::request::Request;
 
-/// How many txns a chain may nest.
+/// The maximum nesting of txns.
 const DEEPEST_CHAIN: usize = 48;
 
-/// Few ids, so that grants, revocations and puts meet.
+/// There are few ids, so that grants, revocations and puts interact.
 const LEASE_IDS: [i64; 9] = [1, 2, 3, 4, 5, 77, -9, i64::MAX, i64::MIN];
 
-/// Seconds. None runs out during a test, and they lie so far apart that the
-/// order in which they would is certain.
+/// TTLs in seconds. None expires during a test, and they are far enough apart that the order of
+/// expiry is certain.
 const LONG_TTLS: [i64; 4] = [20_000, 100_000, 1_000_000, 9_000_000_000];
 
 pub enum Step {
@@ -60,19 +59,19 @@ pub enum Step {
         choice: usize,
         is_synced_before: bool,
     },
-    /// Waits until all events are out, and compares them.
+    /// Waits until all events have arrived, and compares them.
     SyncWatches,
     Restart {
         is_killed: bool,
     },
 }
 
-/// What differs from seed to seed.
+/// Workload parameters that vary by seed.
 struct Climate {
-    /// Many keys, of which most requests still use few.
+    /// Whether there are many keys. Most requests still use the common ones.
     is_wide: bool,
-    /// How many of [`COMPACTION_CHANCES`] end in a compaction. Few leave long
-    /// histories to read back and to catch up from.
+    /// The probability of a compaction, out of [`COMPACTION_CHANCES`]. A low value leaves long
+    /// histories for reads and watches.
     compactions: u32,
 }
 
@@ -88,7 +87,7 @@ impl Climate {
     }
 }
 
-/// What is known of the store from the answers.
+/// The store's state as inferred from the responses.
 pub struct Model {
     pub revision: i64,
     /// -1 before the first compaction.
@@ -105,8 +104,8 @@ impl Model {
     }
 }
 
-/// RangeStreams that etcd pages by the last key of a chunk that it has sorted
-/// by something else (RST-4): it skips and repeats keys.
+/// Whether etcd may skip or repeat keys in this RangeStream. It continues after the last key of
+/// each chunk even if the chunk is not sorted by key (RST-4).
 fn is_unsteady_stream(request: &RangeRequest) -> bool {
     !request.count_only && request.sort_target() != SortTarget::Key
 }
@@ -116,7 +115,7 @@ pub struct Generator {
     climate: Climate,
     keys: Keys,
     model: Model,
-    /// Steps that belong together and come next.
+    /// The remaining steps of a sequence that has begun.
     due: VecDeque<Step>,
 }
 
@@ -140,7 +139,7 @@ impl Generator {
         }
     }
 
-    /// What is special about this seed, for people.
+    /// Describes this seed's parameters.
     pub fn climate(&self) -> String {
         let (keys, compactions) = (self.keys.all().len(), self.climate.compactions);
         format!("{keys} keys, {compactions} of {COMPACTION_CHANCES} compactions")
@@ -150,11 +149,11 @@ impl Generator {
         &self.model
     }
 
-    /// Learns from what the reference has answered.
+    /// Updates the model from the reference's response.
     pub fn observe(&mut self, request: &Request, outcome: &Outcome) {
         if let Request::Compact(request) = request {
-            // A physical one returns when the work that was under way is done,
-            // refused or not, unless it lies in the future.
+            // A physical compaction waits for all pending removal even if it is refused, unless its
+            // revision is in the future.
             self.model.is_compaction_finished =
                 request.physical && request.revision <= self.model.revision;
         }
@@ -217,7 +216,7 @@ impl Generator {
         }
     }
 
-    /// A request that needs nothing around it.
+    /// A request that needs no steps before or after it.
     pub fn plain_request(&mut self) -> Request {
         match self.random.random_range(0..1_000) {
             0..330 => Request::Range(self.range()),
@@ -348,7 +347,7 @@ impl Generator {
     fn delete_range(&mut self) -> DeleteRangeRequest {
         let key = self.keys.key(&mut self.random);
         let mut range_end = self.keys.range_end(&mut self.random, &key);
-        // Seldom everything at once, or the store would be empty most of the time.
+        // Delete large ranges only rarely, or the store would usually be empty.
         if &range_end[..] == b"\0" && self.random.random_bool(0.8) {
             range_end = Bytes::new();
         } else if self.climate.is_wide && !range_end.is_empty() && self.random.random_bool(0.9) {
@@ -361,7 +360,7 @@ impl Generator {
         }
     }
 
-    /// Mostly a lease that exists.
+    /// A lease id, usually of an existing lease.
     fn lease(&mut self) -> i64 {
         let known: Vec<i64> = self.model.leases.iter().copied().collect();
         if !known.is_empty() && self.random.random_bool(0.75) {
@@ -441,8 +440,8 @@ impl Generator {
         }
     }
 
-    /// A compaction. Which previous values a watcher still gets depends on
-    /// when it is sent, so all events are waited for first.
+    /// Queues a compaction. Watches are synced first, because otherwise timing would decide which
+    /// events still have previous values.
     fn compaction(&mut self) {
         let random = &mut self.random;
         let model = &self.model;
@@ -467,7 +466,7 @@ impl Generator {
 
     fn hash(&mut self) {
         if !self.model.is_compaction_finished {
-            // Refused, but answered only when the removal has ended.
+            // This compaction is refused, but only after the pending removal has finished.
             let revision = self.model.compacted;
             let wait = CompactionRequest {
                 revision,
@@ -482,7 +481,7 @@ impl Generator {
         }
     }
 
-    /// A lease of the shortest time there is (LEA-3), revoked before it ends.
+    /// Grants a lease with the minimum TTL (LEA-3), and revokes it before it expires.
     fn short_lease(&mut self) {
         let unused = LEASE_IDS.iter().find(|id| !self.model.leases.contains(id));
         let Some(&id) = unused else {
@@ -497,7 +496,7 @@ impl Generator {
             .extend([Step::Request(grant), Step::Request(revoke)]);
     }
 
-    /// Some requests while an alarm is up (MNT-9, MNT-10).
+    /// Raises an alarm, sends some requests, and clears it (MNT-9, MNT-10).
     fn alarm(&mut self) {
         let alarm = if self.random.random_bool(0.5) {
             AlarmType::Nospace
@@ -527,6 +526,6 @@ impl Generator {
     }
 }
 
-/// The streams 0 to this one, which is for watchers that start so far in the
-/// future that the stream never answers a progress request (WAT-39).
+/// The index of the last watch stream. Its watchers start so far in the future that it never
+/// responds to a progress request (WAT-39).
 pub const FAR_STREAM: usize = 3;

@@ -1,4 +1,4 @@
-//! Random transactions: nested, mostly well-formed, at times not.
+//! Generates random nested transactions, most of them valid.
 
 use std::collections::HashSet;
 
@@ -18,8 +18,7 @@ const DEEPEST: usize = 3;
 /// etcd's default for --max-txn-ops.
 const MAX_OPS: usize = 128;
 
-/// What one branch of the outermost txn has touched so far, so that a
-/// well-formed txn does not name a key twice (TXN-22).
+/// The keys that a top-level branch has written so far. Used to avoid duplicate keys (TXN-22).
 #[derive(Default)]
 struct Claims {
     puts: HashSet<Bytes>,
@@ -54,7 +53,7 @@ fn is_covered(delete: &DeleteRangeRequest, key: &[u8]) -> bool {
 
 impl Generator {
     pub(super) fn txn(&mut self) -> TxnRequest {
-        // In a wide universe these are what fills it.
+        // A wide key set is filled mainly by these large txns.
         let crowded = if self.climate.is_wide { 60 } else { 12 };
         let txn = match self.random.random_range(0..1_000) {
             choice if choice < crowded => self.crowded_txn(),
@@ -69,7 +68,7 @@ impl Generator {
         without_crash(txn)
     }
 
-    /// A txn of a few ops; without claims its ops may contradict each other.
+    /// A txn with a few ops. Without claims, it may contain duplicate keys.
     fn branching_txn(
         &mut self,
         success: &mut Option<Claims>,
@@ -178,8 +177,7 @@ impl Generator {
         *LEASE_IDS.choose(&mut self.random).expect("not empty")
     }
 
-    /// About as many ops as are allowed, at one level or over two (TXN-20,
-    /// TXN-21).
+    /// A txn near the limit on ops, either flat or nested once (TXN-20, TXN-21).
     fn crowded_txn(&mut self) -> TxnRequest {
         const COUNTS: [usize; 5] = [0, 1, MAX_OPS - 1, MAX_OPS, MAX_OPS + 1];
         let mut count = || *COUNTS.choose(&mut self.random).expect("not empty");
@@ -259,11 +257,9 @@ impl Generator {
     }
 }
 
-/// Whether etcd may crash on the txn: a key that the txn deletes is put with
-/// `ignore_value` or `ignore_lease`, where the checks made beforehand have
-/// still seen the key (`txn/put.go` then reads the first of no keys). Says yes
-/// more often than needed: it does not ask which ops will run, nor in which
-/// order.
+/// Whether the txn may crash etcd. That happens if it deletes a key and then puts it with
+/// `ignore_value` or `ignore_lease`: the initial checks still see the key, and `txn/put.go` then
+/// indexes an empty result. This test is conservative and ignores branches and order.
 pub fn may_crash_etcd(txn: &TxnRequest) -> bool {
     let (mut deletes, mut keeping) = (Vec::new(), Vec::new());
     visit(txn, &mut |op| match op {

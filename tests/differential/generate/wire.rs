@@ -1,4 +1,4 @@
-//! Bodies that no encoder makes, and requests of borderline size.
+//! Generates malformed bodies, and requests near the size limits.
 
 use bytes::Bytes;
 use prost::Message;
@@ -22,8 +22,8 @@ const UNKNOWN_FIELDS: [&[u8]; 5] = [
     b"\xa5\x06\x01\x02\x03\x04",
 ];
 
-/// Field 0, wire types 6 and 7, a group that does not begin, one that does not
-/// end, one that ends as another, a length beyond the end.
+/// Field 0, wire types 6 and 7, a group without a start, a group without an end, a group with a
+/// mismatched end, and a length that exceeds the message.
 const WRONG_TAGS: [&[u8]; 7] = [
     b"\x00\x01",
     b"\xa6\x06\x01",
@@ -52,8 +52,7 @@ const ODD_RANGE_FIELDS: [&[u8]; 4] = [
 ];
 
 impl Generator {
-    /// A damaged body, or nothing when the damage gave a request that must not
-    /// be sent.
+    /// A request with a damaged body. Returns `None` if it decodes to one of the excluded cases.
     pub(super) fn malformed(&mut self) -> Option<Request> {
         let (base, body, damage) = if self.random.random_bool(0.25) {
             (self.read_to_damage(), self.garbage(), Damage::Garbage)
@@ -97,7 +96,7 @@ impl Generator {
 
     fn garbage(&mut self) -> Vec<u8> {
         let length = self.random.random_range(1..40);
-        // Small bytes are more often the tag of a field than large ones.
+        // Small bytes are more likely to be valid field tags.
         let highest = if self.random.random_bool(0.5) {
             0x7f
         } else {
@@ -115,8 +114,7 @@ impl Generator {
                 body.truncate(self.random.random_range(0..=body.len()));
                 return body;
             }
-            // Two messages end to end are one: the later scalar wins, lists
-            // are joined.
+            // Concatenated messages merge: the last scalar wins, and lists are joined.
             2 | 3 => {
                 let other = self.another(base);
                 body.extend_from_slice(&other.body());
@@ -144,10 +142,9 @@ impl Generator {
         }
     }
 
-    /// A put about as large as is allowed (LIM-1, LIM-2), then the removal of
-    /// the key, so that what follows stays quick. The internal form of a
-    /// request holds numbers that differ from server to server, hence the gap
-    /// of 64 bytes between sizes that pass and sizes that do not.
+    /// A put near the size limits (LIM-1, LIM-2), followed by a delete to keep later requests fast.
+    /// Sizes just below a limit are avoided, because the internal form of a request contains ids
+    /// whose length differs between servers.
     pub(super) fn giant(&mut self) -> Vec<Step> {
         const SIZES: [usize; 7] = [
             1_000_000, 1_572_700, 1_572_864, 1_600_000, 2_097_000, 2_097_152, 2_400_000,
@@ -165,7 +162,7 @@ impl Generator {
             ..DeleteRangeRequest::default()
         };
         let first = match self.random.random_range(0..4) {
-            // Reads are bounded only as messages.
+            // Reads are subject only to gRPC's message limit.
             0 => Request::Range(RangeRequest {
                 key: value,
                 ..RangeRequest::default()
@@ -184,8 +181,8 @@ impl Generator {
 }
 
 impl Generator {
-    /// A delete whose event response, with the previous values, is larger than
-    /// one request may be, for watchers with and without fragments (WAT-31).
+    /// A delete whose events, with previous values, exceed the request size limit. It is watched
+    /// with and without fragments (WAT-31).
     pub(super) fn giant_events(&mut self) -> Vec<Step> {
         const SIZE: usize = 700_000;
         let prefix = || (Bytes::from_static(b"giant/"), Bytes::from_static(b"giant0"));
@@ -223,7 +220,7 @@ impl Generator {
     }
 }
 
-/// What our own decoder makes of a body sent as a request like `base`.
+/// Decodes `body` with our decoder, as the same request type as `base`.
 fn decoded(base: &Request, body: &[u8]) -> Option<Request> {
     Some(match base {
         Request::Range(_) => Request::Range(RangeRequest::decode(body).ok()?),
