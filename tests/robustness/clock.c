@@ -1,12 +1,11 @@
 /*
- * Loaded before everything else into a member, so that its wall clock can be
- * set while it runs: what it is told is the machine's time and as many seconds
- * more as stand in the file STELE_TEST_CLOCK names (eight bytes, mapped). Only
- * the wall clock, as on a real machine: the monotonic one goes on.
+ * A preload library that shifts a member's wall clock while it runs. The offset
+ * in seconds comes from the mapped eight-byte file named by STELE_TEST_CLOCK.
+ * As on a real machine, the monotonic clock is not affected.
  *
- * Nothing here may allocate or look symbols up, hence the system calls: the
- * allocator itself reads clocks while it initialises, under its lock. It is
- * what libfaketime does at its first call, and why a member hangs with it.
+ * This code uses raw system calls and must not allocate or look up symbols,
+ * because the allocator reads the clock under its own lock while it initialises.
+ * libfaketime breaks this rule on its first call, which makes a member hang.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -20,7 +19,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* A wait looks at the clock again after so long. */
+/* The longest wait before the clock is read again. */
 #define SLICE_SECONDS 1
 
 static const int64_t no_offset = 0;
@@ -68,9 +67,9 @@ time_t time(time_t *copy) {
 }
 
 /*
- * Deadlines are of the wall clock, for nobody in a member gives a condition
- * another one. A jump meanwhile counts, as the kernel would have it: waits are
- * cut into slices, after which the caller is woken for nothing, as it may be.
+ * All condition variables in a member use wall-clock deadlines. As in the kernel,
+ * a clock jump must affect a wait in progress. So waits are cut into slices, and
+ * each slice ends with a spurious wakeup, which POSIX allows.
  */
 int pthread_cond_timedwait(pthread_cond_t *restrict condition, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict deadline) {
