@@ -1,9 +1,8 @@
-//! Users and what they may, told a second time: as simply as possible, and by
-//! the log alone.
+//! A minimal, independent model of users and permissions, driven only by the log.
 //!
-//! The first member to apply an entry shows it here. What comes out is what every
-//! member must have after that entry, what each command must be answered, and
-//! between which states of users and roles an answer may have been given.
+//! The first member to apply an entry reports it here. The model then predicts every member's
+//! permissions after that entry, the result of each command, and the valid results of a request
+//! that overlaps with changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -16,14 +15,14 @@ use stele::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 
 use super::clients::KEYS;
 
-/// Those beside root.
+/// The users other than root.
 pub const USERS: [&str; 2] = ["ann", "ben"];
 pub const ROLES: [&str; 2] = ["r", "s"];
 
-/// Keys that somebody wants, and what for.
+/// The keys that a request accesses, with the type of access.
 pub type Wanted = Vec<(Access, Bytes)>;
 
-/// Users, roles and whether they matter, after one entry of the log.
+/// The auth state after one log entry.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct State {
     pub is_enabled: bool,
@@ -38,7 +37,7 @@ impl State {
         self.changes + 1
     }
 
-    /// The rules of AUT-2 to AUT-20, but for what nobody here asks for.
+    /// Implements the parts of AUT-2 to AUT-20 that the simulated clients use.
     fn change(&mut self, change: &Change) {
         let has_changed = match change {
             Change::Enable(_) => {
@@ -112,8 +111,7 @@ impl State {
         })
     }
 
-    /// What a user is told who was recognised at this auth revision; an empty
-    /// name is nobody's.
+    /// The verdict for a user authenticated at `revision`. An empty name means no login.
     fn judge(&self, user: &str, revision: u64, wanted: &Wanted) -> Result<(), Denied> {
         if !self.is_enabled {
             Ok(())
@@ -131,7 +129,7 @@ impl State {
         }
     }
 
-    /// What differs in a member's permissions.
+    /// Describes the first difference from a member's permissions.
     fn compare(&self, found: &Permissions) -> Option<String> {
         let state = (found.is_enabled(), found.revision());
         let expected = (self.is_enabled, self.revision());
@@ -161,7 +159,7 @@ impl State {
         None
     }
 
-    /// Whether a member's rows say the same.
+    /// Whether a member's stored users and roles match the model.
     pub fn is_as_stored(&self, users: &[User], roles: &[Role]) -> bool {
         let users = users.iter().map(|user| {
             let name = String::from_utf8(user.name.to_vec()).unwrap();
@@ -195,22 +193,22 @@ fn holds(permission: &Permission, key: &[u8]) -> bool {
     }
 }
 
-/// All states there were, and what was made of the commands between them.
+/// The history of auth states, and the verdicts on the commands between them.
 pub struct Accounts {
-    /// With the index of the entry that has led to each, and its change.
+    /// Each state, with the index and the change of the entry that produced it.
     states: Vec<(u64, Option<Change>, State)>,
-    /// Of writes, by a value in them: each is written once.
+    /// The verdict on each write, indexed by its unique values.
     verdicts: HashMap<Bytes, Result<(), Denied>>,
-    /// The last one that an acknowledged change has shown.
+    /// Index of the latest state whose change was acknowledged.
     pub shown: usize,
-    /// When members have last lost all tokens, by their ids.
+    /// When each member last lost all its tokens.
     forgot_at: BTreeMap<u64, u64>,
 }
 
 /// A login that was acknowledged.
 pub struct Token {
     pub text: String,
-    /// When it was asked for, and how many states there were then.
+    /// When the login started. `count` is the number of states at that time.
     pub began: u64,
     pub count: usize,
 }
@@ -232,12 +230,13 @@ impl Accounts {
         state
     }
 
-    /// How many there are.
+    /// The number of states so far.
     pub fn count(&self) -> usize {
         self.states.len()
     }
 
-    /// The next committed command. Answers the values that must never be seen.
+    /// Applies the next committed command. If it is denied, returns its values, which must never
+    /// become visible.
     pub fn command(&mut self, index: u64, header: &Header, body: &Body) -> Vec<Bytes> {
         let latest = self.latest();
         if let Body::AuthChange(change) = body {
@@ -260,15 +259,15 @@ impl Accounts {
         if verdict.is_ok() { Vec::new() } else { values }
     }
 
-    /// What is wrong with the permissions that a member has after an entry.
+    /// Compares a member's permissions after entry `index` with the model.
     pub fn compare(&self, index: u64, found: &Permissions) -> Option<String> {
         let after = self.states.partition_point(|(at, ..)| *at <= index);
         let (_, _, expected) = &self.states[after - 1];
         expected.compare(found)
     }
 
-    /// A change was acknowledged that was asked for when there were so many
-    /// states: whoever asks from now on must find it made.
+    /// Records an acknowledged change, which all later requests must see. `count` is the number of
+    /// states when the change was requested.
     pub fn changed(&mut self, change: &Change, count: usize) {
         let mut since = self.states.iter().enumerate().skip(count);
         if let Some((at, _)) = since.find(|(_, (_, made, _))| made.as_ref() == Some(change)) {
@@ -276,8 +275,8 @@ impl Accounts {
         }
     }
 
-    /// Whether an answer is right by one of the states from `floor` on. Of a write
-    /// its entry says which one that was; `value` is one of its values.
+    /// Whether `verdict` is correct in any state from `floor` on. For a committed write, `value`
+    /// identifies the one correct verdict.
     pub fn allows(
         &self,
         user: &str,
@@ -290,20 +289,19 @@ impl Accounts {
         }
         let mut since = self.states[floor..].iter().map(|(_, _, state)| state);
         match verdict {
-            // The member may have recognised the user before it heard of the last
-            // change, or of auth at all.
+            // The member may have authenticated the user before it applied the latest change.
             Err(Denied::OldRevision) => self.count() > 1,
             Err(Denied::UserEmpty) => since.any(|state| state.is_enabled),
             verdict => since.any(|state| state.judge(user, u64::MAX, wanted) == verdict),
         }
     }
 
-    /// A member has started, or was sent a whole state: it knows no token.
+    /// Records that a member has lost all tokens through a restart or a snapshot.
     pub fn forgot(&mut self, member: u64, now: u64) {
         self.forgot_at.insert(member, now);
     }
 
-    /// Whether a member may no longer know this token of a user.
+    /// Whether the member may legitimately reject this token.
     pub fn may_be_lost(&self, token: &Token, user: &str, member: u64) -> bool {
         let mut changes = self.states[token.count..].iter();
         self.forgot_at[&member] >= token.began
@@ -316,8 +314,7 @@ impl Accounts {
     }
 }
 
-/// The keys that a command is about, and the values in it; `None` if what it
-/// needs is not told by its keys alone.
+/// A command's keys and values. Returns `None` if its keys alone do not decide its permissions.
 fn wanted(body: &Body) -> Option<(Wanted, Vec<Bytes>)> {
     match body {
         Body::Put(put) if put.lease == 0 => Some((

@@ -1,7 +1,7 @@
-//! Clients: one operation at a time each, through some member.
+//! Simulated clients. Each runs one operation at a time through one of the members.
 //!
-//! Owns what they ask and how each answer is checked; how a member answers is
-//! `edge`'s. An operation that gets no answer in time may have happened or not.
+//! This file chooses the operations and checks their results; `edge` serves them. An operation that
+//! times out may or may not have taken effect.
 
 use std::pin::Pin;
 
@@ -17,7 +17,7 @@ use super::accounts::Wanted;
 use super::oracle::Oracle;
 use super::sessions::Session;
 
-/// Few, so that clients meet.
+/// There are few keys, so that clients conflict.
 pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub enum Op {
     Delete {
         key: Bytes,
     },
-    /// Puts if the key was last changed at that revision.
+    /// Puts if the key's mod_revision is `expected`.
     Swap {
         key: Bytes,
         value: Bytes,
@@ -41,7 +41,7 @@ pub enum Op {
     },
     Get {
         key: Bytes,
-        /// 0: the present.
+        /// 0 for the latest revision.
         revision: i64,
         is_serializable: bool,
     },
@@ -66,18 +66,18 @@ pub enum Op {
 }
 
 pub enum Answer {
-    /// At this revision; of a deletion, whether there was something.
+    /// The revision and, for a delete, whether the key existed.
     Done(i64, bool),
-    /// The comparison failed: the key as it is.
+    /// The compare failed. Contains the revision and the key's current record.
     NotSwapped(i64, Option<Bytes>),
     Read(i64, Option<Bytes>),
-    /// 0: gone.
+    /// The TTL, or 0 if the lease is gone.
     Renewed(i64),
     Refused(CommandError),
     ReadRefused,
-    /// Of users or roles.
+    /// An auth change succeeded.
     Changed,
-    /// With this token.
+    /// Contains the token.
     LoggedIn(String),
     /// Auth is off.
     NoLogin,
@@ -111,11 +111,10 @@ pub struct InFlight {
     pub host: usize,
     pub life: u64,
     pub began: u64,
-    /// What had been shown when it began.
+    /// The highest revision that any client had seen when the operation began.
     pub floor: i64,
-    /// In whose name it is asked for.
     pub user: &'static str,
-    /// How many states of users and roles there were, and the one shown.
+    /// The number of auth states when it began. `states_floor` is the latest acknowledged one.
     pub states: usize,
     pub states_floor: usize,
     pub asking: Asking,
@@ -126,14 +125,14 @@ pub struct Client {
     pub host: usize,
     pub in_flight: Option<InFlight>,
     pub count: u64,
-    /// Leases it has been granted, and their TTL.
+    /// This client's leases, with their TTLs.
     leases: Vec<(i64, i64)>,
-    /// Where it last saw a key changed.
+    /// The last mod_revision that this client saw for each key.
     seen: Vec<(Bytes, i64)>,
     pub session: Session,
 }
 
-/// What clients do more or less of in a run.
+/// The kinds of traffic in a run.
 #[derive(Clone, Copy)]
 pub struct Traffic {
     pub has_compactions: bool,
@@ -157,7 +156,7 @@ impl Client {
         }
     }
 
-    /// A login, if it has been told that it needs one.
+    /// Returns a login operation if the server has demanded one.
     pub fn login(&mut self) -> Option<Op> {
         self.session.login(format!("{}x{}", self.id, self.count))
     }
@@ -235,7 +234,7 @@ impl Client {
         }
     }
 
-    /// Checks an answer, and remembers what it says.
+    /// Checks a response and updates the client's state.
     pub fn check(&mut self, asked: &InFlight, answer: Answer, oracle: &mut Oracle) {
         let Some(answer) = self.session.check(asked, answer, oracle) else {
             return;
@@ -352,7 +351,7 @@ impl Client {
                 self.leases.retain(|(held, _)| held != id);
             }
             (Op::Compact { .. }, Answer::Done(..) | Answer::Refused(_)) => {}
-            // Another change has come before, or the user is gone.
+            // An earlier change got in the way, or the user was deleted.
             (Op::Change(_) | Op::Login { .. }, Answer::Refused(CommandError::Auth(_)))
             | (Op::Login { .. }, Answer::Refused(CommandError::AuthNotEnabled))
             | (Op::Login { .. }, Answer::NoLogin) => {}
@@ -367,7 +366,8 @@ impl Client {
 }
 
 impl Op {
-    /// The keys that it needs, with a value of it; `None` if keys do not tell all.
+    /// The operation's keys and first value. `None` if its keys alone do not decide its
+    /// permissions.
     pub fn wanted(&self) -> Option<(Wanted, Option<Bytes>)> {
         let (read, write) = (Access::Read, Access::Write);
         let wanted = match self {
@@ -383,7 +383,7 @@ impl Op {
         Some((wanted, self.values().into_iter().next()))
     }
 
-    /// What it writes.
+    /// The values that the operation writes.
     pub fn values(&self) -> Vec<Bytes> {
         match self {
             Op::Put { value, .. } | Op::Swap { value, .. } => vec![value.clone()],

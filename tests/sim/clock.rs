@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub const MILLISECOND: u64 = 1000;
 pub const SECOND: u64 = 1000 * MILLISECOND;
 
-/// What time it is. Cheap to clone.
+/// A shared simulated clock. Cheap to clone.
 #[derive(Clone)]
 pub struct Clock {
     base: Instant,
@@ -30,7 +30,7 @@ impl Clock {
         self.now.store(now, Ordering::Relaxed);
     }
 
-    /// As code wants it that compares instants.
+    /// The simulated time as an `Instant`.
     pub fn instant(&self) -> Instant {
         self.base + Duration::from_micros(self.now())
     }

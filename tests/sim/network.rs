@@ -1,8 +1,7 @@
-//! The network between members: what is lost, late and out of order.
+//! A simulated network that drops, delays and reorders messages, and can be partitioned.
 //!
-//! Owns who can reach whom. A message is delivered once or not at all, as the
-//! transport promises; two may overtake each other, since heartbeats travel
-//! apart from entries and a connection may be replaced by a new one.
+//! As in the real transport, no message is duplicated. Messages can be reordered, because the real
+//! transport has two lanes and may reconnect.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +13,9 @@ use super::clock::MILLISECOND;
 pub struct Network {
     /// (from, to)
     blocked: BTreeSet<(u64, u64)>,
-    /// Of a thousand messages.
     pub lost_per_mille: u32,
     pub max_delay: u64,
-    /// Now and then one is that late.
+    /// The maximum delay for one message in twenty.
     pub max_late: u64,
 }
 

@@ -1,8 +1,7 @@
-//! Who clients are, and what the administrator does.
+//! The clients' logins, and the administrator's changes.
 //!
-//! Each client is one user, and logs in as clients of etcd do: once it is told that
-//! it has to (AUT-26). One of them is root and changes what the others may, one
-//! thing after the other.
+//! Each client is one user. Like etcd's clients, it logs in when the server demands it (AUT-26).
+//! One client is root and changes the others' permissions, one change at a time.
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -25,7 +24,7 @@ use super::accounts::{ROLES, State, Token, USERS};
 use super::clients::{Answer, InFlight, Op};
 use super::oracle::Oracle;
 
-/// What permissions are about: keys, and ranges that overlap and touch.
+/// The ranges to grant: single keys, and ranges that overlap or touch.
 const RANGES: [(&str, &str); 7] = [
     ("a", ""),
     ("b", ""),
@@ -36,7 +35,7 @@ const RANGES: [(&str, &str); 7] = [
     ("f", ""),
 ];
 
-/// What is written at the end, by the first of the users.
+/// The key that the first user writes at the end of a run.
 pub const LAST_KEY: &str = "end";
 
 pub struct Session {
@@ -54,7 +53,7 @@ impl Session {
         }
     }
 
-    /// What to show with a request.
+    /// The credentials for a request.
     pub fn caller(&self) -> Caller {
         let token = self.token.as_ref();
         token.map_or_else(Caller::default, |token| {
@@ -62,19 +61,18 @@ impl Session {
         })
     }
 
-    /// The name under which a request is judged; empty without a token.
+    /// The effective user name, which is empty without a token.
     pub fn name(&self) -> &'static str {
         self.token.as_ref().map_or("", |_| self.user)
     }
 
-    /// A login if one is due: until one is answered. The secret must not come twice.
+    /// Returns a login operation while one is needed. `secret` must be unique.
     pub fn login(&self, secret: String) -> Option<Op> {
         let user = self.user;
         self.needs_login.then_some(Op::Login { user, secret })
     }
 
-    /// Checks what an answer says of users and their rights. Answers it if there
-    /// is more to be checked.
+    /// Checks the auth aspects of a response. Returns the response if it needs further checks.
     pub fn check(
         &mut self,
         asked: &InFlight,
@@ -117,7 +115,7 @@ impl Session {
         let verdict = match &answer {
             Answer::Refused(CommandError::Denied(denied)) => Err(*denied),
             Answer::Unknown => return Some(answer),
-            // Whether anything was done or not, it was allowed.
+            // Any other response means that the request was authorized.
             _ => Ok(()),
         };
         if let Some(wanted) = op.wanted()
@@ -140,7 +138,7 @@ impl Session {
     }
 }
 
-/// The next step towards users, roles and auth itself, if one is missing.
+/// The next change needed to create all users and roles and enable auth.
 fn missing(state: &State) -> Option<Change> {
     let mut users = USERS.into_iter().chain([ROOT]);
     if let Some(user) = users.find(|user| !state.users.contains_key(*user)) {
@@ -160,7 +158,7 @@ fn missing(state: &State) -> Option<Change> {
     (!state.is_enabled).then_some(Change::Enable(AuthEnableRequest {}))
 }
 
-/// What the administrator does next, as users and roles stand.
+/// Chooses the administrator's next change.
 pub fn next_change(state: &State, rng: &mut StdRng) -> Change {
     if let Some(change) = missing(state)
         && (!state.has_role(ROOT, ROOT) || rng.random_ratio(1, 3))
@@ -198,7 +196,7 @@ pub fn next_change(state: &State, rng: &mut StdRng) -> Change {
     }
 }
 
-/// What is still missing for the last writes, at the end.
+/// The next change needed to permit the final writes.
 pub fn last_change(state: &State) -> Option<Change> {
     let (user, role) = (USERS[0], ROLES[0]);
     missing(state).or_else(|| {

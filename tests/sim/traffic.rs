@@ -1,4 +1,4 @@
-//! Requests and answers: what clients and watches do, and when.
+//! Schedules the requests of clients and watchers, and collects their responses.
 
 use std::task::{Context, Poll, Waker};
 
@@ -10,11 +10,11 @@ use super::edge::Edge;
 use super::sessions::next_change;
 use super::world::{Event, TROUBLED, World};
 
-/// After that long an operation counts as unanswered.
+/// The timeout of an operation.
 const PATIENCE: u64 = 4 * SECOND;
 
 impl World {
-    /// Sees whether somebody who waits at a member can go on.
+    /// Polls everything that is waiting on a member.
     pub fn poll(&mut self, at: usize) {
         let mut context = Context::from_waker(Waker::noop());
         let lives = self.hosts[at].lives;
@@ -59,7 +59,7 @@ impl World {
             && self.administrator == Some(number)
             && matches!(answer, Answer::Unknown)
         {
-            // With a member that was removed nothing would ever change.
+            // The member may have been removed, so try another.
             self.move_on(number);
         }
         {
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Has a client ask the next member that runs.
+    /// Moves a client to the next running member.
     fn move_on(&mut self, number: usize) -> usize {
         let (at, all) = (self.clients[number].host, self.hosts.len());
         let mut others = (1..=all).map(|step| (at + step) % all);
@@ -136,13 +136,13 @@ impl World {
         next
     }
 
-    /// Begins an operation; answers false if there is nobody to ask.
+    /// Starts an operation. Returns false if no member can take it.
     pub fn ask(&mut self, number: usize, at: usize, op: Op) -> bool {
         let now = self.now();
         let Some(life) = &self.hosts[at].life else {
             return false;
         };
-        // A renewal goes on to the leader, if that can be reached.
+        // A renewal is forwarded to the leader, if it is reachable.
         let status = life.consensus.status();
         let mut host = at;
         if matches!(op, Op::Renew { .. }) && !status.is_leader {
@@ -221,7 +221,7 @@ impl World {
             }
             self.finish(number, Answer::Unknown);
         } else if self.clients[number].count == asked {
-            // A crash has taken the operation and nobody has gone on.
+            // The operation was lost in a crash, and the client's next step is not scheduled yet.
             self.plan(MILLISECOND, Event::Client(number));
         }
     }

@@ -1,7 +1,7 @@
-//! Clients that watch everything, on some member, and resume elsewhere.
+//! Clients that watch all keys on one member and resume on another.
 //!
-//! What is checked: every revision once, whole, in order, as all members have
-//! it; progress at a revision only after all events up to it.
+//! Each revision must arrive once, complete, in order, and with the same events on every member.
+//! Progress must follow all events up to its revision.
 
 use std::task::{Context, Poll, Waker};
 
@@ -46,7 +46,7 @@ impl Watch {
         self.stream = None;
     }
 
-    /// Resumes on a member in its present life.
+    /// Resumes the watch on a member. `life` counts that member's starts.
     pub fn open(&mut self, host: usize, life: u64, hub: &Hub) {
         self.host = host;
         let (handle, responses) = hub.open_stream();
@@ -65,11 +65,11 @@ impl Watch {
         });
     }
 
-    /// Asks how far the member is.
+    /// Requests progress.
     pub fn ask_progress(&mut self, store: &Store, fault: Option<Fault>, oracle: &mut Oracle) {
         let Some(stream) = &self.stream else { return };
         if fault == Some(Fault::ProgressAhead) {
-            // As etcd had it in issue 15220.
+            // Reproduces etcd issue 15220.
             self.progress(store.revision(), oracle);
             return;
         }
@@ -77,7 +77,7 @@ impl Watch {
         stream.handle.progress();
     }
 
-    /// Takes what has come.
+    /// Receives and checks all queued responses.
     pub fn receive(&mut self, oracle: &mut Oracle) {
         let mut context = Context::from_waker(Waker::noop());
         while let Some(stream) = &mut self.stream {
@@ -127,7 +127,7 @@ impl Watch {
                     expected.without_prev()
                 };
                 let found = events.next();
-                // What was compacted is no longer known as a predecessor.
+                // A compacted previous value may be missing.
                 let is_as_expected = found == Some(&expected)
                     || self.next <= oracle.compacted
                         && found.is_some_and(|found| expected.starts_with(found));
