@@ -1,9 +1,9 @@
-# Sourced by the shell clients: says what was expected and what came, and counts.
+# Assertions and a pass counter, sourced by the shell clients.
 # shellcheck shell=bash
 
 passed=0
 
-# pass NAME: one more step that did as etcd does.
+# pass NAME: reports and counts a successful step.
 pass() {
     echo "ok $1"
     passed=$((passed + 1))
@@ -25,7 +25,7 @@ contains() {
     fi
 }
 
-# fails_with NAME PART COMMAND...: the command must fail, with the part in what it prints.
+# fails_with NAME PART COMMAND...: the command must fail, and its output must contain PART.
 fails_with() {
     local name=$1 part=$2 output
     shift 2
@@ -36,7 +36,7 @@ fails_with() {
     contains "$name" "$part" "$output"
 }
 
-# wait_for FILE COUNT: until the file has that many lines, two minutes at most.
+# wait_for FILE COUNT: waits up to two minutes for the file to have COUNT lines.
 wait_for() {
     local deadline=$((SECONDS + 120))
     until (($(wc -l <"$1") >= $2)); do

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# The server of one client program, which may start it again while it watches or waits.
+# Controls the server of one client program. The program can call this to restart it.
 #
 #   tests/clients/server.sh start|stop|restart DIRECTORY
 #
-# DIRECTORY holds `command` (the binary and its arguments, a line each) and gets the log and
-# the process's id. A start returns when /health answers 200 at `port` of that directory.
+# DIRECTORY contains the files `command` (the binary and its arguments, one per line) and `port`.
+# The log and the process id are written there. `start` returns once /health responds with 200.
 set -euo pipefail
 verb=${1:?start, stop or restart}
 directory=${2:?the directory of the server}
@@ -21,7 +21,7 @@ is_healthy() {
 start() {
     local command deadline
     mapfile -t command <"$directory/command"
-    # A process of its own: the program that asks for a restart may end before it.
+    # Start a new session, because the server may outlive the program that restarts it.
     setsid "${command[@]}" >>"$directory/log" 2>&1 </dev/null &
     echo $! >"$directory/pid"
     disown

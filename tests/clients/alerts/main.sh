@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# What the alerts of etcd's monitoring mixin say of three members: nothing while they are
-# loaded and well, and of each trouble what they say of real etcd (STELE_SERVER=etcd).
+# Runs the alerts of etcd's monitoring mixin against three members. A healthy cluster under load
+# must raise none, and each fault must raise the same alerts as with real etcd (STELE_SERVER=etcd).
 #
-# An alert is sent when its condition has been true for some minutes; here it counts as soon
-# as it is true. Left out are the conditions on times, which a busy machine fulfils, and
-# the one that foretells four hours from the last four.
+# An alert normally fires after some minutes; here it counts as soon as its condition is true. We
+# skip the latency alerts, which a busy machine would trigger, and the four-hour growth forecast.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
@@ -20,7 +19,7 @@ finish() {
 }
 trap finish EXIT
 
-# Unpacked and not installed: the package would run a server of its own.
+# Only unpack the packages, because installing Prometheus would start a service.
 download() { apt-get -o Acquire::Retries=3 download prometheus jsonnet libjsonnet0 >&2; }
 if ! [[ -x $tools/usr/bin/prometheus && -x $tools/usr/bin/jsonnet ]]; then
     mkdir -p "$tools"
@@ -38,7 +37,7 @@ LD_LIBRARY_PATH=$(dirname "$tools"/usr/lib/*/libjsonnet.so.0) "$tools/usr/bin/js
         { _config+:: { scrape_interval_seconds: 1 } }).prometheusAlerts" >"$scratch/mixin.json"
 
 is_free() { ! (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
-# Seven ports in a row below the range the kernel hands out by itself: of clients, of peers, and one more.
+# Seven consecutive ports below the ephemeral range: for clients, peers and Prometheus.
 base=0
 for _ in {1..50}; do
     base=$((20000 + RANDOM % 1200 * 10))
@@ -66,7 +65,7 @@ alerts() {
     query "count by (alertname) (ALERTS)" | sed -nE "/$LEFT_OUT/d; s/.*alertname=\"([^\"]*)\".*/\1/p" |
         sort | xargs
 }
-# says WHEN ALERT...: exactly these, two minutes later at most.
+# says WHEN ALERT...: waits up to two minutes for exactly these alerts.
 says() {
     local deadline=$((SECONDS + 120)) seen
     until seen=$(alerts) && [[ $seen == "${*:2}" ]]; do
@@ -79,7 +78,7 @@ says() {
 export ETCDCTL_ENDPOINTS
 ETCDCTL_ENDPOINTS=$(client 1),$(client 2),$(client 3)
 until etcdctl endpoint health >/dev/null 2>&1; do sleep 0.5; done
-# What was refused until now is none of its business.
+# Start Prometheus only now, so that it does not count the requests that failed during startup.
 cat >"$scratch/prometheus.json" <<END
 { "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
   "rule_files": ["mixin.json"],
@@ -91,7 +90,7 @@ END
 process[monitor]=$!
 disown
 until query 'sum(up)' 2>/dev/null | grep --quiet '=> 3 '; do sleep 0.5; done
-# Several scrapes of members that have something to do.
+# Keep the members busy for several scrapes.
 for _ in {1..30}; do
     etcdctl put a "$RANDOM" >/dev/null
     etcdctl get a >/dev/null
@@ -102,7 +101,7 @@ says 'of a cluster that is well'
 head -c 1000000 /dev/urandom >"$scratch/value"
 number=0
 while etcdctl put "fill$number" <"$scratch/value" >/dev/null 2>&1; do number=$((number + 1)); done
-# Each member refuses some, in more than one interval.
+# Make each member refuse requests in several scrape intervals.
 for _ in {1..12}; do
     if etcdctl put more 1 >/dev/null 2>&1; then exit 1; fi
     sleep 0.3

@@ -2,8 +2,8 @@
 //
 //   node main.js DIRECTORY        where node_modules and descriptors.bin are
 //
-// STELE_ENDPOINT names the server. The page is served from a port of its own, and so has
-// another origin than the server. With STELE_CA it speaks TLS, as root with STELE_PASSWORD.
+// STELE_ENDPOINT names the server. The page is served from another port, so its requests are
+// cross-origin. With STELE_CA it uses TLS and logs in as root with STELE_PASSWORD.
 import { spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
@@ -12,7 +12,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
-// Far more than it takes; a browser that hangs must not hang the tests.
+// A generous timeout, so that a hung browser does not hang the tests.
 const PATIENCE_MS = 120_000;
 
 const work = process.argv[2];
@@ -63,7 +63,7 @@ const report = await new Promise((resolve, reject) => {
   served((port) => {
     const url = `http://127.0.0.1:${port}/?${query}`;
     const options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"];
-    // It has no file of authorities to add one to.
+    // Chromium has no CA file to which we could add ours.
     if (isSecure) options.push("--ignore-certificate-errors");
     browser = spawn("chromium", [...options, `--user-data-dir=${profile}`, url], { stdio: "ignore", detached: true });
     browser.on("error", reject);
@@ -72,7 +72,7 @@ const report = await new Promise((resolve, reject) => {
     resolve(report);
   }, reject);
 }).finally(() => {
-  // The whole group: a browser is many processes.
+  // Kill the whole process group, since a browser has many processes.
   if (browser?.pid) process.kill(-browser.pid, "SIGKILL");
   rmSync(profile, { recursive: true, force: true, maxRetries: 10 });
 });

@@ -1,5 +1,5 @@
-// What the page does: puts, lists and watches in each of the three ways that pages have.
-// The server is of another origin, so the browser asks it for leave before each of them.
+// Puts, lists and watches over each of the three protocols that browsers can use. The server has
+// another origin, so this also tests CORS.
 import { createFileRegistry, fromBinary } from "@bufbuild/protobuf";
 import { FileDescriptorSetSchema } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
@@ -28,7 +28,7 @@ async function login() {
 async function services() {
   const answer = await fetch("/descriptors.bin");
   const set = fromBinary(FileDescriptorSetSchema, new Uint8Array(await answer.arrayBuffer()));
-  // Pages cannot stream requests; a watch needs no second one.
+  // Browsers cannot stream requests, but a watch needs only one.
   const methods = set.file.flatMap((file) => file.service.flatMap((service) => service.method));
   methods.find((method) => method.name === "Watch").clientStreaming = false;
   const registry = createFileRegistry(set);

@@ -1,7 +1,6 @@
-// The chart in docker/helm: every object that it makes is one that Kubernetes knows, and its
-// pods are a cluster. There is no Kubernetes here. What a StatefulSet would run is run as
-// processes, each with an address of its own in the place of its host name and directories in
-// the place of its volumes.
+// Tests the chart in docker/helm without Kubernetes. Every rendered object must match its schema,
+// and the pods must form a cluster. The pods run as local processes, with loopback addresses
+// instead of host names and directories instead of volumes.
 //
 //	STELE_SERVER=target/release/stele STELE_REPOSITORY=. go run .    with helm and etcdctl in the path
 package main
@@ -25,10 +24,10 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// How long anything may take on a machine that is busy with something else.
+// A timeout that is long enough for a busy machine.
 const patience = 2 * time.Minute
 
-// Values that people set, each beside the defaults.
+// Common overrides of the default values.
 var variants = [][]string{
 	{},
 	{"replicaCount=3"},
@@ -98,7 +97,7 @@ func run() {
 	pods.expect(1, "hello\n", "get", "--print-value-only", "greeting")
 	fmt.Println("chart: a pod that lost its data is a member again")
 
-	// More pods, then fewer. The others are started anew, one at a time, since their template changed.
+	// Scale up, then down. The other pods restart one at a time, because their template changes.
 	grown := render(chart, values(5), "--is-upgrade")
 	pods.start(grown, 4)
 	pods.start(grown, 3)
@@ -123,7 +122,7 @@ func settings(values []string) []string {
 	return arguments
 }
 
-// What the processes are made of.
+// The rendered objects that are needed to start the processes.
 type objects struct {
 	set     appsv1.StatefulSet
 	job     batchv1.Job
@@ -132,7 +131,7 @@ type objects struct {
 
 var kind = regexp.MustCompile(`(?m)^kind: (\w+)$`)
 
-// Renders the chart and reads each object as its kind, refusing fields that the kind lacks.
+// Renders the chart and parses each object strictly, rejecting unknown fields.
 func render(chart string, values []string, moment string) objects {
 	arguments := append([]string{"template", "db", chart, moment}, settings(values)...)
 	found := objects{secrets: map[string]map[string][]byte{}}
@@ -145,7 +144,7 @@ func render(chart string, values []string, moment string) objects {
 		known := map[string]any{
 			"StatefulSet": &found.set, "Job": &found.job, "Secret": &secret, "Service": &corev1.Service{},
 			"ServiceAccount": &corev1.ServiceAccount{}, "PodDisruptionBudget": &policyv1.PodDisruptionBudget{},
-			// Of Prometheus' operator, which is not Kubernetes'.
+			// This kind belongs to the Prometheus operator, so we have no schema for it.
 			"PodMonitor": &map[string]any{},
 		}
 		target, isKnown := known[match[1]]
@@ -166,7 +165,7 @@ type pods struct {
 	endpoint      func(number int) string
 }
 
-// Makes a directory with the programs of the image, under their names there.
+// Creates a directory with the image's programs, under the names they have in the image.
 func newPods(scratch, repository, server string) *pods {
 	programs := filepath.Join(scratch, "bin")
 	must(0, os.Mkdir(programs, 0o755))
@@ -183,8 +182,8 @@ func (p *pods) volume(number int) string {
 	return filepath.Join(p.scratch, fmt.Sprintf("data-%d", number))
 }
 
-// Starts pods of the set at once, each of which is started again whenever it ends, as Kubernetes
-// would, until they are healthy.
+// Starts the pods together and waits until they are healthy. Like Kubernetes, it restarts any pod
+// that exits.
 func (p *pods) start(from objects, numbers ...int) {
 	container := from.set.Spec.Template.Spec.Containers[0]
 	for _, mount := range container.VolumeMounts {
@@ -220,7 +219,7 @@ func (p *pods) start(from objects, numbers ...int) {
 	}
 }
 
-// Whether it waits to be waited for.
+// Whether the process is gone or a zombie.
 func hasEnded(process *exec.Cmd) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process.Process.Pid))
 	return err != nil || bytes.Contains(stat, []byte(") Z "))
@@ -328,7 +327,7 @@ func freePort() int {
 	return listener.Addr().(*net.TCPAddr).Port
 }
 
-// Why the program ends, once the processes have.
+// A failure's text, which is reported after the processes have been stopped.
 type failure string
 
 func fail(text string) { panic(failure(text)) }

@@ -1,14 +1,12 @@
 #!/usr/bin/env bash
-# What etcdctl shows of a cluster in its unusual moments: changes of membership
-# that are refused, a learner, a member that is removed, a majority that is gone.
-# Everything is asked of a named member, and the whole is compared with
-# expected.txt, which was recorded from real etcd:
+# Checks etcdctl's output in unusual cluster states: refused membership changes, a learner, a
+# removed member, a lost majority. Each command goes to a specific member. The output is compared
+# with expected.txt, which was recorded from real etcd:
 #
 #   STELE_RECORD=1 STELE_SERVER=etcd tests/clients/run.sh cluster
 #
-# The members are started here, from STELE_SERVER. What each server chooses by
-# itself is given a name; warnings of the client library are left out, since
-# whether it or the server notices first that a time is over is luck.
+# This script starts the members from STELE_SERVER. Generated ids are replaced by placeholders. The
+# client library's warnings are dropped, because it races with the server to notice a timeout.
 set -Eeuo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 scratch=$(mktemp -d)
@@ -19,7 +17,7 @@ finish() {
     local code=$?
     if ((code != 0)); then
         tail -n 20 "$scratch"/log* >&2 || true
-        # The reason last, where it is looked for.
+        # Print the reason last, where readers look for it.
         cat "$scratch/failure" >&2 || true
     fi
     end_all
@@ -28,12 +26,12 @@ finish() {
 trap finish EXIT
 trap 'echo "cluster: line $LINENO: failed: $BASH_COMMAND" >>"$scratch/failure"' ERR
 
-# Four of clients, then four of peers; members are counted from 1.
+# Four client ports, then four peer ports. Members are numbered from 1.
 base=$(($("$here/../../../scripts/free-ports.sh" 8) - 1))
 client_port() { echo $((base + $1)); }
 peer_url() { echo "http://127.0.0.1:$((base + 4 + $1))"; }
 
-# With patience enough that nobody is elected only because the machine is busy.
+# The long election timeout avoids spurious elections on a busy machine.
 start() {
     local member=$1 cluster=$2 state=$3
     local url
@@ -46,11 +44,11 @@ start() {
         --election-timeout 2500 \
         >>"$scratch/log$member" 2>&1 </dev/null &
     process[$member]=$!
-    # The shell need not tell of its end.
+    # Suppress the shell's message when the process is killed.
     disown
 }
 at() { etcdctl --endpoints "127.0.0.1:$(client_port "$1")" "${@:2}"; }
-# Until a command succeeds, three minutes at most.
+# Retries a command for up to three minutes.
 until_ok() {
     local deadline=$((SECONDS + 180))
     until "$@" >/dev/null 2>&1; do
@@ -59,7 +57,6 @@ until_ok() {
     done
 }
 is_gone() { ! kill -0 "${process[$1]}"; }
-# Goes up with each election.
 term() { at 1 endpoint status -w fields | sed -n 's/^"RaftTerm" : //p' | head -n 1; }
 leader() { at 1 endpoint status --cluster | awk -F ', ' '$9 == "true" { print $2 }'; }
 
@@ -78,9 +75,8 @@ named() {
     script+='s/took:? [^ ]+/took <time>/; s/[ \t]+$//'
     grep -vE '^(\{"level"|\\?$|ETCD_)' | sed -E "$script" || true
 }
-# What etcdctl says at one member. Of a stream that is refused its library says
-# only EOF if the refusal is there before its own first message: who is faster
-# is luck, with etcd too, so it is asked again.
+# Runs etcdctl against one member. If a stream is refused before the client has sent its first
+# message, the library reports only EOF. That race also exists with etcd, so we retry.
 said_at() {
     local said
     for _ in {1..20}; do
@@ -89,7 +85,7 @@ said_at() {
     done
     echo "$said"
 }
-# One command at one member, and what it says.
+# Prints a command and its normalised output.
 at_member() {
     {
         echo "> m$1: ${*:2}"
@@ -101,7 +97,7 @@ list_of() {
     at "$1" member list | sort -t , -k 3 | named
 }
 http() {
-    # etcd lists its checks in the order of a hash map, which is none.
+    # Sort, because etcd lists its checks in random order.
     echo "> m$1: GET $2"
     curl -s -m 20 -w '\n%{http_code}\n' "http://127.0.0.1:$(client_port "$1")$2" | sort | named
 }
@@ -149,10 +145,10 @@ removal() {
 }
 without_majority() {
     at_member 2 lease grant 600
-    # Some of the answers are that the client's time is up before the server's.
+    # Some expected outputs need the client to time out before the server does.
     export ETCDCTL_COMMAND_TIMEOUT=5s
     kill -9 "${process[1]}" "${process[3]}"
-    # Until the member that is left has noticed.
+    # Wait until the surviving member has noticed.
     until_ok bash -c "etcdctl --endpoints 127.0.0.1:$(client_port 2) endpoint status | grep 'no leader'"
     local command
     for command in 'get a' 'get a --consistency=s' 'put a 2' 'endpoint health' 'member list' \
@@ -175,7 +171,7 @@ leads_first() {
     done
     return 1
 }
-# Three members on empty directories, of which the first leads.
+# Starts three new members and makes the first the leader.
 found() {
     local member
     export ETCDCTL_COMMAND_TIMEOUT=60s
@@ -184,7 +180,7 @@ found() {
         until_ok at "$member" endpoint health
         id[$member]=$(at "$member" member list | awk -F ', ' -v name="m$member" '$3 == name { print $1 }')
     done
-    # Members are added only when all have been connected for a while: five seconds in etcd.
+    # etcd adds a member only after the others have been connected for five seconds.
     sleep 6
     until_ok leads_first
 }
@@ -198,8 +194,7 @@ end_all() {
 }
 
 cluster=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
-# An election that nobody asked for comes when the machine stands still. Who leads is part
-# of many answers, so all of it is done again then.
+# A stalled machine can cause an election. Many outputs depend on the leader, so we then start over.
 for _ in 1 2 3; do
     found
     begun=$(term)

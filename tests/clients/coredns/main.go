@@ -1,6 +1,6 @@
-// CoreDNS with its etcd plugin, in this process: what is put below a path is answered
-// as DNS, until it is deleted, and again after the server has been restarted. Ends with
-// status 1 at the first answer that is another.
+// Runs CoreDNS with its etcd plugin in this process. Keys under a prefix must be served as DNS
+// records until they are deleted, also after a server restart. Exits with status 1 on a wrong
+// answer.
 //
 //	STELE_ENDPOINT=127.0.0.1:2379 STELE_RESTART=COMMAND go run .
 package main
@@ -24,8 +24,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// How long an answer may take to become the expected one. CoreDNS asks the server anew for
-// each question, so nothing is waited for but a server that starts.
+// How long to wait for the expected answer. CoreDNS does not cache here, so only a restart takes
+// time.
 const patience = time.Minute
 
 func main() {
@@ -86,8 +86,7 @@ func serve(address, endpoint string) {
 	must(err)
 }
 
-// expect asks until the answer is the wanted one: its addresses, or targets with their
-// ports, in order.
+// expect repeats a query until it gets the wanted answer: sorted addresses, or targets with ports.
 func expect(address, name string, kind uint16, wanted string) {
 	question := new(dns.Msg).SetQuestion(name, kind)
 	var got string
@@ -130,7 +129,7 @@ func must(err error) {
 	check(err == nil, "%v", err)
 }
 
-// check ends the program with the text when the claim does not hold.
+// check panics with the message if the condition is false.
 func check(holds bool, format string, arguments ...any) {
 	if !holds {
 		panic("not as etcd does it: " + fmt.Sprintf(format, arguments...))

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A session of etcdctl against one server: everything an operator of a single
-# member types. Expected output is what etcdctl 3.7 prints against etcd 3.7.
+# Runs the etcdctl commands that operators use on a single member. The expected output is that of
+# etcdctl 3.7 against etcd 3.7.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../check.sh"
 export ETCDCTL_ENDPOINTS=${STELE_ENDPOINT:-127.0.0.1:2379}
@@ -62,7 +62,7 @@ watcher=$!
 etcdctl put watch/a 1 >/dev/null
 etcdctl put watch/a 2 >/dev/null
 etcdctl del watch/a >/dev/null
-# A put prints 3 lines (and 2 of a previous pair), a deletion 3 (and 2).
+# Each event prints 3 lines, plus 2 if it has a previous value.
 wait_for "$scratch/watch" 13
 kill "$watcher"
 wait "$watcher" 2>/dev/null || true

@@ -64,7 +64,7 @@ def watches(client):
     assert next(events)["kv"]["value"] == b"1"
     assert next(events)["type"] == "DELETE"
     cancel()
-    # From before the put, so that no order of threads matters.
+    # Watch from a revision before the put, so that the order of the threads does not matter.
     threading.Thread(target=client.put, args=("once", "1")).start()
     assert client.watch_once("once", timeout=30, start_revision=revision)["kv"]["value"] == b"1"
 
@@ -84,9 +84,9 @@ def connect():
     if not authority:
         return etcd3gw.client(host=host, port=int(port), timeout=30)
     client = etcd3gw.client(host=host, port=int(port), timeout=30, protocol="https", ca_cert=authority)
-    # Else an authority that the environment names counts more.
+    # Otherwise a CA bundle from the environment would override ours.
     client.session.trust_env = False
-    # It knows nothing of users; those who need one give its session the token.
+    # etcd3gw has no login support, so its users add the token to its session.
     login = {"name": "root", "password": os.environ["STELE_PASSWORD"]}
     answer = client.post(client.get_url("/auth/authenticate"), json=login)
     client.session.headers["Authorization"] = answer["token"]

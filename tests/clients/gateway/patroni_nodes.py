@@ -14,7 +14,7 @@ import time
 from patroni.dcs import get_dcs
 
 ENDPOINT = os.environ.get("STELE_ENDPOINT", "127.0.0.1:2379")
-# A watch has to bring what is waited for; a machine may be slow.
+# How long to wait for a change to arrive through a watch on a slow machine.
 PATIENCE_SECONDS = 30
 
 ETCD3 = {"hosts": [ENDPOINT]}
@@ -33,7 +33,7 @@ def node(name):
             "ttl": 30,
             "loop_wait": 10,
             "retry_timeout": 10,
-            # It takes apart what it is given.
+            # Pass a copy, because Patroni modifies it.
             "etcd3": dict(ETCD3),
         }
     )
@@ -82,7 +82,7 @@ def handing_over(first, second):
     assert cluster.failover.candidate == "second", cluster
     second.event.clear()
     assert first.delete_leader(cluster.leader)
-    # The watch wakes the other one long before its time is over.
+    # The watch must wake the other node before the timeout.
     assert second.watch(None, PATIENCE_SECONDS)
     seen(second, leader_is(None))
     assert second.attempt_to_acquire_leader()
@@ -97,7 +97,7 @@ def the_end(first, second):
 
 
 def main():
-    # It starts its watch anew when a write of its own fails, and logs that as an error.
+    # Silence the error that Patroni logs when it restarts its watch after a failed write.
     logging.getLogger("patroni").addHandler(logging.NullHandler())
     nodes = node("first"), node("second")
     for step in (founding, election, handing_over, the_end):

@@ -21,9 +21,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// What the module has on top of the plain client, and what etcd puts in between.
+// Tests of the packages built on clientv3, and of etcd's gRPC proxy.
 
-// namespaces: keys, leases and watches below a prefix that their user does not see.
+// namespaces tests a client whose keys get a hidden prefix.
 func namespaces(ctx context.Context, client *clientv3.Client) {
 	kv := namespace.NewKV(client, "space/")
 	watches := namespace.NewWatcher(client, "space/")
@@ -39,7 +39,7 @@ func namespaces(ctx context.Context, client *clientv3.Client) {
 	check(all.Count == 1 && string(all.Kvs[0].Key) == "a", "all keys of the space: %v", all)
 }
 
-// leased: a client that owns a key answers from memory, and is told when another writes it.
+// leased tests the leasing cache, which must be invalidated when another client writes.
 func leased(ctx context.Context, client *clientv3.Client) {
 	owner, closeOwner, err := leasing.NewKV(client, "leasing/")
 	must(err)
@@ -60,7 +60,7 @@ func leased(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// mirrored: all keys as they are, then what changes: what `etcdctl make-mirror` does.
+// mirrored copies all keys and then follows their changes, like `etcdctl make-mirror`.
 func mirrored(ctx context.Context, client *clientv3.Client) {
 	const keys = 2500 // more than a page of the syncer has
 	for first := 0; first < keys; first += 100 {
@@ -87,7 +87,7 @@ func mirrored(ctx context.Context, client *clientv3.Client) {
 	check(string(event.Kv.Value) == "2" && event.Kv.Version == 2, "the change after the copy: %v", event)
 }
 
-// named: servers that find each other by keys, and a connection by such a name.
+// named tests service discovery through keys, and dials a service by its name.
 func named(ctx context.Context, client *clientv3.Client) {
 	manager, err := endpoints.NewManager(client, "services/kv")
 	must(err)
@@ -107,7 +107,7 @@ func named(ctx context.Context, client *clientv3.Client) {
 	check(got.Count == 1, "a range by the service's name: %v", got)
 }
 
-// proxied: `etcd grpc-proxy` in between, which puts the watches of its clients together.
+// proxied goes through `etcd grpc-proxy`, which coalesces its clients' watches.
 func proxied(ctx context.Context, direct *clientv3.Client) {
 	socket, err := net.Listen("tcp", "127.0.0.1:0")
 	must(err)

@@ -1,12 +1,11 @@
-// A session of Go's clientv3 against one server: plain calls, then the
-// concurrency package (session, mutex, election, STM), then what else the module has on
-// top. Ends with status 1 at the first thing that is not as etcd answers it.
+// Runs Go's clientv3 against one server: plain calls, the concurrency package (session, mutex,
+// election, STM), and the module's other packages. Fails at the first difference from etcd.
 //
 //	STELE_ENDPOINT=127.0.0.1:2379 go run .
 //
-// If STELE_CA names an authority, it speaks TLS and signs in as STELE_USER with
-// STELE_PASSWORD; then STELE_RESTART is a command that starts the server again. Without,
-// `etcd` in the path serves as a proxy too.
+// If STELE_CA names a CA file, the client uses TLS and logs in as STELE_USER with STELE_PASSWORD,
+// and STELE_RESTART must be a command that restarts the server. Otherwise the program also tests
+// the gRPC proxy of the `etcd` in the path.
 package main
 
 import (
@@ -27,8 +26,7 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// Longest time the whole program may take, on a machine that is busy with something
-// else; nothing here waits for more than a lease of two seconds.
+// Timeout for the whole program on a busy machine. No step waits for more than a few seconds.
 const programTimeout = 5 * time.Minute
 
 func main() {
@@ -83,7 +81,7 @@ func main() {
 	fmt.Printf("go client: %d of %d passed\n", len(steps), len(steps))
 }
 
-// trusting returns nothing, which is no TLS, without an authority.
+// trusting returns a TLS configuration for the CA file, or nil if there is none.
 func trusting(authority string) *tls.Config {
 	if authority == "" {
 		return nil
@@ -212,8 +210,7 @@ func watch(ctx context.Context, client *clientv3.Client) {
 	deletion := next(fromNow)
 	check(len(deletion.Events) == 1 && deletion.Events[0].Type == clientv3.EventTypeDelete, "filtered: %v", deletion)
 
-	// A request for progress is answered with the current revision once all watchers are in
-	// step; until then it is dropped, so it is made again.
+	// The server drops a progress request until all watchers are synced, so repeat it.
 	for {
 		must(client.RequestProgress(ctx))
 		select {
@@ -410,8 +407,8 @@ func status(ctx context.Context, client *clientv3.Client) {
 	must(err)
 }
 
-// tokens outlives those of the client: one by its time, which the server has set to two
-// seconds, one by a restart. The client signs in again, and a watch goes on.
+// tokens invalidates the client's token twice: by its TTL of two seconds, and by a restart. The
+// client must log in again, and its watch must continue.
 func tokens(ctx context.Context, client *clientv3.Client) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -434,7 +431,7 @@ func tokens(ctx context.Context, client *clientv3.Client) {
 	check(slices.Equal(seen, []string{"after its time", "after a restart"}), "events: %v", seen)
 }
 
-// next waits for a watcher's next response, which must not be its end.
+// next waits for a watcher's next response, and fails if the watch has ended.
 func next(responses clientv3.WatchChan) clientv3.WatchResponse {
 	response, open := <-responses
 	check(open, "a watcher's channel is closed")
@@ -446,7 +443,7 @@ func must(err error) {
 	check(err == nil, "%v", err)
 }
 
-// check ends the program with the text when the claim does not hold.
+// check panics with the message if the condition is false.
 func check(holds bool, format string, arguments ...any) {
 	if !holds {
 		panic("not as etcd does it: " + fmt.Sprintf(format, arguments...))

@@ -1,11 +1,9 @@
-// What Go's clientv3 3.5.0 asks of a server: put, get, watch. Of all its releases
-// this one names its calls' target most strangely, `#initially=[127.0.0.1:2379]`
-// in place of an authority, and whoever vendors it still does. Ends with status 1
-// at the first thing that is not as etcd answers it.
+// Runs put, get and watch with Go's clientv3 3.5.0, which some programs still vendor. This release
+// sends `#initially=[127.0.0.1:2379]` as the authority. Fails at the first difference from etcd.
 //
 //	STELE_ENDPOINT=127.0.0.1:2379 go run .
 //
-// STELE_SOCKET names the server's unix socket, which is asked too.
+// If STELE_SOCKET names the server's Unix socket, that is tested too.
 package main
 
 import (
@@ -18,8 +16,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Longest time the whole program may take. Nothing here waits for anything; a call
-// that is refused is tried again until this is over.
+// Timeout for the whole program. The client retries a refused call until then.
 const programTimeout = 2 * time.Minute
 
 func main() {
@@ -75,7 +72,7 @@ func must(err error) {
 	check(err == nil, "%v", err)
 }
 
-// check ends the program with the text when the claim does not hold.
+// check panics with the message if the condition is false.
 func check(holds bool, format string, arguments ...any) {
 	if !holds {
 		panic("not as etcd does it: " + fmt.Sprintf(format, arguments...))

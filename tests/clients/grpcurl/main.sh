@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A session of grpcurl against one server, with nothing but server reflection to
-# learn the API from. (etcd has no reflection: this one runs against stele only.)
+# Runs grpcurl against one server, using only reflection to learn the API. This test cannot run
+# against etcd, which has no reflection.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../check.sh"
 endpoint=${STELE_ENDPOINT:-127.0.0.1:2379}
@@ -51,7 +51,7 @@ equals 'the same swap again' '' "$(grep succeeded <<<"$response" || true)"
 contains 'its other branch' "\"value\": \"$(base64_of swapped)\"" "$response"
 pass 'Txn comparing mod_revision'
 
-# A watch ends only when its time is up: more of it for a machine that is busy.
+# A watch ends only by its timeout. Retry with longer ones in case the machine is busy.
 for seconds in 2 20 60; do
     watched=$(grpcurl -plaintext -max-time "$seconds" -d "{\"create_request\": {\"key\": \"$key\", \"start_revision\": \"$put_revision\", \"prev_kv\": true}}" \
         "$endpoint" etcdserverpb.Watch/Watch 2>&1 || true)
@@ -73,8 +73,7 @@ contains Health '"status": "SERVING"' "$(call grpc.health.v1.Health/Check '{}')"
 contains Status '"version": "3.7.' "$(call etcdserverpb.Maintenance/Status '{}')"
 pass 'errors, health, status'
 
-# Each method of etcd is there, whatever it says to an empty message. Streams that do not end
-# are cut off.
+# Every method of etcd must exist, though it may reject an empty message. Endless streams time out.
 methods=$(cut -f 1,2 "$(dirname "${BASH_SOURCE[0]}")/../../data/api.tsv" | sed -n 's/^rpc\t//p')
 for method in $methods; do
     if ! answer=$(grpcurl -plaintext -max-time 5 -d '{}' "$endpoint" "$method" 2>&1) &&

@@ -1,5 +1,5 @@
-// A session of the Node client etcd3 against one server: what a program relies on when it
-// shares state with others. Ends with status 1 at the first thing that is not as etcd does it.
+// Runs the Node client etcd3 against one server, with common patterns for shared state. Exits with
+// status 1 at the first difference from etcd.
 //
 //   STELE_ENDPOINT=127.0.0.1:2379 STELE_RESTART='command' node main.js
 "use strict";
@@ -40,7 +40,7 @@ const steps = {
     assert.deepEqual(await client.getAll().prefix("order/").limit(2).keys(), ["order/a", "order/ab"]);
   },
 
-  // The client resumes after the server was away; no event is lost, none comes twice.
+  // The client resumes after a restart, without lost or duplicate events.
   async "a watch goes on after a restart"() {
     const first = await client.put("watch/0").value(0);
     const watcher = await client.watch().prefix("watch/").startRevision(first.header.revision).create();

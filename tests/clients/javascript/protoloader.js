@@ -1,5 +1,5 @@
-// The same with nothing but grpc-js and the proto files: what a program does whose language has
-// no client for etcd. Ends with status 1 at the first thing that is not as etcd does it.
+// Like main.js, but with only grpc-js and the proto files, as in a language without an etcd client.
+// Exits with status 1 at the first difference from etcd.
 //
 //   STELE_ENDPOINT=127.0.0.1:2379 STELE_PROTO=proto STELE_RESTART='command' node protoloader.js
 "use strict";
@@ -32,8 +32,7 @@ const prefix = (text) => {
   return { key: bytes(text), range_end: end };
 };
 
-// All events of a prefix from a revision on, on a new stream whenever one has ended: from the
-// revision after the last event.
+// Watches a prefix from a revision. If the stream ends, resumes after the last event.
 function follow(text, start, onEvent) {
   let next = BigInt(start), isClosed = false, stream;
   const connect = () => {

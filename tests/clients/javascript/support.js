@@ -1,11 +1,10 @@
-// What the Node programs share: steps that are counted, waiting for a condition, and the
-// server's restart.
+// Shared functions of the Node programs: counting steps, waiting, and restarting the server.
 "use strict";
 
 const { execSync } = require("node:child_process");
 const { setTimeout: sleep } = require("node:timers/promises");
 
-// Longest time a program, or one wait in it, may take, on a machine that is busy.
+// Timeout for a program or a single wait on a busy machine.
 const PATIENCE_MS = 240_000;
 
 /** Ends a program that hangs. */

@@ -118,7 +118,7 @@ def lease(client):
 
 @step
 def lock(client):
-    # So long that the other can only get it by its release.
+    # With this TTL, the other client can get the lock only through a release.
     held = client.lock("lock", ttl=600)
     assert held.acquire(timeout=60)
     assert held.is_acquired()
@@ -137,7 +137,7 @@ def status(client):
     assert state.version.startswith("3."), state.version
     assert state.leader.id == next(iter(client.members)).id
     assert list(client.list_alarms()) == []
-    # It asks for this one without its token.
+    # The library sends this call without its token.
     if "STELE_USER" not in os.environ:
         assert client.hash() is not None
     client.defragment()
@@ -145,7 +145,7 @@ def status(client):
 
 def main():
     host, port = os.environ.get("STELE_ENDPOINT", "127.0.0.1:2379").rsplit(":", 1)
-    # Never closed: the client's watch thread would run into the closed channel, loudly.
+    # Never closed, because the client's watch thread would then print errors.
     client = etcd3.client(
         host=host,
         port=int(port),

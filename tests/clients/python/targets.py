@@ -13,13 +13,13 @@ import queue
 import grpc
 from etcd3 import etcdrpc
 
-# Nothing here waits for anything; a call that is refused says so at once.
+# A generous timeout. Every call here succeeds or fails at once.
 TIMEOUT_SECONDS = 60
 
 
 def put_get_watch(name, target):
     key = f"targets/{name}".encode()
-    # A proxy that the environment names is for hosts elsewhere.
+    # Ignore any proxy from the environment, since the server is local.
     with grpc.insecure_channel(target, options=[("grpc.enable_http_proxy", 0)]) as channel:
         kv = etcdrpc.KVStub(channel)
         put = kv.Put(etcdrpc.PutRequest(key=key, value=b"1"), timeout=TIMEOUT_SECONDS)
@@ -27,7 +27,7 @@ def put_get_watch(name, target):
         assert [each.value for each in got.kvs] == [b"1"], got
 
         create = etcdrpc.WatchCreateRequest(key=key, start_revision=put.header.revision)
-        # The end of the requests would be the end of the watch.
+        # Keep the request stream open for the duration of the watch.
         requests = queue.Queue()
         requests.put(etcdrpc.WatchRequest(create_request=create))
         events = []

@@ -9,10 +9,10 @@ source "$here/../check.sh"
 pages=("$here"/../../../docs/{tour,cluster}.md)
 endpoint=${STELE_ENDPOINT:-localhost:2379}
 export ETCDCTL_ENDPOINTS=$endpoint
-# The members of a tour that has failed.
+# Stop the members if a tour fails.
 trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
 
-# A job of the reader: the tours must neither stop it nor wait for it.
+# Simulates a reader's own background job, which the tours must neither stop nor wait for.
 sleep infinity &
 other_job=$!
 
@@ -30,8 +30,8 @@ while IFS= read -r line; do
             # In this shell, not in a subshell: a later block uses the variables of an earlier one.
             output=$(mktemp)
             eval "$commands" >"$output" </dev/null
-            # What is stopped after a second (a watch, which changes nothing) may have
-            # had too little time on a busy machine: it gets more.
+            # One second may be too short for a watch on a busy machine. It changes nothing, so
+            # retry with a longer timeout.
             if [[ $commands == 'timeout 1 '* && $(cat "$output"; echo .) != "$block." ]]; then
                 echo "REPEATED with more time: $commands" >&2
                 eval "${commands/timeout 1 /timeout 60 }" >"$output" </dev/null

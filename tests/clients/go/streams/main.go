@@ -1,6 +1,5 @@
-// Many small messages on one stream against one server: what a client sends in a
-// burst is served whole, and costs neither its stream nor its connection. Ends
-// with status 1 at the first thing that is not as etcd answers it.
+// Sends bursts of small messages on one stream. The server must handle all of them without closing
+// the stream or the connection. Fails at the first difference from etcd.
 //
 //	STELE_ENDPOINT=127.0.0.1:2379 go run ./streams
 package main
@@ -18,8 +17,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Longest time the whole program may take: the leases are watched for twenty
-// seconds, and granting them takes a busy machine some more.
+// Timeout for the whole program, which grants many leases and then observes them for twenty
+// seconds.
 const programTimeout = 5 * time.Minute
 
 func main() {
@@ -53,8 +52,8 @@ func main() {
 	fmt.Printf("streams client: %d of %d passed\n", len(steps), len(steps))
 }
 
-// watchesOnOneStream creates watches without waiting for the answers, as
-// clientv3 itself does not: it sends the next creation when the last is answered.
+// watchesOnOneStream creates watches without waiting for the responses. clientv3 would wait for
+// each.
 func watchesOnOneStream(ctx context.Context, client *clientv3.Client) {
 	const watches = 10_000
 	ctx, cancel := context.WithCancel(ctx)
@@ -90,16 +89,16 @@ func watchesOnOneStream(ctx context.Context, client *clientv3.Client) {
 	check(response.WatchId == last && len(response.Events) == 1, "the last watch's event: %v", response)
 }
 
-// keptLeases leaves everything to clientv3, which renews all of a client's
-// leases on one stream: those that are due, every half second, in a burst.
+// keptLeases lets clientv3 keep many leases alive. Every half second, it renews all due leases in a
+// burst on one stream.
 func keptLeases(ctx context.Context, client *clientv3.Client) {
 	const (
 		leases = 8_000
-		// Renewed every five seconds, so a machine may stand still for ten.
+		// Renewals come every five seconds, so the machine may stall for ten.
 		ttlSeconds = 15
-		// More than a lease lives unrenewed.
+		// Longer than the TTL.
 		watched = 20 * time.Second
-		// Grants that are under way at a time: they share the server's syncs.
+		// Concurrent grants, which share the server's fsyncs.
 		granters = 64
 	)
 	var next, lost atomic.Int64
@@ -125,7 +124,7 @@ func keptLeases(ctx context.Context, client *clientv3.Client) {
 	}
 	all, err := client.Leases(ctx)
 	must(err)
-	// One more is the raw stream's.
+	// The extra lease belongs to the raw stream.
 	check(len(all.Leases) == leases+1, "of %d leases the server knows %d", leases+1, len(all.Leases))
 }
 
@@ -133,7 +132,7 @@ func must(err error) {
 	check(err == nil, "%v", err)
 }
 
-// check ends the program with the text when the claim does not hold.
+// check panics with the message if the condition is false.
 func check(holds bool, format string, arguments ...any) {
 	if !holds {
 		panic("not as etcd does it: " + fmt.Sprintf(format, arguments...))

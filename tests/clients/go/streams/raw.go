@@ -1,5 +1,5 @@
-// The one step that no client library can be asked for: frames are written by
-// hand, so that it is certain how many the server finds waiting at once.
+// Writes HTTP/2 frames directly, because no client library lets us control how many reach the
+// server at once.
 package main
 
 import (
@@ -18,21 +18,20 @@ import (
 
 const (
 	rawStream = 1
-	// The length of what stands before each message: compressed or not, length.
+	// The size of gRPC's message prefix: compression flag and length.
 	messagePrefix = 5
-	// Wide enough for all answers together, so that the server never waits for more.
+	// Large enough for all responses, so that the server never waits for a window update.
 	rawWindow = 16 << 20
-	// HTTP/2's own default: none other is agreed upon.
+	// HTTP/2's default size.
 	headerTable = 4096
 )
 
-// keepAlivesInOneWrite opens a connection and a stream and renews a lease
-// 5,000 times, all in one write. With their prefixes these messages are 35 KB,
-// half of what HTTP/2 lets a client send before it has heard from the server.
+// keepAlivesInOneWrite opens a connection and a stream and renews a lease 5,000 times, all in one
+// write. The messages total 35 KB, about half of HTTP/2's initial window.
 func keepAlivesInOneWrite(ctx context.Context, client *clientv3.Client) {
 	const (
 		renewals = 5_000
-		// A number of one byte, for messages of two.
+		// A one-byte id, which makes each message two bytes long.
 		leaseID    = 7
 		ttlSeconds = 600
 	)
@@ -91,9 +90,8 @@ func requestHeaders(endpoint string) []byte {
 	return block.Bytes()
 }
 
-// answersOf reads frames until the stream has brought so many messages. The
-// framer writes to a buffer that has been sent, so what is answered here goes to
-// a framer of its own.
+// answersOf reads frames until it has `count` messages. Replies need a second framer, because the
+// given one writes to a buffer instead of the connection.
 func answersOf(connection net.Conn, framer *http2.Framer, count int) [][]byte {
 	replies := http2.NewFramer(connection, nil)
 	framer.ReadMetaHeaders = hpack.NewDecoder(headerTable, nil)

@@ -1,7 +1,7 @@
-//! A session of the crate etcd-client against one server.
+//! Runs the crate etcd-client against one server.
 //!
-//! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). Panics at the
-//! first thing that is not as etcd answers it.
+//! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). Panics at the first difference from
+//! etcd.
 
 use std::time::Duration;
 
