@@ -1,5 +1,5 @@
-//! Alarms: raised and disarmed by command, kept until disarmed. While one is up,
-//! commands that would make things worse are refused (MNT-4 to MNT-10).
+//! Alarms, which commands raise and disarm. An active alarm blocks the commands that would make the
+//! problem worse (MNT-4 to MNT-10).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::storage::{Batch, Column, Lookup, MetaRows as _, StorageError};
 /// Rows of `Meta`: this prefix, member id, alarm type (both big-endian).
 const PREFIX: &[u8] = b"alarm/";
 
-/// The set of (member id, alarm type) that are up.
+/// The active alarms, as pairs of member id and alarm type.
 pub(super) struct Alarms {
     active: BTreeSet<(u64, i32)>,
 }
@@ -33,8 +33,7 @@ impl Alarms {
         self.active.iter().map(|&alarm| message(alarm)).collect()
     }
 
-    /// Refuses what the alarms forbid. CORRUPT is looked at first: it forbids
-    /// more.
+    /// Refuses a command that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
     pub(super) fn admit(&self, body: &Body) -> Result<(), CommandError> {
         if self.active.is_empty() {
             return Ok(());
@@ -119,8 +118,8 @@ impl Machine {
         }
     }
 
-    /// Shows the alarm in the metrics, for members only: a request can name any
-    /// id, and a label once made stays.
+    /// Updates the alarm's metric. Only members get one, because a request can name any id and each
+    /// label stays in memory.
     fn show(&self, alarm: (u64, i32)) {
         let Ok(kind) = AlarmType::try_from(alarm.1) else {
             return;
@@ -133,13 +132,13 @@ impl Machine {
                 .with_label_values(&labels)
                 .set(i64::from(is_up));
         } else {
-            // Fails if it has none, which is what is wanted.
+            // An error only means that the label did not exist.
             let _ = metrics::DEBUGGING_SERVER_ALARMS.remove_label_values(&labels);
         }
     }
 }
 
-/// Adds an alarm that is up to a state that is being made.
+/// Adds an active alarm to a state that is being built.
 pub fn put_alarm(batch: &mut Batch, alarm: &AlarmMember) {
     let key = encode_key((alarm.member_id, alarm.alarm));
     batch.put(Column::Meta, &key, &[]);

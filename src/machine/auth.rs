@@ -1,8 +1,7 @@
-//! Commands about users, roles and logins.
+//! Applies logins and changes to users and roles.
 //!
-//! The rules are in [`crate::auth::table`]. Here each command finds its
-//! rule, what follows for tokens is told, and what users may is made visible to
-//! readers. Who may give these commands has been asked before.
+//! The rules are in [`crate::auth::table`]. This file dispatches to them, records the effects on
+//! tokens, and publishes the new permissions. The command has already been authorized.
 
 use std::sync::Arc;
 
@@ -50,9 +49,8 @@ impl Machine {
         Ok(())
     }
 
-    /// AUT-24: the token is the secret and the index of this entry. The password
-    /// was right as of an auth revision; if that has moved, it may be another by
-    /// now, and the proposer looks again.
+    /// Returns the token: the secret plus this entry's index (AUT-24). If the auth revision has
+    /// changed since the password was verified, the login fails and the proposer verifies again.
     pub(super) fn login(&mut self, index: u64, request: &Login) -> Result<String, ApplyError> {
         let permissions = self.auth.permissions();
         if !permissions.is_enabled() {
@@ -76,8 +74,7 @@ impl Machine {
         self.effects.tokens.push(TokenChange::UserLost { user });
     }
 
-    /// After a commit: whoever reads a user's row after the revision that is
-    /// published here finds one at least as young.
+    /// Called after the commit, so that stored rows are never older than the published permissions.
     pub(super) fn publish_permissions(&mut self) {
         let permissions = self.auth.permissions();
         if !Arc::ptr_eq(permissions, &self.published.permissions()) {
@@ -86,9 +83,8 @@ impl Machine {
         }
     }
 
-    /// Takes the users and roles of a state that has replaced the former one
-    /// (etcd issue 14571 is what happens otherwise). Which tokens the commands
-    /// in between have issued or ended is not known, so none is good any more.
+    /// Adopts the users and roles of an installed snapshot (etcd issue 14571). All simple tokens
+    /// are dropped, because the skipped commands may have revoked some.
     pub(super) fn replace_auth(&mut self, auth: table::Table) {
         self.auth = auth;
         self.effects.tokens.push(TokenChange::AllLost);

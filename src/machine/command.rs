@@ -1,9 +1,8 @@
-//! The commands of the replicated state machine, and what they answer.
+//! The commands of the replicated state machine, and their replies.
 //!
-//! Owns the list of commands as typed requests: proposing a `PutRequest`
-//! yields a `PutResponse`. The wire form is `stele.Command`
-//! (proto/stele/command.proto). [`CommandError`] holds the failures that every
-//! member sees alike: they are replies, not faults of the member.
+//! Requests are typed: proposing a `PutRequest` yields a `PutResponse`. They are encoded as
+//! `stele.Command` (proto/stele/command.proto). A [`CommandError`] is the same on every member, so
+//! it is a reply and does not stop the member.
 
 use thiserror::Error;
 
@@ -23,20 +22,18 @@ use crate::proto::etcdserverpb::{
     LeaseRevokeResponse, Member, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
-/// On whose behalf a command is proposed. What it may do is checked when it is
-/// applied.
+/// On whose behalf a command is proposed. Permissions are checked when it is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// A member's own: no user has asked for it, and it may do everything.
+    /// The member itself, which needs no permissions.
     Member,
     User(Identity),
-    /// A client that has not signed in, as all clients while authentication is
-    /// off.
+    /// An unauthenticated client. While auth is disabled, that is every client.
     Anybody,
 }
 
 impl Origin {
-    /// The head of the command that the proposer knows by `id`.
+    /// Builds the command's header. The proposer uses `id` to recognise its reply.
     pub fn header(self, id: u64) -> Header {
         let mut header = Header {
             id,
@@ -54,8 +51,8 @@ impl Origin {
     }
 }
 
-/// A command that was carried out. Headers inside hold only `revision`; the
-/// rpc edge adds ids and term to the outermost one (GEN-5).
+/// The result of a successful command. Its headers contain only `revision`; `rpc` adds the ids and
+/// the term to the outermost one (GEN-5).
 #[derive(Debug)]
 pub enum Reply {
     Put(PutResponse),
@@ -76,11 +73,11 @@ pub enum Reply {
     Downgrade,
 }
 
-/// The answer to a deletion.
+/// The result of a DeleteRange.
 #[derive(Debug)]
 pub struct Deletion {
     pub response: DeleteRangeResponse,
-    /// The deleted pairs, if they are many; the response has none then.
+    /// If there are many deleted pairs, they are here instead of in `response`, and are read later.
     pub previous: Option<mvcc::Unread>,
 }
 
@@ -106,7 +103,7 @@ pub enum CommandError {
     NoSpace,
     #[error("corrupt cluster")]
     Corrupt,
-    /// Also of a member that has been removed: its id never comes back.
+    /// Also returned for a removed member, whose id is never reused.
     #[error("member not found")]
     MemberNotFound,
     #[error("member ID already exist")]
@@ -117,22 +114,20 @@ pub enum CommandError {
     MemberNotLearner,
     #[error("too many learner members in cluster")]
     TooManyLearners,
-    /// Without it nobody could vote.
     #[error("the last voting member cannot be removed")]
     LastVoter,
-    /// Whoever asks may not.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// Proposed by the leader of another term: see `LeaseExpiry`.
     #[error("the leader has changed")]
     LeaderChanged,
-    /// Of users and roles.
+    /// A change to users or roles was invalid.
     #[error(transparent)]
     Auth(AuthError),
-    /// Nobody can log in.
+    /// A login while auth is disabled.
     #[error("authentication is not enabled")]
     AuthNotEnabled,
-    /// Users or roles have changed since the password was looked at.
+    /// Users or roles have changed since the password was verified.
     #[error("the login is based on old users and roles")]
     LoginOutdated,
 }
@@ -189,12 +184,11 @@ impl Command {
     }
 }
 
-/// A request that can be proposed, and the type of its answer.
+/// A request that can be proposed, with the type of its reply.
 pub trait Request: Into<Body> + Send {
     type Reply: Send;
 
-    /// The answer inside `reply`, or `None` when it answers another kind of
-    /// request.
+    /// Extracts this request's reply. Returns `None` if `reply` is of another kind.
     fn unwrap_reply(reply: Reply) -> Option<Self::Reply>;
 }
 
@@ -231,7 +225,7 @@ requests! {
     Login => String, Login;
 }
 
-/// Those whose answer says no more than that they were carried out.
+/// Implements `Request` for the commands whose reply is `()`.
 macro_rules! requests_without_reply {
     ($($request:ident => $variant:ident;)*) => {$(
         impl From<$request> for Body {

@@ -1,4 +1,4 @@
-//! What a state holds beside its keys, for those who copy it into another form.
+//! Everything in a state except its keys, for export to a snapshot file.
 
 use super::alarms::Alarms;
 use super::members::{Conf, Members};
@@ -9,24 +9,24 @@ use crate::mvcc::{Changes, applied_in};
 use crate::proto::etcdserverpb::{AlarmMember, Member};
 use crate::storage::StorageError;
 
-/// As of the same moment as the [`Changes`] it was read from.
+/// Consistent with the [`Changes`] that it was read from.
 #[derive(Debug, Clone)]
 pub struct Contents {
     /// Index and term of the last entry applied.
     pub applied: (u64, u64),
-    /// In the order of their ids.
+    /// Sorted by id.
     pub members: Vec<Member>,
     pub conf: Conf,
-    /// Ids of members that are gone, which never come back.
+    /// The ids of removed members.
     pub removed: Vec<u64>,
     pub alarms: Vec<AlarmMember>,
-    /// In the order of their ids.
+    /// Sorted by id.
     pub leases: Vec<LeaseTime>,
     pub accounts: Accounts,
 }
 
 impl Contents {
-    /// Reads all of it: small, but for leases, of which 10,000 take a megabyte.
+    /// Reads everything into memory. Only leases can be large: 10,000 take a megabyte.
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();
         let members = Members::open(state)?;

@@ -1,10 +1,8 @@
-//! Replaces this member's state by a copy of another member's.
+//! Installs a snapshot, which is a copy of another member's state.
 //!
-//! A member that is too far behind the log, or has just joined, receives a copy
-//! of the whole state. All of it is replicated and therefore the same on every
-//! member, except for one row with this member's identity, which is kept.
-//! Everything that a start would read is read from the copy before the switch, so a
-//! copy that cannot be opened never replaces a state that can.
+//! A member receives a snapshot when it joins or falls too far behind. All rows are replaced except
+//! the one with this member's identity. Everything that startup would read is read from the
+//! snapshot before the switch, so an unreadable snapshot never replaces a working state.
 
 use std::path::Path;
 
@@ -15,7 +13,7 @@ use super::{AuthTable, LeaseTable, Machine, Reloaded};
 use crate::mvcc;
 use crate::storage::{Batch, Column, Engine, StorageError};
 
-/// Which state a copy holds.
+/// A snapshot's raft metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
     /// Index and term of the last entry applied to it.
@@ -24,7 +22,7 @@ pub struct Description {
     pub conf: Conf,
 }
 
-/// Looks into a copy made by [`Engine::checkpoint`], and leaves it as it is.
+/// Reads the metadata of a copy made by [`Engine::checkpoint`], without modifying it.
 pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError> {
     let checkpoint = engine.open_checkpoint(dir)?;
     Ok(Description {
@@ -34,14 +32,13 @@ pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError
 }
 
 impl Machine {
-    /// Replaces the state by the copy in `dir`, whose last entry is `applied`,
-    /// durably, and reads it. Nothing may be staged. The next commit's effects
-    /// say that the state was replaced.
+    /// Durably replaces the state with the snapshot in `dir`, whose last entry is `applied`.
+    /// Nothing may be staged. The effects of the next commit report the replacement.
     ///
     /// # Errors
-    /// If the copy cannot be read, does not match its description, or is not ahead of
-    /// the state, nothing changes. After any other failure the machine must not be used
-    /// again; a restart finds either the old state or the new one.
+    /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer
+    /// than the state. After any other failure the machine must not be used again. A restart then
+    /// finds either the old state or the new one.
     pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
         assert!(self.effects.events.is_empty(), "a commit comes before");
         let engine = self.engine.clone();
@@ -56,7 +53,7 @@ impl Machine {
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
         }
-        // First, because an unsupported cluster version explains any other failure.
+        // Check this first, because an unsupported cluster version would explain any other failure.
         let versions = Versions::open(state)?;
         let leases = LeaseTable::open(state)?;
         let auth = AuthTable::open(state)?;

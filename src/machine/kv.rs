@@ -1,9 +1,8 @@
 //! Put and DeleteRange, alone or as operations of a transaction.
 //!
-//! Each operation has two halves, as in etcd (server/etcdserver/txn/put.go):
-//! a check against the state before the command, which may refuse it, and the
-//! change itself. Attachments of keys to leases follow when the whole command
-//! is known to succeed, because a refused command must leave no trace.
+//! As in etcd (server/etcdserver/txn/put.go), an operation is first checked against the state
+//! before the command, and then executed. Lease attachments are updated only once the whole command
+//! has succeeded, because a refused command must change nothing.
 
 use bytes::Bytes;
 
@@ -15,15 +14,15 @@ use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
 };
 
-/// A key's move between leases; 0 is no lease.
+/// A change of a key's lease. 0 means no lease.
 pub(super) struct Attachment {
     key: Bytes,
     old_lease: i64,
     new_lease: i64,
 }
 
-/// Large values of more deleted pairs are not read by the command: others would wait for
-/// that, and the members that nobody has asked would read them for nothing.
+/// If more pairs are deleted, their large values are read later, and only on the member that
+/// responds. Reading them during apply would delay other commands on every member.
 const MAX_READ_PAIRS: usize = if cfg!(test) { 2 } else { 128 };
 
 impl Machine {
@@ -56,8 +55,7 @@ impl Machine {
     }
 }
 
-/// The lease must exist, then the key if something of it is to be kept
-/// (PUT-3, PUT-4).
+/// The lease must exist. With `ignore_value` or `ignore_lease`, so must the key (PUT-3, PUT-4).
 pub(super) fn check_put(
     staged: &Staged<'_>,
     leases: &LeaseTable,
@@ -80,8 +78,8 @@ pub(super) fn put(
     let mut value = request.value.clone();
     let mut lease = request.lease;
     if request.ignore_value || request.ignore_lease {
-        // Inside a transaction an earlier operation may have deleted the key
-        // that the check had seen: etcd 3.5 crashes there, we refuse.
+        // An earlier operation of the transaction may have deleted the key since the check. etcd
+        // 3.5 crashes in that case; we refuse the command.
         let kept = staged.get(&request.key)?.ok_or(CommandError::KeyNotFound)?;
         if request.ignore_value {
             value = kept.value;
@@ -122,7 +120,7 @@ pub(super) fn delete_range(
     Ok(response)
 }
 
-/// Answers without the removed pairs, and returns them if they are asked for.
+/// Deletes the range. With `prev_kv`, returns the deleted pairs separately from the response.
 fn remove(
     staged: &mut Staged<'_>,
     attachments: &mut Vec<Attachment>,
@@ -150,7 +148,7 @@ fn remove(
     Ok((response, removed))
 }
 
-/// Carries out the moves of a command that has succeeded, in its order.
+/// Applies the lease changes of a successful command, in order.
 pub(super) fn attach(writer: &mut Writer, leases: &mut LeaseTable, attachments: Vec<Attachment>) {
     for Attachment {
         key,

@@ -1,14 +1,11 @@
-//! The members of the cluster: who they are, where their peers reach them,
-//! who votes, and what each has made known of itself.
+//! The replicated member list: ids, names, URLs, and which members are learners.
 //!
-//! Bootstrap or a membership change settles ids and peer URLs; each member
-//! publishes its name and client URLs whenever it starts (CLU-14). The table is
-//! also the configuration of the consensus group ([`Machine::conf`]). A change is
-//! decided here, entry by entry, before consensus carries it out, so the two
-//! cannot differ after a crash.
+//! Bootstrap and membership changes set the ids and peer URLs. Each member publishes its own name
+//! and client URLs when it starts (CLU-14). The list is also raft's configuration
+//! ([`Machine::conf`]). The machine decides each change before raft applies it, so the two cannot
+//! differ after a crash.
 //!
-//! A removed id is never used again: a member that came back under it would be
-//! mistaken for the removed one, whose votes no longer count.
+//! A removed id is never reused, because peers would mistake the new member for the removed one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,37 +24,34 @@ const PREFIX: &[u8] = b"member/";
 /// Rows of `Meta`: this prefix and the id (big-endian) of a removed member.
 const REMOVED_PREFIX: &[u8] = b"removed/";
 
-/// Row of `Meta`: the term (big-endian) up to which changes of membership are
-/// void, see [`Machine::force_alone`].
+/// Row of `Meta`: the last term (big-endian) whose membership changes are ignored. See
+/// [`Machine::force_alone`].
 const FORCED: &[u8] = b"forced";
 
 /// Row of `Meta`: cluster id and member id, both big-endian.
 const IDENTITY: &[u8] = b"identity";
 
-/// Who this member is. Settled at bootstrap; options given later do not
-/// change it (CLU-14, CLU-15).
+/// This member's ids. They are fixed at bootstrap, regardless of later options (CLU-14, CLU-15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
 }
 
-/// Who takes part in decisions; ids in ascending order.
+/// Raft's configuration. Both lists are sorted by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Conf {
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
 }
 
-/// The first state of an empty data directory.
+/// How an empty data directory is initialised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// All members of a new cluster. This state counts as applied up to index 1
-    /// of term 1, the same on each member, so the log need not hold it; a member
-    /// that joins later is sent the state.
+    /// A founding member. The initial state is the same on all founders and counts as applied at
+    /// index 1, term 1. It is not in the log, so later members get it as a snapshot.
     NewCluster,
-    /// Just enough to be reached by the members of an existing cluster, which
-    /// send the rest.
+    /// A member that joins an existing cluster. It stores only enough to receive a snapshot.
     Joining,
 }
 
@@ -65,7 +59,7 @@ pub enum Start {
 pub const FIRST_APPLIED: (u64, u64) = (1, 1);
 
 impl Identity {
-    /// The identity stored in `engine`; none before the bootstrap.
+    /// The identity stored in `engine`, or `None` before bootstrap.
     pub fn load(engine: &Engine) -> Result<Option<Identity>, StorageError> {
         let Some(row) = engine.get(Column::Meta, IDENTITY)? else {
             return Ok(None);
@@ -80,8 +74,7 @@ impl Identity {
         }
     }
 
-    /// Makes this identity durable in an empty `engine`, together with the
-    /// members of its cluster.
+    /// Durably stores this identity and the initial members in an empty `engine`.
     pub fn bootstrap(
         self,
         engine: &Engine,
@@ -118,7 +111,7 @@ impl Identity {
     }
 }
 
-/// Invariant: no id is both a member's and a removed one's.
+/// Invariant: no id is in both `by_id` and `removed`.
 pub(super) struct Members {
     by_id: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
@@ -177,8 +170,7 @@ impl Members {
         }
     }
 
-    /// Whether the change may be made, in etcd's order of checks
-    /// (`membership/cluster.go`).
+    /// Validates a change. The checks run in etcd's order (`membership/cluster.go`).
     fn check(&self, change: &MemberChange, member: &Member) -> Result<(), CommandError> {
         let known = self.by_id.get(&member.id);
         if self.removed.contains(&member.id) {
@@ -252,14 +244,14 @@ impl Machine {
             client_ur_ls: published.client_ur_ls.clone(),
             ..known.clone()
         };
-        // One that names no version is older than versions.
+        // Releases from before versioning publish no version.
         let version = request.version.unwrap_or(Version::FIRST);
         self.versions.set(&mut self.writer, member.id, version);
         self.members.put(&mut self.writer, member);
         self.show_members();
     }
 
-    /// Answers all members after the change.
+    /// Returns the member list after the change.
     pub(super) fn change_members(
         &mut self,
         term: u64,
@@ -301,10 +293,9 @@ impl Machine {
         Ok(self.members.list())
     }
 
-    /// Makes this member, with all its data, the only one of its cluster:
-    /// disaster recovery, when the majority is lost for good. Its id stays. Changes
-    /// of membership that are still in the log, which ends in `last_term`, have no
-    /// effect from now on: they would bring back members that are gone.
+    /// Implements `--force-new-cluster`: removes all other members, and keeps this member's id and
+    /// data. Membership changes that are still in the log, up to `last_term`, are ignored from now
+    /// on, because they could bring back lost members.
     pub fn force_alone(&mut self, member_id: u64, last_term: u64) -> Result<(), StorageError> {
         let others: Vec<u64> = self.members.by_id.keys().copied().collect();
         for id in others.into_iter().filter(|id| *id != member_id) {

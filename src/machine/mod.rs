@@ -1,15 +1,12 @@
-//! The replicated state machine: entry in, reply and changes out.
+//! The replicated state machine. It turns log entries into replies and state changes.
 //!
-//! Owns the one match over all commands and the state they change: the key
-//! space ([`mvcc::Writer`]), the lease table, users and roles, alarms and members. It is
-//! deterministic: no clock, no randomness, no knowledge of which member runs
-//! it; everything of that kind is decided before a command is proposed.
+//! The state consists of the key space ([`mvcc::Writer`]), leases, users and roles, alarms and
+//! members. The machine is deterministic: it uses no clock and no randomness, and does not know
+//! which member runs it. The proposer decides anything that depends on those.
 //!
-//! Commands are applied one by one and staged; [`Machine::commit`] turns all
-//! that is staged, together with the applied index, into one atomic write
-//! (invariant 2 of ARCHITECTURE.md). Two kinds of failure are kept apart:
-//! a [`CommandError`] is a reply, a [`StorageError`] means that this member
-//! must stop.
+//! Applied commands are *staged*. [`Machine::commit`] writes all staged changes and the applied
+//! index in one atomic batch (invariant 2 of ARCHITECTURE.md). There are two kinds of failure: a
+//! [`CommandError`] is a reply, and a [`StorageError`] stops this member.
 
 mod alarms;
 mod auth;
@@ -50,35 +47,33 @@ use alarms::Alarms;
 use members::Members;
 use version::{UnknownCommand, Versions};
 
-/// What [`Machine::commit`] made visible, in order.
+/// The changes that [`Machine::commit`] made visible, in order.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Key changes, one element a revision, for watchers.
+    /// Events for the watch hub, one element per revision.
     pub events: Vec<RevisionEvents>,
     /// Leases granted and revoked, for the lessor.
     pub leases: Vec<LeaseChange>,
-    /// Logins, and tokens that are good no more, for those who know tokens.
+    /// Issued and revoked tokens.
     pub tokens: Vec<TokenChange>,
-    /// What users may. It is in [`Published`].
+    /// The new permissions are in [`Published`].
     pub permissions_changed: bool,
-    /// The members, or something about one of them.
+    /// Whether the member list or any member's attributes changed.
     pub members_changed: bool,
-    /// Set if the state was replaced by another member's, before all the changes
-    /// listed here.
+    /// Set if a snapshot was installed. That happened before the other changes listed here.
     pub reloaded: Option<Reloaded>,
     /// The store's revision after these changes.
     pub revision: i64,
-    /// Index of the last entry that has made them.
+    /// Index of the last entry in this commit.
     pub applied_index: u64,
 }
 
-/// Describes a state that replaced the former one. Its keys are in the store,
-/// its members in [`Published`].
+/// Describes an installed snapshot. Its keys are in the store, and its members in [`Published`].
 #[derive(Debug, Clone)]
 pub struct Reloaded {
-    /// Where it ends.
+    /// The snapshot's latest revision.
     pub revision: i64,
-    /// All leases, in no order.
+    /// All leases, in arbitrary order.
     pub leases: Vec<LeaseTime>,
 }
 
@@ -89,7 +84,7 @@ pub enum LeaseChange {
     Revoked {
         id: i64,
     },
-    /// How long the lease still lasted; 0: as long as granted.
+    /// The lease's remaining time was recorded. 0 means the full TTL.
     Checkpointed {
         id: i64,
         remaining_seconds: i64,
@@ -97,7 +92,7 @@ pub enum LeaseChange {
     },
 }
 
-/// Why this member must not go on, though others may.
+/// A local failure that stops this member.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ApplyFault {
     #[error(transparent)]
@@ -106,7 +101,7 @@ pub enum ApplyFault {
     Unknown(#[from] UnknownCommand),
 }
 
-/// How applying one command ended without a reply.
+/// Why applying a command failed.
 #[derive(Debug)]
 enum ApplyError {
     Rejected(CommandError),
@@ -191,14 +186,13 @@ impl Machine {
         self.published.clone()
     }
 
-    /// The leases as of now, in no order.
+    /// The current leases, in arbitrary order.
     pub fn leases(&self) -> impl Iterator<Item = LeaseTime> + '_ {
         self.leases.leases()
     }
 
-    /// The voters and learners as of the entries applied so far, staged ones
-    /// included. Empty on a member that joins and has applied nothing yet: it
-    /// takes part in no decision before it has the others' state.
+    /// The voters and learners, including staged changes. Empty on a joining member, which must not
+    /// campaign before it has received a snapshot.
     pub fn conf(&self) -> Conf {
         if self.applied.0 == 0 {
             return Conf::default();
@@ -211,7 +205,7 @@ impl Machine {
         self.writer.staged_bytes()
     }
 
-    /// Counts an entry that carries no command (a new leader's first entry).
+    /// Advances the applied index past an entry without a command, such as a new leader's first.
     pub fn skip(&mut self, index: u64, term: u64) {
         self.advance(index, term);
     }
@@ -220,9 +214,8 @@ impl Machine {
     /// [`Machine::commit`] has returned.
     ///
     /// # Errors
-    /// After the outer one nothing more may be applied: this member's storage has
-    /// failed, or a later release has written the entry. The inner one is the
-    /// command's answer.
+    /// The inner error is the command's reply. The outer error is fatal: storage has failed, or the
+    /// entry comes from a newer release. Nothing may be applied after it.
     pub fn apply(
         &mut self,
         index: u64,
@@ -248,15 +241,14 @@ impl Machine {
         Ok(std::mem::take(&mut self.effects))
     }
 
-    /// A bounded slice of work that can wait: the physical part of a
-    /// compaction. Returns whether there is more.
+    /// Does a bounded step of physical compaction. Returns whether work remains.
     pub fn background_step(&mut self) -> Result<bool, StorageError> {
-        /// Deletions looked at in one step: well under a millisecond.
+        /// Keeps a step well under a millisecond.
         const ROWS_PER_STEP: usize = 512;
         self.writer.compaction_step(ROWS_PER_STEP)
     }
 
-    /// Every command there is, in one match.
+    /// Checks alarms and permissions, then runs the command.
     fn dispatch(
         &mut self,
         index: u64,
@@ -310,9 +302,8 @@ impl Machine {
         self.applied = (index, term);
     }
 
-    /// Commits what the entries so far have staged, keeping the effects for
-    /// [`Machine::commit`]. Commands that read old revisions or compact need
-    /// the writer clean before they run.
+    /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions and
+    /// reads at old revisions call this first, because they see only committed data.
     fn commit_staged(&mut self) -> Result<(), StorageError> {
         let (index, term) = self.applied;
         let events = self.writer.commit(index, term)?;
@@ -355,9 +346,8 @@ impl Machine {
         })
     }
 
-    /// Revokes the leases that the leader of the entry's own term has seen expire.
-    /// Revocations proposed by a former leader have no effect: the new leader has
-    /// given the lease more time (etcd issue 15247).
+    /// Revokes an expired lease, but only if it was found expired in the entry's own term. After a
+    /// leader change, the lease has been extended (etcd issue 15247).
     fn expire(&mut self, term: u64, expiry: &LeaseExpiry) -> Result<(), ApplyError> {
         if expiry.term != term {
             return Err(CommandError::LeaderChanged.into());
@@ -366,7 +356,7 @@ impl Machine {
         Ok(())
     }
 
-    /// As in [`Machine::expire`], only the leader of the entry's own term counts.
+    /// Stores lease checkpoints. As in [`Machine::expire`], they must be from the entry's own term.
     fn checkpoint(&mut self, term: u64, request: &LeaseCheckpoints) -> Result<(), ApplyError> {
         if request.term != term {
             return Err(CommandError::LeaderChanged.into());
@@ -391,8 +381,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Deletes the lease and its keys, all in one revision (LEA-13), which it
-    /// answers.
+    /// Deletes a lease and all its keys in one revision, and returns that revision (LEA-13).
     fn end_lease(&mut self, id: i64) -> Result<i64, ApplyError> {
         let Some(keys) = self.leases.revoke(&mut self.writer, id) else {
             return Err(CommandError::LeaseNotFound.into());

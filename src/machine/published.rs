@@ -1,6 +1,5 @@
-//! What other threads may read of the machine without asking it: the alarms,
-//! the members and their versions, and the permissions, as of the last command
-//! that changed them.
+//! The parts of the machine's state that other threads can read: alarms, members, versions and
+//! permissions.
 
 use std::sync::Arc;
 
@@ -11,12 +10,12 @@ use super::version::{Version, Versions, known_since};
 use crate::auth::Permissions;
 use crate::proto::etcdserverpb::{AlarmMember, Member};
 
-/// Swapped whole by the apply thread, read without locks by rpc and http.
+/// The apply thread replaces each field atomically. Readers need no lock.
 #[derive(Debug, Default)]
 pub struct Published {
     alarms: ArcSwap<Vec<AlarmMember>>,
     members: ArcSwap<Vec<Member>>,
-    /// Ids of those that have been members, ascending.
+    /// The sorted ids of removed members.
     removed: ArcSwap<Vec<u64>>,
     permissions: ArcSwap<Permissions>,
     versions: ArcSwap<Versions>,
@@ -39,7 +38,7 @@ impl Published {
         }
     }
 
-    /// The alarms that are up, ordered by member, then type.
+    /// The active alarms, sorted by member and type.
     pub fn alarms(&self) -> Arc<Vec<AlarmMember>> {
         self.alarms.load_full()
     }
@@ -49,23 +48,22 @@ impl Published {
         self.members.load_full()
     }
 
-    /// Whether a member of this id has been removed.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.load().binary_search(&id).is_ok()
     }
 
-    /// What users may, as of the last commit. Not to be held for long; a clone of
-    /// the `Arc` may be.
+    /// The permissions as of the last commit. To keep them for long, clone the `Arc` and drop the
+    /// guard.
     pub fn permissions(&self) -> Guard<Arc<Permissions>> {
         self.permissions.load()
     }
 
-    /// What all members understand; `None` before the first one has started.
+    /// The version that all members support. `None` until a member has published its own.
     pub fn cluster_version(&self) -> Option<Version> {
         self.versions.load().cluster()
     }
 
-    /// What a member has made known of its release.
+    /// The version that a member has published.
     pub fn version_of(&self, member_id: u64) -> Option<Version> {
         self.versions.load().of_member(member_id)
     }

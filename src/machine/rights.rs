@@ -1,9 +1,8 @@
-//! Whether a command may be carried out for whoever it comes from.
+//! Authorizes each command when it is applied.
 //!
-//! Asked when a command is applied, with the permissions that the commands before
-//! it have left, so that all members decide alike and no change of users or roles
-//! is overtaken. Every command has a line here; what members propose themselves
-//! needs no permission, and nobody else may propose what only members do.
+//! The check uses the permissions left by the preceding commands, so all members decide alike and
+//! no command can overtake a revocation. Commands from a member itself are always allowed. Clients
+//! may not propose the internal commands.
 
 use super::command::{Body, Header};
 use super::{CommandError, Machine};
@@ -16,7 +15,7 @@ impl Machine {
         header: Option<&Header>,
         body: &Body,
     ) -> Result<(), CommandError> {
-        // Its own: what is published follows only with the next commit.
+        // Use the table's permissions. The published ones do not include staged changes.
         let permissions = self.auth.permissions();
         if !permissions.is_enabled() || header.is_some_and(|header| header.is_member) {
             return Ok(());

@@ -1,7 +1,5 @@
-//! What only the machine decides: headers inside transactions, the path of
-//! nested ones, refused commands that leave no trace, alarms, leases, and that
-//! all of it is there after reopening. Behaviour as clients see it is tested
-//! by tests/scripts.
+//! Tests of the machine's own decisions: headers and branches of nested transactions, refused
+//! commands, alarms, leases, and reopening. tests/scripts covers the behaviour that clients see.
 
 use std::sync::Arc;
 
@@ -59,7 +57,7 @@ impl Fixture {
             machine,
             store,
         } = self;
-        // RocksDB's lock on the directory goes with the last of them.
+        // RocksDB releases its directory lock when the last handle is dropped.
         drop((machine, store, engine));
         Fixture::open(dir)
     }
@@ -137,7 +135,7 @@ fn revision_of(response: &Response) -> i64 {
     header.as_ref().unwrap().revision
 }
 
-/// VEC-4.
+/// Covers VEC-4.
 #[test]
 fn nested_headers_carry_the_new_revision_from_the_first_change_on() {
     let mut fixture = Fixture::new();
@@ -161,7 +159,7 @@ fn nested_headers_carry_the_new_revision_from_the_first_change_on() {
     assert_eq!(response.header.unwrap().revision, 3);
 }
 
-/// VEC-5.
+/// Covers VEC-5.
 #[test]
 fn nested_compares_see_the_state_before_the_transaction() {
     let mut fixture = Fixture::new();
@@ -281,7 +279,7 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
     );
 }
 
-/// Within one batch: what the revocation takes away and what follows it.
+/// The revocation and the new grant are in the same batch.
 #[test]
 fn a_lease_with_many_keys_can_be_revoked_and_granted_again_at_once() {
     let mut fixture = Fixture::new();
@@ -315,7 +313,7 @@ fn alarms_refuse_what_they_forbid_and_stay() {
     fixture
         .run(alarm(AlarmAction::Activate, AlarmType::Nospace))
         .unwrap();
-    // It is no member, and clients can name any: each label once made would stay.
+    // Id 5 is not a member, so it must not get a metrics label.
     let gauge = &metrics::DEBUGGING_SERVER_ALARMS;
     assert!(gauge.remove_label_values(&["5", "NOSPACE"]).is_err());
     let mut fixture = fixture.reopen();
@@ -379,7 +377,7 @@ fn a_new_clusters_first_state_is_applied() {
         learners: Vec::new(),
     };
     assert_eq!(fixture.machine.conf(), conf);
-    // Names and client URLs are the member's own to tell, nothing else is.
+    // Publishing changes only the name and the client URLs.
     let published = Member {
         name: "one".to_owned(),
         client_ur_ls: vec!["http://a:2".to_owned()],
@@ -417,7 +415,7 @@ fn who_joins_takes_part_in_nothing_before_it_has_the_state() {
     assert_eq!(ids(&fixture.machine.published().members()), [1, 2]);
 }
 
-/// CLU-6, CLU-8, CLU-9, CLU-10.
+/// Covers CLU-6, CLU-8, CLU-9 and CLU-10.
 #[test]
 fn members_change_as_far_as_they_may() {
     use MemberChangeKind::{Add, AddLearner, Promote, Remove, Update};
@@ -466,7 +464,7 @@ fn members_change_as_far_as_they_may() {
         [2]
     );
     let mut fixture = fixture.reopen();
-    // It never comes back.
+    // A removed id cannot be used again.
     for kind in [Add, AddLearner, Promote, Remove, Update] {
         let outcome = fixture.run(change(kind, member(1, "http://e:1")));
         assert_eq!(outcome, Err(CommandError::MemberNotFound), "{kind:?}");
@@ -483,7 +481,7 @@ fn a_forced_cluster_is_this_member_alone_whatever_the_log_holds() {
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.conf().voters, [1]);
     assert_eq!(fixture.count("kept"), 1);
-    // Left in the log by the cluster that was.
+    // A change that the old cluster left in the log.
     let add = |term| {
         let add = change(MemberChangeKind::Add, member(3, "http://c:1"));
         let command = Command {
@@ -505,7 +503,7 @@ fn a_forced_cluster_is_this_member_alone_whatever_the_log_holds() {
     assert_eq!(fixture.machine.conf().voters, [1, 3]);
 }
 
-/// Skipped, it would leave this member with other data than the rest.
+/// Skipping the entry would make this member's data diverge.
 #[test]
 fn what_a_later_release_has_written_is_not_applied() {
     let mut fixture = cluster(&[member(1, "http://a:1")]);
@@ -538,7 +536,7 @@ fn the_cluster_works_at_its_oldest_members_version() {
     let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
     let published = fixture.machine.published();
     assert_eq!(published.cluster_version(), None);
-    // Nobody knows yet what the other one will understand.
+    // The other member's version is still unknown.
     fixture.run(publish(1, Some(later))).unwrap();
     assert_eq!(published.cluster_version(), Some(Version::FIRST));
     fixture.run(publish(2, None)).unwrap();
@@ -548,7 +546,7 @@ fn the_cluster_works_at_its_oldest_members_version() {
     let published = fixture.machine.published();
     assert_eq!(published.cluster_version(), Some(Version::FIRST));
     assert_eq!(published.version_of(1), Some(later));
-    // Up it goes with the last old member, and not down again.
+    // The cluster version rises when the last old member leaves, and never falls.
     let remove = change(MemberChangeKind::Remove, member(2, ""));
     fixture.run(remove).unwrap();
     assert_eq!(published.cluster_version(), Some(later));
@@ -618,7 +616,7 @@ fn only_the_terms_own_leader_ends_a_lease() {
     assert_eq!(effects.leases, [LeaseChange::Revoked { id: 7 }]);
 }
 
-/// By then they may be compacted.
+/// The pairs must still be readable after a compaction.
 #[test]
 fn the_pairs_of_a_large_deletion_are_read_after_it() {
     let mut fixture = Fixture::new();
@@ -656,9 +654,8 @@ fn the_pairs_of_a_large_deletion_are_read_after_it() {
     assert!(pairs.eq(expected.map(|(key, len)| (key.into(), len))));
 }
 
-/// etcd 3.7.3 loses the key here and ends when it is read next: its compaction
-/// keeps the deletion and drops the put that follows it in the same revision.
-/// (Deletes to the end of the key space pass its check for duplicates.)
+/// etcd 3.7.3 loses this key and crashes on the next read: its compaction keeps the deletion and
+/// drops the later put of the same revision. An open-ended delete evades its duplicate check.
 #[test]
 fn a_key_deleted_and_put_in_the_revision_compacted_to_stays() {
     let mut fixture = Fixture::new();

@@ -1,15 +1,14 @@
-//! Transactions: compares, the path they choose, and the operations on it.
+//! Evaluates and executes transactions.
 //!
-//! The order is etcd's (server/etcdserver/txn/txn.go) and shows in answers:
+//! Clients can observe the order of the steps, so it matches etcd's (server/etcdserver/txn/txn.go):
 //!
-//! 1. All compares on the way, those of nested transactions too, look at the
-//!    state before the transaction; that fixes the path (TXN-10).
-//! 2. Every operation on the path is checked against the same state; the
-//!    first that fails, fails the whole (TXN-12).
-//! 3. The operations run in order, each seeing the earlier ones (TXN-11).
+//! 1. All compares, including nested ones, use the state before the transaction. They determine the
+//!    *path*: the branches that run (TXN-10).
+//! 2. Every operation on the path is checked against that same state. The first failure fails the
+//!    whole transaction (TXN-12).
+//! 3. The operations run in order, and each sees the effects of the earlier ones (TXN-11).
 //!
-//! Shapes that no request may have (too many operations, duplicate keys) are
-//! refused before a transaction is proposed, in `rpc::validate`.
+//! `rpc::validate` has already rejected transactions with too many operations or duplicate keys.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -35,7 +34,7 @@ impl Machine {
             request,
             &|op| matches!(op, Op::RequestRange(range) if range.revision > 0),
         ) {
-            // Reads at an old revision look at what is stored, not staged.
+            // Reads at an old revision see only committed data.
             self.commit_staged()?;
         }
         let mut attachments = Vec::new();
@@ -51,7 +50,7 @@ impl Machine {
     }
 }
 
-/// Why a read-only transaction has no answer.
+/// Why a read-only transaction failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadOnlyError {
     #[error(transparent)]
@@ -75,8 +74,8 @@ impl From<ApplyError> for ReadOnlyError {
     }
 }
 
-/// True when neither branch holds anything but ranges (TXN-29); a nested
-/// transaction takes the write path whatever it holds (TXN-30).
+/// Whether both branches contain only ranges (TXN-29). A nested transaction always counts as a
+/// write (TXN-30).
 pub fn is_read_only(request: &TxnRequest) -> bool {
     let ops = || request.success.iter().chain(&request.failure);
     ops().all(|op| matches!(op.request, Some(Op::RequestRange(_))))
@@ -89,7 +88,7 @@ pub fn is_serializable(request: &TxnRequest) -> bool {
     ops().all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
 }
 
-/// True when a put stands anywhere in the transaction, at any depth.
+/// Whether the transaction contains a put at any depth.
 pub fn has_put(request: &TxnRequest) -> bool {
     any_op(request, &|op| matches!(op, Op::RequestPut(_)))
 }
@@ -142,8 +141,7 @@ fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
     })
 }
 
-/// Which branch each transaction on the way takes, in the order in which they
-/// are met.
+/// The branch taken by the transaction and by each nested one, in execution order.
 type Path = Vec<bool>;
 
 fn choose_path(reads: &impl Reads, request: &TxnRequest) -> Result<Path, ApplyError> {
@@ -190,9 +188,8 @@ fn check(
     Ok(())
 }
 
-/// Unlike a range of its own, one in a transaction may not have a negative
-/// revision, unless it equals the -1 that stands for "never compacted"
-/// (TXN-14).
+/// Unlike a standalone range, this rejects a negative revision. The exception is -1 in a store that
+/// was never compacted, where the compacted revision is also -1 (TXN-14).
 fn check_range(reads: &impl Reads, range: &RangeRequest) -> Result<(), ApplyError> {
     match range.revision {
         0 => Ok(()),
@@ -252,7 +249,7 @@ fn execute_range(reads: &impl Reads, range: &RangeRequest) -> Result<RangeRespon
     })
 }
 
-/// All compares must hold; none at all do (TXN-1).
+/// Whether all compares hold. True for an empty list (TXN-1).
 fn holds(reads: &impl Reads, compares: &[Compare]) -> Result<bool, ReadError> {
     for compare in compares {
         if !compare_holds(reads, compare)? {
@@ -262,8 +259,8 @@ fn holds(reads: &impl Reads, compares: &[Compare]) -> Result<bool, ReadError> {
     Ok(true)
 }
 
-/// Must hold for every key of the range; where there is none, for a pair whose
-/// numbers are all 0 and which has no value to compare (TXN-3, TXN-4).
+/// The compare must hold for every key in the range. If the range is empty, numbers count as 0 and
+/// a value compare fails (TXN-3, TXN-4).
 fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadError> {
     let mut is_empty = true;
     let mut all_hold = true;
@@ -283,8 +280,8 @@ fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadErro
     Ok(all_hold)
 }
 
-/// The stored side stands on the left: GREATER is stored > given (TXN-2). A
-/// target or result outside the enums: equal, and true (TXN-6).
+/// GREATER means stored > given (TXN-2). An unknown target compares as equal, and an unknown result
+/// is true (TXN-6).
 fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => kv.version.cmp(&match compare.target_union {

@@ -1,17 +1,14 @@
-//! What the members understand, and so what may stand in their log.
+//! Member and cluster versions, which determine the commands that may be proposed.
 //!
-//! While a cluster is upgraded, members of two releases apply the same entries. A
-//! command that some of them do not know would change the data of the others
-//! only. Two rules prevent that:
+//! During an upgrade, members of two releases apply the same entries. If only some knew a command,
+//! their data would diverge. Two rules prevent that:
 //!
-//! - The *cluster version* is the lowest of all members' versions. Each member
-//!   makes its own known when it starts (`Publish`), and the cluster's follows
-//!   from them, the same on every member. It only rises. A command that is newer
-//!   than the cluster version is proposed only while every member knows it.
-//! - An entry that this release cannot read stops the member, and so does a state
-//!   whose cluster version is higher than its own: an upgrade cannot be taken back
-//!   once the whole cluster has made it (etcd server/etcdserver/version/monitor.go,
-//!   api/membership/cluster.go).
+//! - The *cluster version* is the lowest version of any member, and it never falls. Each member
+//!   publishes its version at startup (`Publish`). A command that is newer than the cluster version
+//!   is proposed only if every member knows it.
+//! - A member stops on an entry that it cannot read, or if the cluster version is higher than its
+//!   own. So a completed upgrade cannot be rolled back (as in etcd's
+//!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
 
 use std::collections::BTreeMap;
 
@@ -34,23 +31,23 @@ const CLUSTER: &[u8] = b"cluster-version";
 const DOWNGRADE: &[u8] = b"downgrade";
 
 impl Version {
-    /// Of this release.
+    /// The version of this release.
     pub const OWN: Version = Version {
         major: 3,
         minor: 7,
         commands: 3,
     };
 
-    /// Of the first release: no member understands less.
+    /// The version of the first release, which every member supports.
     pub(super) const FIRST: Version = Version {
         major: 3,
         minor: 7,
         commands: 1,
     };
 
-    /// What a cluster of such members requires of a release. Set 3 adds only
-    /// `Downgrade`, which stores nothing that a release with set 2 would misread, so
-    /// such a release can still join the cluster or open its data.
+    /// The lowest version that can work with members of this version. Command set 3 adds only
+    /// `Downgrade`, which stores nothing that set 2 would misread. So a release with set 2 can
+    /// still join the cluster or open its data.
     fn required(self) -> Version {
         match self.commands {
             3 => Version {
@@ -61,7 +58,7 @@ impl Version {
         }
     }
 
-    /// What both understand.
+    /// The highest version that both support.
     fn common(self, other: Version) -> Version {
         let (major, minor) = (self.major, self.minor).min((other.major, other.minor));
         Version {
@@ -71,7 +68,7 @@ impl Version {
         }
     }
 
-    /// All that one of them understands.
+    /// The lowest version that includes both.
     fn joint(self, other: Version) -> Version {
         let (major, minor) = (self.major, self.minor).max((other.major, other.minor));
         Version {
@@ -81,15 +78,14 @@ impl Version {
         }
     }
 
-    /// As etcd shows a cluster's: `3.7.0`.
+    /// Formats a cluster version as etcd does: `3.7.0`.
     pub fn text(&self) -> String {
         format!("{}.{}.0", self.major, self.minor)
     }
 }
 
-/// The set of commands ([`Version::commands`]) that first had this one. A new
-/// command comes with a new set, which [`Version::OWN`] must name; so does a new
-/// field of an old one that members must not overlook.
+/// The command set ([`Version::commands`]) that introduced this command. Add a new set and raise
+/// [`Version::OWN`] for each new command, and for each new field that members must not ignore.
 pub fn known_since(body: &Body) -> u32 {
     match body {
         Body::Put(_)
@@ -108,7 +104,7 @@ pub fn known_since(body: &Body) -> u32 {
     }
 }
 
-/// An entry that a later release has written, or nobody.
+/// The entry was written by a newer release, or is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum UnknownCommand {
     #[error(
@@ -123,9 +119,8 @@ pub enum UnknownCommand {
     MemberChange(i32),
 }
 
-/// What a command asks for, if this release knows all of it. Numbers inside the
-/// requests of clients are not looked at: clients may send any, and what unknown
-/// ones mean is settled where they are evaluated.
+/// Returns the command's body if this release understands it. Enum values inside client requests
+/// are not checked: clients can send any number, and each command defines what unknown ones do.
 pub fn read(command: &Command) -> Result<&Body, UnknownCommand> {
     let body = command.body.as_ref().ok_or(UnknownCommand::Body)?;
     if let Body::AuthChange(AuthChange { change: None }) = body {
@@ -138,7 +133,7 @@ pub fn read(command: &Command) -> Result<&Body, UnknownCommand> {
     Ok(body)
 }
 
-/// The versions of all members that have made theirs known, and the cluster's.
+/// The members' published versions, and the cluster version.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Versions {
     by_member: BTreeMap<u64, Version>,
@@ -150,7 +145,7 @@ pub(super) struct Versions {
 
 impl Versions {
     /// # Errors
-    /// Also when the state is of a cluster that this release has no part in.
+    /// Also fails if the cluster version is newer than this release supports.
     pub(super) fn open(state: &impl Lookup) -> Result<Versions, StorageError> {
         let mut by_member = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
@@ -216,9 +211,8 @@ impl Versions {
         }
     }
 
-    /// Lets the cluster version follow, once something about the members has
-    /// changed. While one of them has never started nobody knows what it will
-    /// understand: then nothing rises, and a new cluster begins with the least.
+    /// Recomputes the cluster version after a member has changed. It does not rise while any
+    /// member's version is unknown. In that case a new cluster starts at the lowest version.
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
         let mut known = members.map(|id| self.by_member.get(&id).copied());
         let lowest = known.try_fold(None, |lowest: Option<Version>, version| {
@@ -242,7 +236,7 @@ impl Versions {
         }
     }
 
-    /// Shows the cluster's version in the metrics, beside the one `before`.
+    /// Sets the gauge of the current cluster version to 1, and that of `before` to 0.
     pub(super) fn show(&self, before: Option<Version>) {
         let gauge = |version: Version| {
             let label = format!("{}.{}", version.major, version.minor);
