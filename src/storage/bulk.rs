@@ -1,12 +1,10 @@
-//! Filling an empty state: rows go into files that RocksDB takes over as they
-//! are, past its memtables.
+//! Bulk-loads an empty state. It writes SST files and ingests them, bypassing the memtables.
 //!
-//! The files of a column do not overlap, so they lie on the last level from the
-//! beginning and nothing has to be compacted later. Rows that come in order are
-//! written at once. Others are sorted in runs, files of our own beside the state,
-//! and merged in the end.
+//! A column's files do not overlap, so they go directly to the last level and need no compaction.
+//! Sorted input is written at once. Other rows are sorted into temporary *runs* and merged at the
+//! end.
 //!
-//! Sorting, compressing and syncing are done by threads, while the caller goes on.
+//! Background threads sort, compress and sync while the caller supplies more rows.
 
 use super::runs::{self, RunReader};
 use super::{Column, Engine, StorageError, options};
@@ -17,64 +15,63 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
 
-/// Rows of a file, keys included: what is in memory of a column at most, and by each
-/// builder. In tests a few rows fill several files.
+/// The size of the keys and values in one file. This also bounds the buffer of each column and each
+/// builder. Tests use a small size to get several files.
 const FILE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 
-/// Files whose rows are in memory. To make more at a time is of no use: to bring the rows
-/// takes a third of the work.
+/// Number of files that are built concurrently. More would not help, because the caller needs a
+/// third of the total time to supply the rows.
 const BUILDERS: usize = 2;
 
-/// Files that are being made or synced. The disk takes a while, and no memory of ours.
+/// Limit on files that are being built or synced. Syncing is slow but needs none of our memory.
 const FILES_UNDER_WAY: usize = 8;
 
-/// How much faster than by default LZ4 looks for repetitions: a fifth of the work is
-/// left out, and files are a hundredth larger.
+/// Compared with LZ4's default, this saves 20% of the work and makes files 1% larger.
 const LZ4_ACCELERATION: i32 = 4;
 
-/// zlib's, as by default; the call wants it.
+/// zlib's default. The API requires a value.
 const WINDOW_BITS: i32 = -14;
 
-/// Takes the rows of all columns.
+/// A bulk load of all columns.
 pub(crate) struct Bulk<'e> {
     engine: &'e Engine,
-    /// Those whose rows come in the order of their keys.
+    /// The columns whose rows arrive sorted by key.
     ordered: &'static [Column],
     columns: [RowBuffer; Column::ALL.len()],
     builders: VecDeque<JoinHandle<Result<Built, StorageError>>>,
-    /// One for each builder that may begin, and where they come back to.
+    /// A semaphore for builders: receive to acquire a permit, and send to release it.
     turns: Receiver<()>,
     turns_back: SyncSender<()>,
     tables: Vec<(Column, PathBuf)>,
     runs: Vec<(Column, PathBuf)>,
-    /// To name the next file.
+    /// A counter for file names.
     files: usize,
 }
 
-/// Allows to have the rows of a file in memory.
+/// A permit to keep one file's rows in memory.
 struct Turn(SyncSender<()>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        // Nobody waits for it when the work was given up.
+        // Sending fails only if the load was abandoned.
         let _ = self.0.send(());
     }
 }
 
-/// What a thread has made.
+/// A file that a builder has written.
 enum Built {
     Table(Column, PathBuf),
     Run(Column, PathBuf),
 }
 
-/// Rows in memory, in the order in which they came or sorted.
+/// Buffered rows, in insertion order until they are sorted.
 #[derive(Default)]
 struct RowBuffer {
     bytes: Vec<u8>,
     rows: Vec<RowPlace>,
 }
 
-/// Where a row lies in the bytes: its key, and its value behind that.
+/// A row's position in the buffer. The value follows the key.
 #[derive(Clone, Copy)]
 struct RowPlace {
     start: usize,
@@ -86,7 +83,7 @@ impl RowBuffer {
     /// Adds a row; `fill` writes its value.
     fn push(&mut self, key: &[u8], fill: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes.is_empty() {
-            // Growing piece by piece copies most rows, and leaves memory behind.
+            // Reserve it all at once. Repeated growth would copy the rows and fragment memory.
             self.bytes.reserve(FILE_BYTES + FILE_BYTES / 8);
         }
         let start = self.bytes.len();
@@ -105,7 +102,6 @@ impl RowBuffer {
         rows.sort_unstable_by_key(|row| &bytes[row.start..][..row.key_len as usize]);
     }
 
-    /// Keys and values.
     fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.rows.iter().map(|row| {
             let row_bytes = &self.bytes[row.start..][..(row.key_len + row.value_len) as usize];
@@ -115,7 +111,7 @@ impl RowBuffer {
 }
 
 impl<'e> Bulk<'e> {
-    /// No key may come twice. Those of the columns in `ordered` must ascend.
+    /// Keys must be unique within a column, and must ascend in the `ordered` columns.
     pub(crate) fn new(engine: &'e Engine, ordered: &'static [Column]) -> Bulk<'e> {
         let (turns_back, turns) = mpsc::sync_channel(BUILDERS);
         for _ in 0..BUILDERS {
@@ -149,7 +145,7 @@ impl<'e> Bulk<'e> {
         })
     }
 
-    /// The same of a row whose value `fill` appends to what it is given.
+    /// Like `put`, but `fill` appends the value to the given buffer.
     pub(crate) fn put_with(
         &mut self,
         column: Column,
@@ -168,10 +164,10 @@ impl<'e> Bulk<'e> {
         }
     }
 
-    /// Hands over everything, which is durable then.
+    /// Ingests all rows. They are durable on return.
     pub(crate) fn finish(mut self) -> Result<(), StorageError> {
         for column in Column::ALL {
-            // What fits memory needs no run.
+            // A column that fits in memory is sorted there.
             let has_runs = !self.ordered.contains(&column) && self.has_runs(column)?;
             if has_runs {
                 self.begin_run(column)?;
@@ -210,7 +206,7 @@ impl<'e> Bulk<'e> {
         Ok(self.runs.iter().any(|(of, _)| *of == column))
     }
 
-    /// Has the rows of a column, which are in order, made a table of RocksDB's.
+    /// Starts writing a column's buffer, which must be sorted, to an SST file.
     fn begin_table(&mut self, column: Column) -> Result<(), StorageError> {
         let rows = std::mem::take(&mut self.columns[column as usize]);
         if rows.rows.is_empty() {
@@ -225,7 +221,7 @@ impl<'e> Bulk<'e> {
         })
     }
 
-    /// Has the rows of a column sorted and put aside.
+    /// Starts sorting a column's buffer into a run file.
     fn begin_run(&mut self, column: Column) -> Result<(), StorageError> {
         let mut rows = std::mem::take(&mut self.columns[column as usize]);
         if rows.rows.is_empty() {
@@ -240,7 +236,7 @@ impl<'e> Bulk<'e> {
         })
     }
 
-    /// Makes tables of the runs of a column.
+    /// Merges a column's runs into SST files.
     fn merge(&mut self, column: Column) -> Result<(), StorageError> {
         let runs = std::mem::take(&mut self.runs);
         let (of_column, others) = runs.into_iter().partition(|(of, _)| *of == column);
@@ -265,7 +261,7 @@ impl<'e> Bulk<'e> {
         Ok(())
     }
 
-    /// Does a piece of work on a thread, once there is one to spare.
+    /// Waits for a permit and runs `work` on a new thread.
     fn build(
         &mut self,
         work: impl FnOnce(Turn) -> Result<Built, StorageError> + Send + 'static,
@@ -277,7 +273,7 @@ impl<'e> Bulk<'e> {
         Ok(())
     }
 
-    /// Until at most `left` are at work.
+    /// Waits until at most `left` builders remain.
     fn wait_for_builders(&mut self, left: usize) -> Result<(), StorageError> {
         while self.builders.len() > left {
             let first = self.builders.pop_front().expect("there are some");
@@ -292,7 +288,7 @@ impl<'e> Bulk<'e> {
         Ok(())
     }
 
-    /// On the same file system as the state, so that a file need not be copied.
+    /// A new path in the state's directory, so that ingesting the file needs no copy.
     fn path(&mut self, column: Column, kind: &str) -> PathBuf {
         let name = format!("{}-{}.{kind}", column.name(), self.files);
         self.files += 1;
@@ -301,7 +297,7 @@ impl<'e> Bulk<'e> {
 }
 
 impl Drop for Bulk<'_> {
-    /// Whoever gives up can remove the directory: nobody writes to it any more.
+    /// Joins the builders, so that the caller can safely remove the directory after a failure.
     fn drop(&mut self) {
         for builder in self.builders.drain(..) {
             // The caller has another error already.

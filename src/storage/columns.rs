@@ -1,4 +1,4 @@
-//! The columns: what each is for and what RocksDB calls it.
+//! The column families and their names in RocksDB.
 
 /// A RocksDB column family. All of them are written in one atomic batch and
 /// flushed in one atomic flush.
@@ -20,7 +20,7 @@ pub enum Column {
 }
 
 impl Column {
-    /// In the order of their numbers.
+    /// In the order of their discriminants.
     pub const ALL: [Column; 5] = [
         Column::Current,
         Column::Log,
@@ -36,7 +36,7 @@ impl Column {
             Column::Log => "log",
             Column::Deleted => "deleted",
             Column::Values => "values",
-            // RocksDB insists on a column of this name; the smallest one has it.
+            // RocksDB requires a column with this name, so we give it to the smallest.
             Column::Meta => "default",
         }
     }

@@ -1,13 +1,12 @@
-//! What can go wrong below the key space.
+//! Errors of the storage layer.
 
 use super::Column;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// A read or a write failed, or what was read cannot have been written by us.
-/// Every member keeps its own disk, so none of this may become part of a
-/// replicated reply: during apply it stops the member.
+/// An I/O failure or corrupt data. These errors are local to one member, so they must never become
+/// a command's reply. During apply they stop the member.
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
 pub enum StorageError {
     #[error("storage engine: {0}")]
@@ -15,7 +14,7 @@ pub enum StorageError {
     /// The files of the state could not be moved or made durable.
     #[error("{path}: {problem}")]
     Files { path: PathBuf, problem: String },
-    /// The state was written by a cluster that this release has no part in.
+    /// The state belongs to a cluster version that this release does not support.
     #[error("invalid downgrade: {0}")]
     Newer(String),
     #[error("corrupt row in column {column}, key {key}: {problem}")]

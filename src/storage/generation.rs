@@ -1,11 +1,8 @@
-//! One open RocksDB: the state as it was opened, with all that was written
-//! since.
+//! A *generation* is one open RocksDB instance.
 //!
-//! A generation lives from its opening (at a start, or when the state of
-//! another member takes the place of this one's) until the last who reads from
-//! it is gone: snapshots hold it, iterators and values borrow it. The engine
-//! points at the present one and writes to no other. Where its files lie and
-//! when they go is the business of [`super::state_dirs`].
+//! A new generation is opened at startup and for each installed raft snapshot. The engine writes
+//! only to the current one. An older one stays open until its last reader is done.
+//! [`super::state_dirs`] manages their directories.
 
 use super::options::{self, Memory};
 use super::{Batch, Column, StorageError, keys};
@@ -21,20 +18,20 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) read_options: ReadOptions,
     droppable: Mutex<Droppable>,
-    /// Their files are gone; rows may be left in others.
+    /// Ranges whose whole files were dropped. Other files may still contain rows of them.
     dropped: Mutex<Vec<RowRange>>,
 }
 
-/// Files that may go; see [`Generation::drop_files_after_flush`].
+/// Pending file removals; see [`Generation::drop_files_after_flush`].
 #[derive(Default)]
 struct Droppable {
     /// Waiting for a flush.
     ranges: Vec<RowRange>,
-    /// Readers for whom all of them must stay; see [`LogPin`].
+    /// The number of [`LogPin`]s, which postpone the removals.
     pins: usize,
 }
 
-/// While it lives no file is dropped whole.
+/// Prevents whole files from being dropped while it exists.
 pub(super) struct LogPin {
     generation: Arc<Generation>,
 }
@@ -61,10 +58,10 @@ impl Generation {
         })
     }
 
-    /// Opens a copy that nobody writes to, and leaves it as it is.
+    /// Opens an inactive copy without modifying it.
     pub(super) fn open_read_only(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let mut database = Options::default();
-        // An open file each time one is looked at: there is little to look at.
+        // Open files on demand, because little will be read.
         options::limit_open_files(&mut database, 20);
         let names = DB::list_cf(&database, dir)?;
         let values = Column::Values.name();
@@ -101,15 +98,14 @@ impl Generation {
         self.db.cf_handle(column.name()).is_some()
     }
 
-    /// RocksDB finds handles by name, in a map of five short names: cheap, and
-    /// done once a read or batch, never once a row.
+    /// Looks the handle up by name. That is cheap, and happens once per read or batch, not per row.
     pub(super) fn handle(&self, column: Column) -> &ColumnFamily {
         self.db
             .cf_handle(column.name())
             .expect("every column was opened")
     }
 
-    /// Flushes all columns as of one batch; the files that waited for it go.
+    /// Flushes all columns atomically, then drops the files that were waiting for a flush.
     pub(super) fn flush(&self) -> Result<(), rocksdb::Error> {
         let droppable = {
             let mut droppable = self.droppable.lock();
@@ -132,14 +128,14 @@ impl Generation {
         Ok(())
     }
 
-    /// Once the next flush has completed, removes the files that lie wholly
-    /// within `first..=last`, but for those of the first level. Rows in other
-    /// files stay until a later call covers these or [`Generation::leftovers`]
-    /// are written: deleting them here would have a compaction read them all.
+    /// After the next flush, removes the files that are entirely within `first..=last`, except on
+    /// level 0. Rows in other files remain until a later call covers those files or
+    /// [`Generation::leftovers`] deletes them. Deleting them here would trigger a compaction that
+    /// reads them all.
     ///
-    /// What the caller has written before must have every reader do without the
-    /// rows. Files that go before that is durable could outlive it in a crash
-    /// and leave a state that misses rows it believes it has.
+    /// The caller must already have written the change that makes these rows obsolete. The flush
+    /// makes that change durable first. Otherwise a crash could leave a state that still needs
+    /// them.
     pub(crate) fn drop_files_after_flush(&self, column: Column, first: &[u8], last: &[u8]) {
         self.droppable.lock().ranges.push(RowRange {
             column,
@@ -148,14 +144,14 @@ impl Generation {
         });
     }
 
-    /// Whether a flush now would let files go.
+    /// Whether a flush would drop files now.
     pub(super) fn has_droppable_files(&self) -> bool {
         let droppable = self.droppable.lock();
         droppable.pins == 0 && !droppable.ranges.is_empty()
     }
 
-    /// Keeps all files from now on. Those of which [`drop_files_after_flush`]
-    /// was told before may go: readers do without them already.
+    /// Keeps files from being dropped. Ranges that were passed to [`drop_files_after_flush`]
+    /// earlier may still go, but no reader needs those.
     ///
     /// [`drop_files_after_flush`]: Generation::drop_files_after_flush
     pub(super) fn pin_files(self: &Arc<Self>) -> LogPin {
@@ -165,7 +161,7 @@ impl Generation {
         }
     }
 
-    /// The deletion of what is left of the ranges whose files were dropped.
+    /// A batch that deletes the remaining rows of the dropped ranges.
     pub(super) fn leftovers(&self) -> Batch {
         let mut deletions = Batch::new();
         for range in std::mem::take(&mut *self.dropped.lock()) {

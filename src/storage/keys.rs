@@ -1,6 +1,6 @@
-//! How rows are named: the byte layout of every key that is not a plain name.
+//! The byte layout of row keys, except for the plain names in `Meta`.
 //!
-//! All numbers are big-endian, so that RocksDB's byte order is their order.
+//! All numbers are big-endian, so byte order equals numeric order.
 //!
 //! | row | layout |
 //! |---|---|
@@ -12,14 +12,11 @@
 //! | `Deleted`, a superseded value | `v`, main: 8 bytes, sub: 4 bytes |
 //! | `Values` | main: 8 bytes, sub: 4 bytes |
 //!
-//! A main revision is never negative and a command has fewer than 2^32
-//! changes; both are asserted where a row is named.
+//! A main revision is never negative, and a command has fewer than 2^32 changes. Both are asserted.
 
 use super::{Column, StorageError};
 
-/// The row of `Current` that holds the store's revision. It sorts before every
-/// user key, so an iterator over `Current` reads it first and from the same
-/// state as the keys that follow.
+/// The row of `Current` with the store's revision. It sorts before every user key.
 pub const REVISION: &[u8] = b"";
 
 /// Length of a revision in a key.
@@ -29,11 +26,11 @@ const BY_KEY: u8 = b'k';
 const BY_REVISION: u8 = b'r';
 const SUPERSEDED: u8 = b'v';
 
-/// The first rows by revision, and of superseded values.
+/// The prefixes of the `r` and `v` rows in `Deleted`.
 pub const DELETED_BY_REVISION: &[u8] = &[BY_REVISION];
 pub const SUPERSEDED_VALUES: &[u8] = &[SUPERSEDED];
 
-/// (main, sub) as twelve bytes: the key of a `Log` row, and of one of `Values`.
+/// Encodes a revision as the key of a row in `Log` or `Values`.
 pub fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
     assert!(main >= 0, "revisions are never negative");
     let mut key = [0; REVISION_LEN];
@@ -85,7 +82,7 @@ pub fn deleted_by_revision(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     key
 }
 
-/// The deletion a `Deleted` row's key stands for.
+/// The reverse of `deleted_by_revision`.
 pub fn parse_deleted_by_revision(key: &[u8]) -> Result<(i64, u32), StorageError> {
     key.strip_prefix(DELETED_BY_REVISION)
         .and_then(parse_revision)
@@ -101,7 +98,7 @@ pub fn superseded_value(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     key
 }
 
-/// The change a row's key stands for that [`superseded_value`] has named.
+/// The reverse of [`superseded_value`].
 pub fn parse_superseded_value(key: &[u8]) -> Result<(i64, u32), StorageError> {
     key.strip_prefix(SUPERSEDED_VALUES)
         .and_then(parse_revision)
@@ -110,7 +107,7 @@ pub fn parse_superseded_value(key: &[u8]) -> Result<(i64, u32), StorageError> {
         })
 }
 
-/// The smallest key greater than `key`: its range is then `[key, successor)`.
+/// The smallest key greater than `key`.
 pub fn successor(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);

@@ -1,9 +1,7 @@
-//! How much the state takes: what clients are shown, what counts against the
-//! quota, and the engine's own figures for whoever watches it.
+//! The size of the state, for Status and the quota, and RocksDB's statistics for the metrics.
 //!
-//! Counted is what the data take, in files and in memory. Memory that RocksDB
-//! sets aside before there is a row in it is not: an empty store would take more
-//! than a megabyte.
+//! The size includes data in files and memtables. It excludes memory that RocksDB has only
+//! reserved, which would make an empty store larger than a megabyte.
 
 use super::{Column, Engine, Generation};
 use parking_lot::Mutex;
@@ -12,33 +10,32 @@ use std::ffi::CStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// RocksDB's names; the crate has none for these.
+/// RocksDB properties for which the crate has no constants.
 const TOTAL_BLOB_FILE_SIZE: &CStr = c"rocksdb.total-blob-file-size";
 const BLOB_GARBAGE_SIZE: &CStr = c"rocksdb.live-blob-file-garbage-size";
 const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
 
-/// What the engine is doing, as it says itself.
+/// RocksDB's own statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// In tables, without large values.
+    /// Size of the SST files, which exclude large values.
     pub table_bytes: u64,
-    /// In the files of large values.
+    /// Size of the blob files, which contain the large values.
     pub value_bytes: u64,
     pub memtable_bytes: u64,
-    /// What compactions have to rewrite until all levels are in shape.
+    /// Estimated bytes that pending compactions must rewrite.
     pub compaction_backlog_bytes: u64,
     pub running_compactions: u64,
     pub running_flushes: u64,
     /// 1 while writes wait for compactions.
     pub stopped_writes: u64,
     pub background_errors: u64,
-    /// Views that readers hold.
+    /// Number of RocksDB snapshots that readers hold.
     pub snapshots: u64,
 }
 
 impl Engine {
-    /// Bytes the state takes. Cheap enough to be asked at every request;
-    /// includes every batch written before the call.
+    /// The size of the state, including every batch written so far. Cheap enough for every request.
     pub fn total_bytes(&self) -> u64 {
         if self.sizes.take_turn() {
             let generation = self.present();
@@ -51,8 +48,8 @@ impl Engine {
         self.sizes.total.load(Ordering::Relaxed) + self.sizes.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// How much of [`Engine::total_bytes`] is no garbage, if the rows of `Log`
-    /// before the revision `readable_from` are garbage: an estimate.
+    /// Estimates [`Engine::total_bytes`] minus garbage. `Log` rows before the revision
+    /// `readable_from` count as garbage.
     pub fn live_bytes(&self, readable_from: i64) -> u64 {
         let garbage = self.sizes.garbage(readable_from, &self.present());
         self.total_bytes().saturating_sub(garbage)
@@ -84,8 +81,8 @@ impl Generation {
         self.sum(properties::TOTAL_SST_FILES_SIZE) + self.sum(TOTAL_BLOB_FILE_SIZE)
     }
 
-    /// Bytes in files of `Log` rows before a revision. Of a file that reaches
-    /// further, the part that its revisions suggest.
+    /// The size on disk of the `Log` rows before `revision`. A file that spans it counts in
+    /// proportion to its revisions.
     fn log_bytes_before(&self, revision: i64) -> u64 {
         let Ok(files) = self.db.live_files() else {
             return 0;
@@ -106,7 +103,7 @@ impl Generation {
         files.map(before).sum()
     }
 
-    /// A property of the database, which any column tells.
+    /// A database-wide property, which can be read through any column.
     fn of_database(&self, property: &CStr) -> u64 {
         self.property(Column::Current, property)
     }
@@ -118,23 +115,21 @@ impl Generation {
         columns.map(|column| self.property(column, property)).sum()
     }
 
-    /// The properties asked for exist; if RocksDB cannot tell one, zero is the
-    /// honest number for a gauge.
+    /// Returns 0 if RocksDB cannot report the property, which is acceptable for a gauge.
     fn property(&self, column: Column, property: &CStr) -> u64 {
         let value = self.db.property_int_value_cf(self.handle(column), property);
         value.ok().flatten().unwrap_or(0)
     }
 }
 
-/// The main revision in the key of a `Log` row; keys of files are whole keys.
+/// The main revision of a file's boundary key, which is always a complete `Log` key.
 fn main(key: Option<&[u8]>) -> i64 {
     let revision = key.and_then(super::keys::parse_revision);
     revision.map_or(0, |(main, _)| main)
 }
 
-/// The last measurements and what was written since. Asking RocksDB walks its
-/// file lists, too slow for a quota check at every put, so it is asked at most
-/// every [`Sizes::MAX_AGE`].
+/// Cached sizes, plus the bytes written since. RocksDB walks its file lists to report a size, which
+/// is too slow for every put, so we ask at most once per [`Sizes::MAX_AGE`].
 pub(super) struct Sizes {
     opened_at: Instant,
     total: AtomicU64,
@@ -142,12 +137,12 @@ pub(super) struct Sizes {
     written_bytes: AtomicU64,
     /// Written since the last flush that has completed.
     buffered_bytes: AtomicU64,
-    /// Milliseconds after `opened_at` from which the next call measures.
+    /// When the next measurement is due, in milliseconds after `opened_at`.
     due_ms: AtomicU64,
     garbage: Mutex<Option<Garbage>>,
 }
 
-/// Garbage as it was found, and for which question.
+/// A cached garbage estimate for one value of `readable_from`.
 struct Garbage {
     bytes: u64,
     readable_from: i64,
@@ -173,21 +168,21 @@ impl Sizes {
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// To be told to [`Sizes::flushed`] when a flush that begins now is done.
+    /// Read this before a flush, and pass it to [`Sizes::flushed`] afterwards.
     pub(super) fn buffered_bytes(&self) -> u64 {
         self.buffered_bytes.load(Ordering::Relaxed)
     }
 
-    /// Two flushes at a time may both bring the same bytes.
+    /// The subtraction saturates, because concurrent flushes may report the same bytes.
     pub(super) fn flushed(&self, bytes: u64) {
         let buffered = &self.buffered_bytes;
         let less = |buffered: u64| Some(buffered.saturating_sub(bytes));
-        // It always succeeds, since there is always a next value.
+        // This cannot fail, because `less` always returns `Some`.
         let _ = buffered.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
         self.forget();
     }
 
-    /// True for one caller whenever a measurement is due.
+    /// Returns true to exactly one caller each time a measurement is due.
     fn take_turn(&self) -> bool {
         let now_ms = self.opened_at.elapsed().as_millis() as u64;
         let due_ms = self.due_ms.load(Ordering::Relaxed);
@@ -203,7 +198,7 @@ impl Sizes {
         is_mine
     }
 
-    /// The next calls measure again.
+    /// Invalidates the cached sizes.
     pub(super) fn forget(&self) {
         self.due_ms.store(0, Ordering::Relaxed);
         *self.garbage.lock() = None;

@@ -79,9 +79,8 @@ fn a_checkpoint_holds_everything_written() {
     );
 }
 
-/// A copy of everything below a folder, as a crash would leave it. RocksDB
-/// removes files in the background that it no longer needs; a copy in which
-/// that happened is of no one moment.
+/// Copies a directory as a crash would leave it. Starts over if RocksDB removes a file meanwhile,
+/// because the copy would be inconsistent.
 fn copy_tree(from: &Path, to: &Path) {
     while let Err(error) = try_copy_tree(from, to) {
         assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
@@ -103,7 +102,7 @@ fn try_copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// An engine with one row in each column, and a checkpoint of another beside it.
+/// An engine with rows in each column, and another engine's checkpoint in `incoming`.
 fn with_incoming(root: &Path) -> Engine {
     let other = tempfile::tempdir().unwrap();
     let other = open(&other);
@@ -153,7 +152,7 @@ fn an_installed_state_takes_the_place_of_the_old_one() {
         (engine.sizes.buffered_bytes(), engine.unflushed_bytes()),
         (0, 0)
     );
-    // Who had begun goes on with what there was.
+    // Existing readers still see the old state.
     assert_eq!(rows.row().unwrap().unwrap(), (&b"gone"[..], &b"old"[..]));
     rows.step();
     assert_eq!(rows.row().unwrap().unwrap(), (&b"key"[..], &b"old"[..]));
@@ -165,7 +164,7 @@ fn an_installed_state_takes_the_place_of_the_old_one() {
     engine.flush().unwrap();
     drop((rows, old));
     drop((snapshot, before));
-    // The last reader has gone, and so do the files.
+    // The old files are removed once their last reader is dropped.
     for _ in 0..1000 {
         if !root.path().join("state").exists() {
             break;
@@ -177,7 +176,7 @@ fn an_installed_state_takes_the_place_of_the_old_one() {
     let engine = Engine::open(&root.path().join("state"), &Settings::default()).unwrap();
     assert!(is_new(&engine));
     assert!(engine.get(Column::Current, b"later").unwrap().is_some());
-    // And again.
+    // Install a second snapshot.
     let other = tempfile::tempdir().unwrap();
     let other = open(&other);
     put(&other, Column::Log, b"third", b"");
@@ -204,7 +203,7 @@ fn a_crash_at_any_step_of_an_install_leaves_one_of_the_two_states() {
             false => &["state"],
         };
         assert_eq!(state_dirs(&copy), expected, "step {steps}");
-        // And it can be used.
+        // The recovered state accepts writes.
         put(&engine, Column::Current, b"later", b"");
         engine.flush().unwrap();
     };
@@ -215,7 +214,7 @@ fn a_crash_at_any_step_of_an_install_leaves_one_of_the_two_states() {
     own.put(Column::Meta, b"identity", b"mine");
     engine.write_next(&next, own).unwrap();
     crash(false);
-    // The marker is written aside before it counts.
+    // The marker has no effect while it has its temporary name.
     std::fs::write(state.join("state.current.new"), "state-2\n").unwrap();
     let copy = copies.join("aside");
     copy_tree(&state, &copy);
@@ -243,7 +242,7 @@ fn what_is_no_state_is_not_installed() {
     engine
         .install(&root.path().join("incoming/missing"))
         .unwrap_err();
-    // Nothing has happened to the old one.
+    // The old state is intact.
     put(&engine, Column::Current, b"later", b"");
     engine.flush().unwrap();
     drop(engine);
@@ -269,7 +268,7 @@ fn a_snapshot_outlives_changes_and_its_makers_handle() {
 
 const MIB: u64 = 1 << 20;
 
-/// A quota as small as etcd's own tests use must not be taken up by nothing.
+/// An empty store must not use up the tiny quotas of etcd's own tests.
 #[test]
 fn sizes_follow_what_is_written_and_removed() {
     let dir = tempfile::tempdir().unwrap();
@@ -289,7 +288,7 @@ fn sizes_follow_what_is_written_and_removed() {
     assert!(engine.live_bytes(0) <= engine.total_bytes());
     engine.compact_all();
 
-    // The last row of the only file stays, and so does the file.
+    // The only file has one row outside the range, so it is kept.
     let generation = engine.generation();
     generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(6, u32::MAX));
     engine.flush().unwrap();
@@ -320,7 +319,7 @@ fn incompressible(len: usize) -> Vec<u8> {
     (0..len).map(|_| next()).collect()
 }
 
-/// Large values lie in files of their own, which defragmenting must reach.
+/// Defragmentation must also reclaim space in the blob files.
 #[test]
 fn overwritten_large_values_are_counted_and_their_space_comes_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -355,7 +354,7 @@ fn a_closed_engine_compacts_no_more() {
         let is_compacting = scope.spawn(|| engine.compact_all());
         engine.flush().unwrap();
         engine.close();
-        // Whether it had begun or not: there is nothing left to wait for.
+        // After `close`, neither a running compaction nor a new one blocks.
         engine.compact_all();
         is_compacting.join().unwrap();
     });
@@ -389,7 +388,7 @@ fn errors_name_the_row() {
     );
 }
 
-/// The filter of such a file is larger than a part of the cache.
+/// The whole filter of such a file would not fit in one shard of the block cache.
 #[test]
 fn a_look_for_a_key_reads_little_of_a_file_of_very_many() {
     const KEYS: u32 = 500_000;

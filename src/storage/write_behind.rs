@@ -1,4 +1,4 @@
-//! Batches that a thread writes while the next ones are made.
+//! Writes batches on a background thread while the caller builds the next ones.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
@@ -6,14 +6,13 @@ use std::thread::{self, JoinHandle};
 
 use super::{Batch, Engine, StorageError};
 
-/// Batches that wait for the thread. It always has something to do then.
+/// One queued batch is enough to keep the thread busy.
 const WAITING: usize = 1;
 
-/// Writes batches in the order in which they come. When it is dropped before
-/// [`WriteBehind::finish`], what was given to it is written all the same.
+/// Writes batches in order. Dropping it without [`WriteBehind::finish`] still writes them all.
 pub(crate) struct WriteBehind {
     engine: Arc<Engine>,
-    /// From the first batch on.
+    /// Started with the first batch.
     thread: Option<Writing>,
 }
 
@@ -31,10 +30,10 @@ impl WriteBehind {
         }
     }
 
-    /// Has a batch written, soon.
+    /// Queues a batch.
     ///
     /// # Errors
-    /// That of an earlier batch.
+    /// May return the error of an earlier batch.
     pub(crate) fn write(&mut self, batch: Batch) -> Result<(), StorageError> {
         if batch.is_empty() {
             return Ok(());
@@ -70,7 +69,7 @@ impl Drop for WriteBehind {
 }
 
 impl Writing {
-    /// `None` when there is no thread to be had.
+    /// Returns `None` if no thread can be spawned.
     fn begin(engine: &Arc<Engine>) -> Option<Writing> {
         let (batches, waiting) = mpsc::sync_channel(WAITING);
         let engine = Arc::clone(engine);
