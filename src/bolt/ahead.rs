@@ -1,20 +1,19 @@
-//! Reading a file piece by piece, with few calls where the pieces lie in order.
+//! Adaptive read-ahead, which saves system calls when reads are mostly sequential.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// More at once saves nothing.
+/// Larger reads are not faster.
 const MAX_AHEAD: usize = 256 << 10;
 
-/// Reads more than is asked for, as long as that turns out to be what is asked for
-/// next: twice as much each time. A jump begins anew with what is asked for alone.
+/// Doubles the read-ahead with each sequential read, and resets it after a jump.
 #[derive(Debug)]
 pub struct ReadAhead<'f> {
     file: &'f File,
-    /// Nothing behind it is read on suspicion.
+    /// Read-ahead stops at this offset.
     end: u64,
-    /// Where the bytes at hand lie, of which `len` count.
+    /// The file offset of `bytes`. Only the first `len` bytes are valid.
     start: u64,
     len: usize,
     bytes: Vec<u8>,
@@ -33,10 +32,10 @@ impl<'f> ReadAhead<'f> {
         }
     }
 
-    /// What lies at a place of the file; at least `len` bytes.
+    /// Returns at least `len` bytes at `offset`.
     ///
     /// # Errors
-    /// Also where the file ends before that.
+    /// Also fails if the file is too short.
     pub fn read(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = self.start + self.len as u64;
         if offset < self.start || offset + len as u64 > end {

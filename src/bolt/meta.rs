@@ -1,4 +1,4 @@
-//! The meta pages: where everything begins.
+//! The two meta pages, which point to the root of the database.
 
 use super::page::{HEAD_LEN, Kind, head, u32_at, u64_at};
 
@@ -9,14 +9,14 @@ const VERSION: u32 = 2;
 const LEN: usize = 64;
 const CHECKED_LEN: usize = 56;
 
-/// Bytes of a file that are enough to find a meta in, if its page has `page_size`.
+/// The bytes to read at the start of a meta page.
 pub(super) const SPAN: usize = HEAD_LEN + LEN;
 
-/// What a meta page says.
+/// The content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_size: u32,
-    /// The page with the buckets.
+    /// The root page of the list of buckets.
     pub(super) root: u64,
     pub(super) free_list: u64,
     /// One more than the last page in use.
@@ -25,7 +25,7 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// The beginning of page `id`, which is this meta's.
+    /// Encodes the start of the meta page `id`.
     pub(super) fn encode(&self, id: u64) -> [u8; SPAN] {
         let mut bytes = [0; SPAN];
         bytes[..HEAD_LEN].copy_from_slice(&head(id, Kind::Meta, 0, 0));
@@ -50,7 +50,7 @@ impl Meta {
         bytes
     }
 
-    /// The meta in the beginning of a page. The error says why it is none.
+    /// Parses and validates the start of a meta page.
     pub(super) fn parse(page: &[u8]) -> Result<Meta, &'static str> {
         let content = page.get(HEAD_LEN..SPAN).ok_or("it is too short")?;
         let number = |at| u64_at(content, at).ok_or("it is too short");

@@ -1,27 +1,26 @@
 //! The file format of bbolt, the database in which etcd keeps its data.
 //!
-//! Owns how bytes lie in such a file: a [`Writer`] that makes one in a single
-//! pass over sorted buckets, in constant memory, and a [`Reader`] that believes
-//! nothing it reads. It knows nothing of etcd and its buckets; that is the
-//! business of [`snapshot`](crate::snapshot).
+//! The [`Writer`] creates a file in one pass over sorted buckets, in constant memory. The
+//! [`Reader`] treats the file as untrusted. This module knows nothing about etcd's buckets;
+//! [`snapshot`](crate::snapshot) handles those.
 //!
-//! A file is a row of pages of 4 KiB (a reader takes others too), all numbers
-//! little-endian:
+//! A file is a sequence of pages. We write pages of 4 KiB and also read other sizes. All numbers
+//! are little-endian.
 //!
 //! ```text
-//! page 0, 1   meta: where the newest root is; the one with the higher transaction
-//!             id counts, the other is the state before
-//! page 2      free list: pages of which nothing is left
-//! others      leaves, which hold keys and values, and branches above them
+//! page 0, 1   meta: points to the root; the one with the higher transaction id is current
+//! page 2      free list: the unused pages
+//! others      leaves with keys and values, and the branches above them
 //! ```
 //!
-//! | part | bytes |
+//! | part | fields (bytes) |
 //! |---|---|
-//! | page | id (8), kind (2), number of elements (2), how many pages more belong to it (4), elements, what they point to |
-//! | element of a leaf | 1 if it is a bucket (4), where its key begins, counted from the element (4), length of the key (4), of the value (4) |
-//! | element of a branch | where its key begins (4), length of the key (4), page (8) |
-//! | meta, after the page's head | magic (4), version (4), page size (4), flags (4), root page (8), sequence (8), free list (8), number of pages (8), transaction (8), FNV1a of all that (8) |
-//! | value of a bucket | its root page (8), sequence (8); a small one has 0 for a page, and the page itself follows |
+//! | page | id (8), kind (2), element count (2), overflow pages (4), elements, their data |
+//! | leaf element | is bucket (4), key offset from the element (4), key and value length (4 each) |
+//! | branch element | key offset (4), key length (4), child page (8) |
+//! | meta, after the page header | magic (4), version (4), page size (4), flags (4), then: |
+//! | | root page, sequence, free list, page count, transaction id, FNV1a checksum (8 each) |
+//! | bucket value | root page (8), sequence (8); root 0 means that an inline page follows |
 
 mod ahead;
 mod meta;
@@ -43,7 +42,7 @@ use thiserror::Error;
 pub enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Neither of the two meta pages is one.
+    /// Neither meta page is valid.
     #[error("not a bbolt database: {0}")]
     Foreign(&'static str),
     #[error("the file has {len} bytes, but its content takes {expected}: it was cut")]

@@ -1,11 +1,10 @@
-//! Pages: the head that each begins with, and the elements after it.
+//! Page headers and elements.
 //!
-//! [`Page`] is bytes that were read and not believed: whatever it returns lies
-//! within them, and what does not is an error that says so.
+//! A [`Page`] contains untrusted bytes. Every access is bounds-checked and returns an error instead
+//! of panicking.
 
 use super::Error;
 
-/// What a page is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Branch,
@@ -25,14 +24,14 @@ impl Kind {
     }
 }
 
-/// Length of a page's head.
+/// Length of a page header.
 pub(super) const HEAD_LEN: usize = 16;
 /// Length of an element, in a leaf and in a branch.
 pub(super) const ELEMENT_LEN: usize = 16;
 /// An element of a leaf with this flag is a bucket.
 pub(super) const IS_BUCKET: u32 = 1;
 
-/// The head of a page that is followed by `overflow` more pages of its own.
+/// Encodes the header of a page that continues over `overflow` more pages.
 pub(super) fn head(id: u64, kind: Kind, count: u16, overflow: u32) -> [u8; HEAD_LEN] {
     let mut head = [0; HEAD_LEN];
     head[..8].copy_from_slice(&id.to_le_bytes());
@@ -42,15 +41,15 @@ pub(super) fn head(id: u64, kind: Kind, count: u16, overflow: u32) -> [u8; HEAD_
     head
 }
 
-/// The number of pages after the first that a head speaks of.
+/// Reads the number of overflow pages from a header.
 pub(super) fn overflow_in(head: &[u8]) -> u32 {
     u32_at(head, 12).unwrap_or(0)
 }
 
-/// The bytes of a page with all that belongs to it.
+/// A page, including its overflow pages.
 pub(super) struct Page {
     pub(super) id: u64,
-    /// Where in the file they lie.
+    /// The page's offset in the file.
     pub(super) offset: u64,
     pub(super) bytes: Vec<u8>,
 }
@@ -60,7 +59,7 @@ pub(super) struct Item<'a> {
     pub(super) is_bucket: bool,
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
-    /// Where in the file the key begins; the value follows it.
+    /// The key's offset in the file. The value follows the key.
     pub(super) offset: u64,
 }
 
@@ -108,7 +107,7 @@ impl Page {
         })
     }
 
-    /// The first key and the page that an element of a branch stands for.
+    /// The first key and the page id of a branch's child.
     pub(super) fn child(&self, index: usize) -> Result<(&[u8], u64), Error> {
         self.child_at(index)
             .ok_or_else(|| self.damaged("an element reaches beyond the page"))
@@ -122,7 +121,7 @@ impl Page {
         Some((key, u64_at(element, 8)?))
     }
 
-    /// Where an element begins, and its bytes.
+    /// An element's offset in the page, and its bytes.
     fn element(&self, index: usize) -> Option<(usize, &[u8])> {
         let at = HEAD_LEN + index * ELEMENT_LEN;
         Some((at, self.bytes.get(at..at + ELEMENT_LEN)?))

@@ -1,9 +1,8 @@
-//! Reading a database file that may be anything.
+//! Reads an untrusted bbolt file.
 //!
-//! Whatever lies in the file, a reader returns what is there or an [`enum@Error`]: each
-//! length is compared with what there is, no page is visited twice, so that
-//! circles end, and keys must ascend. It cannot notice a value that was changed;
-//! that is what the checksum behind a snapshot is for.
+//! Any input yields either data or an [`enum@Error`]. Lengths are bounds-checked, cycles between
+//! pages are detected, and keys must ascend. Only a snapshot's trailing checksum can detect a
+//! changed value.
 
 use super::Error;
 use super::ahead::ReadAhead;
@@ -14,10 +13,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Sizes of pages that bbolt can have been compiled to: those of the machines.
+/// The possible page sizes. bbolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u32; 7] = [4096, 1024, 2048, 8192, 16384, 32768, 65536];
 
-/// Deeper trees than this have more pages than a file can.
+/// No valid file is large enough for a deeper tree.
 const MAX_DEPTH: usize = 64;
 
 /// An open database file.
@@ -31,26 +30,25 @@ pub struct Reader {
 #[derive(Clone, Debug)]
 enum Root {
     Page(u64),
-    /// A small bucket's only page, which lies inside a page of the file.
+    /// A small bucket, whose only page is stored inside its parent's page.
     Inline {
         offset: u64,
         len: usize,
     },
 }
 
-/// A pair of a bucket.
+/// A key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
-    /// Where in the file the key begins. The value follows it at once, so that
-    /// [`Reader::read_ahead`] finds both again.
+    /// The key's offset in the file. The value follows directly, so both can be read again with
+    /// [`Reader::read_ahead`].
     pub offset: u64,
 }
 
 impl Reader {
-    /// Opens a database that begins with the file and fills all of it but for a
-    /// possible checksum. Reads the list of its buckets.
+    /// Opens a database and reads its list of buckets. A checksum may follow the database.
     pub fn open(file: File) -> Result<Reader, Error> {
         let len = file.metadata()?.len();
         let meta = find_meta(&file)?;
@@ -67,7 +65,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Bytes of the pages in use or free, without what may follow them.
+    /// The size of all used and free pages, without any trailing checksum.
     pub fn byte_size(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_size)
     }
@@ -77,13 +75,12 @@ impl Reader {
         self.buckets.keys().map(Vec::as_slice)
     }
 
-    /// The pairs of a bucket in the order of their keys; none if there is no such
-    /// bucket.
+    /// Iterates over a bucket in key order. A missing bucket is treated as empty.
     pub fn bucket(&self, name: &[u8]) -> Cursor<'_> {
         Cursor::new(self, self.buckets.get(name))
     }
 
-    /// For places that follow one another, more or less.
+    /// A reader for mostly sequential offsets.
     pub fn read_ahead(&self) -> ReadAhead<'_> {
         ReadAhead::new(&self.file, self.byte_size())
     }
@@ -106,7 +103,7 @@ impl Reader {
         Ok(buckets)
     }
 
-    /// Reads a page with all that belongs to it.
+    /// Reads a page, including its overflow pages.
     fn page(&self, file: &mut ReadAhead<'_>, id: u64) -> Result<Page, Error> {
         let damaged = |problem| Error::Damaged { page: id, problem };
         let page_size = u64::from(self.meta.page_size);
@@ -139,8 +136,7 @@ impl Reader {
     }
 }
 
-/// The newest of the two metas that is whole. The second lies on the second page,
-/// whatever size pages have.
+/// Returns the newest valid meta. The offset of the second one depends on the page size.
 fn find_meta(file: &File) -> Result<Meta, Error> {
     let read = |offset| -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; meta::SPAN];
@@ -168,13 +164,13 @@ fn find_meta(file: &File) -> Result<Meta, Error> {
     ))
 }
 
-/// Walks through the pairs of one bucket.
+/// Iterates over the entries of one bucket.
 pub struct Cursor<'a> {
     reader: &'a Reader,
     file: ReadAhead<'a>,
-    /// From the root to a leaf, each with its next element.
+    /// The pages from the root to the current leaf, each with the index of its next element.
     path: Vec<(Page, usize)>,
-    /// Not entered yet.
+    /// Set until the first call.
     root: Option<Root>,
     /// One bit for each page of the file.
     visited: Vec<u64>,
@@ -193,7 +189,6 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The next pair; its bytes stay until the call after.
     pub fn next_entry(&mut self) -> Result<Option<Entry<'_>>, Error> {
         match self.next_item()? {
             None => Ok(None),
@@ -252,7 +247,7 @@ impl<'a> Cursor<'a> {
             }
             self.visit(child)?;
             let page = self.reader.page(&mut self.file, child)?;
-            // Only a bucket that is empty as a whole has an empty page.
+            // Only the root page of an empty bucket may be empty.
             if page.count() == 0 {
                 return Err(page.damaged("it is empty"));
             }
@@ -261,7 +256,7 @@ impl<'a> Cursor<'a> {
         Ok(false)
     }
 
-    /// Notes a page, which must not have been visited before.
+    /// Marks a page as visited, and fails if it already was.
     fn visit(&mut self, id: u64) -> Result<(), Error> {
         if self.visited.is_empty() {
             let words = self.reader.meta.pages.div_ceil(64);

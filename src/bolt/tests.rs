@@ -1,4 +1,4 @@
-//! Files of random buckets, read back, cut and damaged.
+//! Tests with random buckets: round trips, truncated files and damaged files.
 
 use super::{Cursor, Error, Reader, Writer};
 use proptest::collection::{btree_map, vec};
@@ -21,7 +21,7 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 fn write(buckets: &BTreeMap<Vec<u8>, Pairs>) -> File {
     let file = tempfile::tempfile().unwrap();
     let mut writer = Writer::new(BufWriter::new(file)).unwrap();
-    // In any order.
+    // Buckets may be written in any order.
     for (name, pairs) in buckets.iter().rev() {
         writer.bucket(name).unwrap();
         for (key, value) in pairs {
@@ -47,7 +47,7 @@ fn read(file: &File) -> Result<BTreeMap<Vec<u8>, Pairs>, Error> {
         .collect()
 }
 
-/// Some of several pages, some that take pages of their own.
+/// Includes buckets of several pages, and values that need overflow pages.
 fn any_buckets() -> impl Strategy<Value = BTreeMap<Vec<u8>, Pairs>> {
     let key = vec(any::<u8>(), 1..300);
     let value = prop_oneof![
@@ -57,7 +57,7 @@ fn any_buckets() -> impl Strategy<Value = BTreeMap<Vec<u8>, Pairs>> {
     btree_map(vec(any::<u8>(), 1..20), btree_map(key, value, 0..200), 0..5)
 }
 
-/// A file of three levels.
+/// Buckets that need a tree of three levels.
 fn deep() -> BTreeMap<Vec<u8>, Pairs> {
     let pairs = (0..3000_u32).map(|n| {
         let mut key = vec![7; 200];
@@ -80,7 +80,7 @@ proptest! {
         prop_assert_eq!(read(&file).unwrap(), buckets);
     }
 
-    /// Whatever a byte becomes: an answer, and no panic.
+    /// Reading a damaged file must terminate without a panic.
     #[test]
     fn damaged_files_end(
         buckets in any_buckets(),
@@ -89,7 +89,7 @@ proptest! {
         let file = write(&buckets);
         let len = file.metadata().unwrap().len() as usize;
         for (at, byte) in changes {
-            // Most bytes are values; what matters stands at the start of pages.
+            // Most bytes are values, so also damage the structure at the start of the page.
             let at = at.index(len);
             for at in [at, at / 4096 * 4096 + at % 64] {
                 file.write_all_at(&[byte], at as u64).unwrap();
@@ -141,7 +141,7 @@ fn circles_end() {
         let mut head = [0; 32];
         file.read_exact_at(&mut head, page * 4096).unwrap();
         if head[8] == 1 {
-            // The first child of a branch becomes the branch.
+            // Make the branch its own first child.
             file.write_all_at(&page.to_le_bytes(), page * 4096 + 24)
                 .unwrap();
             let error = read(&file).expect_err("a circle");
@@ -163,7 +163,7 @@ fn other_files_are_refused() {
     assert!(problem(&file).contains("it does not begin as one"));
 }
 
-/// A meta page that was half written when the machine stopped.
+/// Simulates a torn write of one meta page.
 #[test]
 fn one_of_the_metas_is_enough() {
     let buckets = deep();
