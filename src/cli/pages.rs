@@ -48,7 +48,7 @@ pub(super) fn write_manuals(dir: &Path) -> std::io::Result<()> {
     clap_mangen::generate_to(whole(), dir)
 }
 
-/// The server's options with the tools beside them.
+/// The server's options, with the tools as subcommands.
 fn whole() -> Command {
     let tools = Tools::command();
     tools

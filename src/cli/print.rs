@@ -1,4 +1,4 @@
-//! What the tools answer, in the forms that etcdutl has for it.
+//! Prints the tools' results in etcdutl's output formats.
 
 use crate::mvcc::HashKv;
 use crate::snapshot::Status;
@@ -13,9 +13,9 @@ pub(super) enum Form {
     Json,
 }
 
-/// An answer: under which names, and as which values.
+/// A result, prepared for every output format.
 pub(super) struct Answer {
-    /// For tables.
+    /// The table's column names.
     columns: Vec<&'static str>,
     cells: Vec<String>,
     fields: Vec<(&'static str, String)>,
@@ -94,7 +94,7 @@ impl Answer {
         }
     }
 
-    /// One row under its head, each cell at the right.
+    /// Draws a header and one right-aligned row.
     fn table(&self) -> String {
         let heads: Vec<String> = self
             .columns
@@ -137,7 +137,7 @@ fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("numbers and texts are JSON")
 }
 
-/// For people. Bytes that are no text are escaped.
+/// Returns printable text unchanged, and escapes anything else.
 pub(super) fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
@@ -145,7 +145,7 @@ pub(super) fn printable(bytes: &[u8]) -> String {
     }
 }
 
-/// `1.2 MB`: two digits at least, in steps of a thousand.
+/// Formats a size with decimal units and at least two digits, such as `1.2 MB`.
 fn rounded_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

@@ -1,11 +1,10 @@
-//! How far a piece of work is, for people only: a bar on a terminal, several times a
-//! second; nothing where there is none.
+//! A progress bar on stderr, shown only on a terminal.
 
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 pub(super) struct Progress {
-    /// When the bar was drawn last. Never without a terminal.
+    /// When the bar was last drawn. `None` if stderr is not a terminal.
     drawn_at: Option<Instant>,
     is_drawn: bool,
 }
@@ -20,7 +19,7 @@ impl Progress {
         }
     }
 
-    /// `part` is 1 when all is done; `of_what` stands behind it.
+    /// `part` ranges from 0 to 1. `of_what` is printed after the bar.
     pub(super) fn show(&mut self, part: f64, of_what: impl FnOnce() -> String) {
         let Some(drawn_at) = &mut self.drawn_at else {
             return;
@@ -34,7 +33,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// Other text may follow.
+    /// Erases the bar before other output follows.
     fn drop(&mut self) {
         if self.is_drawn {
             const ERASE_LINE: &str = "\x1b[2K";

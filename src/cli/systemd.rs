@@ -11,7 +11,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tracing::warn;
 
-/// Sends assignments as sd_notify(3) describes them, one a line.
+/// Sends newline-separated assignments, as described in sd_notify(3).
 pub(super) fn notify(message: &str) {
     // Some supervisors set the variable to an empty string.
     let socket = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());

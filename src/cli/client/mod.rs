@@ -1,5 +1,5 @@
-//! Tools that ask a running member, stele's or etcd's: where it is, who asks, and the
-//! connection. Options and variables are etcdctl's.
+//! Connection and login for the tools that call a running stele or etcd. The options and
+//! environment variables are those of etcdctl.
 
 mod restore_range;
 mod save;
@@ -21,7 +21,7 @@ use crate::http::tls::{ClientTls, KeyPair, Trust};
 use crate::proto::client::etcdserverpb::AuthenticateRequest;
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 
-/// Where distributions keep the authorities that everybody trusts.
+/// The CA bundles of common distributions.
 const COMMON_AUTHORITIES: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -66,7 +66,7 @@ pub(super) struct ClientOptions {
 type Link = dial::Link<tonic::body::Body>;
 
 impl ClientOptions {
-    /// Does a piece of work over one connection.
+    /// Connects and runs `work`, within the command timeout.
     fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, String>) -> Result<T, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -106,7 +106,7 @@ impl ClientOptions {
         Err(failure)
     }
 
-    /// Goes on as the user, if one is given.
+    /// Logs in if a user is configured, then runs `work`.
     async fn logged_in<T>(
         &self,
         dialer: &Dialer,
@@ -124,7 +124,7 @@ impl ClientOptions {
         });
         let token = HeaderValue::try_from(answer.await?.into_inner().token);
         let token = token.map_err(|error| error.to_string())?;
-        // The token travels with each call of a connection.
+        // Reconnect, because a connection's headers are fixed when it is dialed.
         let headers = HeaderMap::from_iter([(HeaderName::from_static("token"), token)]);
         let dialed = dialer.dial(url, headers).await;
         while_connected(dialed.map_err(|error| error.to_string())?, work).await
@@ -143,7 +143,7 @@ impl ClientOptions {
         Ok(Some((name.to_owned(), password.to_owned())))
     }
 
-    /// An endpoint without a scheme has TLS if any option for it is given.
+    /// An endpoint without a scheme uses TLS if any TLS option is set.
     fn url(&self, endpoint: &str) -> Result<Url, String> {
         let has_tls = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         Url::of_endpoint(endpoint, has_tls).map_err(|error| error.to_string())
@@ -165,7 +165,7 @@ impl ClientOptions {
     }
 }
 
-/// Does a piece of work for which a connection has to last.
+/// Runs `work` while driving the connection. Fails if the connection ends first.
 async fn while_connected<T>(
     (link, connection): (Link, dial::Connection),
     work: impl AsyncFnOnce(Link) -> Result<T, String>,
@@ -179,7 +179,7 @@ async fn while_connected<T>(
     }
 }
 
-/// As etcdctl shows what a server answers.
+/// Formats a server error as etcdctl does.
 fn status_text(status: Status) -> String {
     status.message().to_owned()
 }

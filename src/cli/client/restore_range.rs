@@ -1,9 +1,8 @@
-//! `restore-range`: the keys below a prefix become again what they were at an earlier
-//! revision, on a member that goes on serving.
+//! `restore-range`: resets the keys under a prefix to an earlier revision, on a running cluster.
 //!
-//! The prefix is read twice side by side, then and now. What differs is put or deleted
-//! in transactions, each on the condition that nobody has changed its keys since they
-//! were read. Members know the past as far as it is not compacted.
+//! It lists the prefix at the old and the current revision in parallel, and undoes the differences
+//! in transactions. Each transaction checks that its keys have not changed since they were read.
+//! The old revision must not be compacted.
 
 use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
@@ -27,10 +26,10 @@ use crate::proto::client::etcdserverpb::{
 use crate::proto::client::mvccpb::KeyValue;
 use crate::storage::keys::prefix_end;
 
-/// Keys of an answer. Each may have a value of a megabyte and more.
+/// Keys per page. This is low because a value can exceed a megabyte.
 const PAGE_KEYS: i64 = 200;
 
-/// etcd takes 128 operations and 1.5 MB, unless it is told otherwise.
+/// Below etcd's default limits of 128 operations and 1.5 MB.
 const TXN_OPS: usize = 100;
 const TXN_BYTES: usize = 500_000;
 
@@ -52,7 +51,7 @@ pub(in crate::cli) struct RestoreRangeOptions {
 }
 
 impl RestoreRangeOptions {
-    /// Returns what is to be printed.
+    /// Returns the summary to print.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
         let prefix = Bytes::from(self.prefix.clone().into_vec());
         let told = self.client.run(async |link| {
@@ -75,7 +74,7 @@ impl RestoreRangeOptions {
     }
 }
 
-/// What has been done, or would be.
+/// Counts of changed and skipped keys.
 #[derive(Debug, Default)]
 struct Told {
     put: usize,
@@ -104,25 +103,25 @@ impl Told {
     }
 }
 
-/// At once: the connection may break before the end.
+/// Prints each result immediately, because the connection may break before the end.
 fn tell(what: &str, key: &[u8], why: &str) {
     print(&format!("{what} {}{why}\n", printable(key)));
 }
 
-/// What has to happen to a key.
+/// The change that resets one key.
 #[derive(Debug, Clone)]
 struct Repair {
     key: Bytes,
-    /// Value and lease; none: it was not there.
+    /// The old value and lease, or `None` if the key did not exist.
     then: Option<(Bytes, i64)>,
-    /// The revision at which it became what it is now; 0: it is not there.
+    /// The key's current mod_revision, or 0 if it does not exist.
     mod_revision: i64,
 }
 
 struct Restoring {
     kv: KvClient<Link>,
     leases: LeaseClient<Link>,
-    /// Those that were asked for.
+    /// Caches which leases still exist.
     are_alive: HashMap<i64, bool>,
     is_dry_run: bool,
     may_overwrite: bool,
@@ -134,7 +133,7 @@ impl Restoring {
     async fn run(&mut self, prefix: Bytes, revision: i64) -> Result<(), String> {
         let mut then = Pages::new(prefix.clone(), revision);
         then.fill(&mut self.kv).await?;
-        // What is there now: all as of one revision, too.
+        // Pin the current state to one revision too.
         let mut now = Pages::new(prefix, then.store_revision);
         loop {
             then.fill(&mut self.kv).await?;
@@ -171,7 +170,7 @@ impl Restoring {
         if let Some((_, lease)) = then
             && !self.is_alive(lease).await?
         {
-            // It was to go with its lease, and nobody would remove it now.
+            // Without its lease, the restored key would never be deleted.
             self.told.without_lease += 1;
             tell("skip", &key, ": its lease has ended");
             return Ok(());
@@ -189,7 +188,7 @@ impl Restoring {
         Ok(())
     }
 
-    /// Whether a key can hang on the lease; 0 is none.
+    /// Whether the lease exists. True for 0, which means no lease.
     async fn is_alive(&mut self, id: i64) -> Result<bool, String> {
         if id == 0 {
             return Ok(true);
@@ -204,8 +203,7 @@ impl Restoring {
         Ok(is_alive)
     }
 
-    /// Repairs the keys of the batch: all at once, or one by one if somebody has changed
-    /// one of them.
+    /// Applies the batch in one transaction. After a conflict, retries each key separately.
     async fn send(&mut self) -> Result<(), String> {
         let batch = std::mem::take(&mut self.batch);
         if batch.is_empty() {
@@ -228,7 +226,7 @@ impl Restoring {
         Ok(())
     }
 
-    /// False if one of the keys is not what it was when it was read: then nothing happens.
+    /// Returns false and writes nothing if any key has changed since it was read.
     async fn repair(&mut self, repairs: &[Repair]) -> Result<bool, String> {
         let unchanged = |repair: &Repair| Compare {
             result: CompareResult::Equal.into(),
@@ -271,18 +269,18 @@ fn operation(repair: &Repair) -> RequestOp {
 
 /// The keys below a prefix as of one revision, page by page.
 struct Pages {
-    /// Where the next page begins; none after the last.
+    /// The first key of the next page, or `None` after the last page.
     next: Option<Bytes>,
     end: Bytes,
     revision: i64,
     page: VecDeque<KeyValue>,
-    /// As of the last answer.
+    /// The store's revision in the last response.
     store_revision: i64,
 }
 
 impl Pages {
     fn new(prefix: Bytes, revision: i64) -> Pages {
-        // A zero byte is the first key, and as an end it stands for none.
+        // A zero byte is the smallest key. As a range end, it means no upper bound.
         let no_end = || vec![0];
         Pages {
             end: prefix_end(&prefix).unwrap_or_else(no_end).into(),
@@ -297,7 +295,7 @@ impl Pages {
         }
     }
 
-    /// Fetches the next page if there is nothing left of the last.
+    /// Fetches the next page if the current one is used up.
     async fn fill(&mut self, kv: &mut KvClient<Link>) -> Result<(), String> {
         let Some(key) = self.next.clone().filter(|_| self.page.is_empty()) else {
             return Ok(());

@@ -1,7 +1,6 @@
-//! `snapshot save`: the data of a running member, fetched into a file.
+//! `snapshot save`: downloads a snapshot from a running member.
 //!
-//! The file appears under its name when it is whole and durable; until then it is
-//! called `.part`.
+//! The file has the suffix `.part` until it is complete and synced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
@@ -27,7 +26,7 @@ pub(in crate::cli) struct SaveOptions {
 }
 
 impl SaveOptions {
-    /// Returns what is to be printed.
+    /// Returns the text to print.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
         let [path] = self.path.files.as_slice() else {
             let text = "snapshot save expects one argument <filename>";
@@ -42,7 +41,7 @@ impl SaveOptions {
         }
         let saved = self.client.run(async |link| save(link, path).await);
         if saved.is_err() {
-            // Whatever there is of it is of no use.
+            // A partial file is useless.
             let _ = std::fs::remove_file(part_path(path));
         }
         let version = saved?;
@@ -60,7 +59,7 @@ fn part_path(path: &Path) -> PathBuf {
     part.into()
 }
 
-/// Fetches a snapshot into a file; returns the version that the server names.
+/// Downloads a snapshot to a file and returns the server's version.
 async fn save(link: Link, path: &Path) -> Result<String, String> {
     let part = part_path(path);
     let file = OpenOptions::new()
@@ -90,7 +89,7 @@ async fn fetch(mut client: MaintenanceClient<Link>, file: File) -> Result<String
     let (mut hasher, mut version) = (Sha256::new(), String::new());
     let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
     while let Some(piece) = pieces.message().await.map_err(status_text)? {
-        // The last one is the checksum of all others.
+        // Hash one message behind, because the last message is the checksum itself.
         hasher.update(&last);
         file.write_all(&piece.blob).map_err(write_error)?;
         saved_bytes += piece.blob.len() as u64;

@@ -1,8 +1,7 @@
-//! `inspect`: what is in a data directory that nobody uses, or in a snapshot file.
+//! `inspect`: shows the contents of a snapshot file or an unused data directory.
 //!
-//! All answers come from one walk through the history ([`Subject::visit`]), so they are
-//! the same for a directory and for the file that was saved of it. Keys are kept in
-//! memory meanwhile, but no values. Nothing is ever written.
+//! Every view scans the history through [`Subject::visit`], so a directory and its snapshot give
+//! the same output. Keys are kept in memory, but values are not. Nothing is written.
 
 mod subject;
 
@@ -61,7 +60,7 @@ enum View {
     Check,
 }
 
-/// Prints the answer as it is found: it may be long.
+/// Streams the output, since it may be long.
 pub(super) fn run(options: InspectOptions, form: Form) -> Result<(), Failure> {
     let is_json = match form {
         Form::Simple => false,
@@ -85,7 +84,7 @@ pub(super) fn run(options: InspectOptions, form: Form) -> Result<(), Failure> {
         Some(View::Check) => printer.check(&subject),
     };
     match shown.and_then(|()| Ok(printer.out.flush()?)) {
-        // Whoever reads has seen enough.
+        // The reader has closed the pipe, as `head` does.
         Err(Stopped::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         Err(Stopped::Output(error)) => Err(error.into()),
         Err(Stopped::Failed(failure)) => Err(failure),
@@ -93,7 +92,7 @@ pub(super) fn run(options: InspectOptions, form: Form) -> Result<(), Failure> {
     }
 }
 
-/// Why there is no more output.
+/// Why the output ended early.
 enum Stopped {
     Output(io::Error),
     Failed(Failure),
@@ -153,26 +152,26 @@ fn live(
     Ok(live)
 }
 
-/// What lies below one prefix.
+/// The totals of one prefix.
 #[derive(Debug, Default, Serialize)]
 struct Sums {
     #[serde(serialize_with = "as_base64")]
     prefix: Box<[u8]>,
     keys: u64,
-    /// Of keys and values as they are now.
+    /// Size of the current keys and values.
     bytes: u64,
-    /// All that history has, present included.
+    /// Number of stored versions, including the current ones.
     revisions: u64,
     bytes_of_revisions: u64,
 }
 
-/// A key at one revision; names and forms as in etcdctl's JSON.
+/// A key at one revision, in the style of etcdctl's JSON.
 #[derive(Serialize)]
 struct State<'a> {
     #[serde(serialize_with = "as_base64")]
     key: &'a [u8],
     mod_revision: i64,
-    /// 0 of a deletion.
+    /// 0 for a deletion.
     version: i64,
     value_bytes: usize,
     #[serde(
@@ -380,7 +379,7 @@ fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-/// The first parts of a key up to a slash; one that it begins with does not count.
+/// The key's prefix up to its `depth`-th slash. A leading slash does not count.
 fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
     let first = usize::from(key.starts_with(b"/"));
     let slashes = key[first..]
