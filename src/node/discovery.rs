@@ -1,6 +1,5 @@
-//! Finding the members to bootstrap with, when the options do not list them: by
-//! the SRV records of a domain, or through another etcd (`service`). Either way
-//! what comes out is what `--initial-cluster` would have said.
+//! Discovers the initial members through DNS SRV records or another etcd (`service`). The result
+//! has the format of `--initial-cluster`.
 
 mod service;
 
@@ -31,7 +30,7 @@ pub enum DiscoveryError {
     Service(#[from] ServiceError),
 }
 
-/// The members as `name=url,...`, or none if the options say who they are.
+/// Returns the members as `name=url,...`, or `None` if discovery is not configured.
 pub(super) async fn discover(config: &Config) -> Result<Option<String>, DiscoveryError> {
     let members = match config.initial.discovery() {
         None => return Ok(None),
@@ -45,9 +44,8 @@ pub(super) async fn discover(config: &Config) -> Result<Option<String>, Discover
     Ok(Some(members))
 }
 
-/// Those of the service with TLS and those without, together; one of the two
-/// may be missing. This member is the one whose address is among its own URLs,
-/// the others are numbered until they tell their names.
+/// Combines the SRV records for TLS and plain peers; one of the two may be missing. A record that
+/// resolves to our own peer address gets our name. The others get numbers as temporary names.
 async fn by_dns(
     resolver: &Resolver,
     dns: &DnsDiscovery,
@@ -106,7 +104,7 @@ fn is_named(member: &str, name: &str) -> bool {
     member.split_once('=').is_some_and(|(own, _)| own == name)
 }
 
-/// The URLs that others dial for this member, by the addresses they lead to.
+/// Maps the resolved address of each advertised peer URL to that URL.
 async fn own_addresses(urls: &[Url]) -> HashMap<SocketAddr, &Url> {
     let mut addresses = HashMap::new();
     for url in urls {

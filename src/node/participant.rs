@@ -1,10 +1,9 @@
-//! What every service stands on: consensus around the opened state, the
-//! connections to other members, the transfer of whole states, and those that
-//! hear of commits (watchers, leases, tokens).
+//! Wires up the core of a member: consensus, the peer transport, snapshot transfers, and the
+//! consumers of commits (watch hub, lessor and tokens).
 //!
-//! Each edge is given the handles it needs and no more: [`Participant::handles`] for
-//! gRPC, [`Participant::probe`] for health checks, [`Participant::subject`] for comparisons of
-//! data. Who listens and which clocks run is decided by the parent module.
+//! Each service gets only the handles that it needs: [`Participant::handles`] for gRPC,
+//! [`Participant::probe`] for health checks, and [`Participant::subject`] for corruption checks.
+//! The parent module starts the listeners and chores.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,7 +29,7 @@ use crate::storage::Engine;
 use crate::storage::data_dir::DataDir;
 use crate::watch::Hub;
 
-/// A member that takes part in its cluster, before anybody can ask it anything.
+/// A member that runs raft but does not serve requests yet.
 pub(super) struct Participant {
     pub(super) identity: Identity,
     pub(super) data_dir: DataDir,
@@ -48,12 +47,10 @@ pub(super) struct Participant {
 }
 
 impl Participant {
-    /// Starts consensus over what was opened. Peers are dialed from now on, and
-    /// talked to on `peer_runtime`.
+    /// Starts consensus on the opened state and begins to dial the peers on `peer_runtime`.
     ///
     /// # Errors
-    /// When the log does not fit the state, or the directories for transfers
-    /// cannot be made.
+    /// Fails if the log does not match the state, or the transfer directories cannot be prepared.
     pub(super) async fn start(
         config: &Config,
         opened: Opened,
@@ -123,8 +120,7 @@ impl Participant {
         })
     }
 
-    /// What the gRPC services work with. After `shutdown`, calls that would
-    /// never end by themselves end.
+    /// The handles for the gRPC services. `shutdown` ends their long-running calls.
     pub(super) fn handles(
         &self,
         config: &Config,
@@ -151,7 +147,7 @@ impl Participant {
         }
     }
 
-    /// What the HTTP side may ask.
+    /// The handles for health checks and metrics.
     pub(super) fn probe(&self) -> Probe {
         Probe {
             consensus: self.consensus.clone(),
@@ -162,7 +158,7 @@ impl Participant {
         }
     }
 
-    /// The data of this member, to be compared with the others'.
+    /// The handles for corruption checks.
     pub(super) fn subject(&self) -> check_hash::Subject {
         check_hash::Subject {
             store: self.store.clone(),
@@ -186,7 +182,7 @@ async fn open_transfer(
     opened.map_err(StartError::Transfer)
 }
 
-/// Those that hear of each commit, after it and before the replies.
+/// The components that are notified of each commit before its replies are sent.
 struct Followers {
     published: Arc<Published>,
     hub: Arc<Hub>,
@@ -196,7 +192,7 @@ struct Followers {
 
 impl Followers {
     fn tell(&self, effects: &Effects) {
-        // First, or a watcher could catch up on an installed state that denies it.
+        // Do this first, or a denied watcher could read events from an installed snapshot.
         if effects.permissions_changed {
             rpc::end_denied(&self.hub, &self.published.permissions());
         }

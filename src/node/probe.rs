@@ -1,5 +1,4 @@
-//! What the HTTP side may ask of the node: health, alarms, and gauges brought
-//! up to date before a scrape.
+//! The HTTP endpoints' view of the node: health, alarms, and gauges that are updated per scrape.
 
 use std::sync::Arc;
 

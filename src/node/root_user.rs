@@ -1,10 +1,8 @@
-//! The user root of a cluster that is to ask for passwords from its first moment on
-//! (`ETCD_ROOT_PASSWORD`).
+//! Creates the user root and enables auth before clients are served (`ETCD_ROOT_PASSWORD`).
 //!
-//! Each member that is told the password does the same before it serves clients: it
-//! looks what is missing and proposes that, until authentication is on. Members may do
-//! so at the same time; whose proposal comes second is refused or changes nothing. A
-//! root that is there already keeps its password.
+//! Every member that has the password proposes the missing steps until auth is enabled. Members can
+//! do this concurrently, because a duplicate proposal has no effect. An existing root user keeps
+//! its password.
 
 use std::time::Duration;
 
@@ -17,8 +15,8 @@ use crate::machine::Published;
 use crate::machine::command::{AuthChange, AuthChangeKind, Origin};
 use crate::proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
 
-/// How long to wait before a proposal is tried again. Those about users need all
-/// members of a new cluster to have started.
+/// Delay between retries. Auth commands are refused until all members of a new cluster have
+/// started.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Returns when there is a user root with the role root, and authentication is on.
@@ -62,7 +60,7 @@ pub(super) async fn ensure(
             change: Some(change),
         };
         match consensus.propose(Origin::Member, change).await {
-            // Refused: another member was first.
+            // A rejection means that another member was faster.
             Ok(()) | Err(ProposeError::Rejected(_)) => {}
             Err(ProposeError::Stopped) => return Err(PasswordError::Stopped),
             Err(error) => {

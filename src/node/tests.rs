@@ -1,4 +1,4 @@
-//! A node as a whole, on ports that the kernel chooses.
+//! Tests of whole nodes in this process.
 
 use std::future::{pending, ready};
 use std::io::{Read as _, Write as _};
@@ -49,7 +49,7 @@ fn config_with(data_dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> Co
 async fn a_removed_member_stays_for_its_last_messages() {
     let told = ending(pending(), ready(()), || ready(()));
     assert_eq!(told.await, Ending::Removed);
-    // The removal alone ends nothing: the failure comes first.
+    // This member keeps running after its removal, so the failure ends it.
     let fails = tokio::task::yield_now();
     let staying = ending(fails, ready(()), pending);
     assert_eq!(staying.await, Ending::Failed);
@@ -65,7 +65,7 @@ fn dialer(tls: ClientTls) -> Dialer {
     })
 }
 
-/// Into a directory where only they are yet, as after a start that failed.
+/// The data directory contains only the certificates' folder, as after a failed start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_makes_its_own_certificates_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -124,7 +124,7 @@ async fn a_chore_that_panics_is_noticed() {
     chores.stop().await;
 }
 
-/// What it would propose may come back in a state, which answers nobody.
+/// Such a proposal might be applied through a snapshot, and would then never get a reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_known_proposes_nothing_at_its_start() {
     let dir = tempfile::tempdir().unwrap();
@@ -134,13 +134,12 @@ async fn a_member_that_is_known_proposes_nothing_at_its_start() {
     assert_eq!(node.published.members()[0].client_ur_ls.len(), 1);
     node.stop().await;
     let node = Node::start(config(&data_dir)).await.unwrap();
-    // No more than the entry that begins a term.
+    // The only new entry is the leader's empty one.
     assert_eq!(node.consensus.status().applied_index, applied + 1);
     node.stop().await;
 }
 
-/// Reads of clients may all wait for the disk at once. Members that ask each other
-/// for a sign of life must not wait with them.
+/// Client reads may block all worker threads on disk I/O. Peers must still get responses.
 #[test]
 fn other_members_are_answered_whatever_clients_wait_for() {
     let dir = tempfile::tempdir().unwrap();
@@ -163,13 +162,13 @@ fn other_members_are_answered_whatever_clients_wait_for() {
     let (end, has_ended) = sync_channel::<()>(1);
     runtime.spawn(async move {
         begin.send(()).unwrap();
-        // Until the other side is dropped.
+        // Block the only worker thread until `end` is dropped.
         let _ = has_ended.recv();
     });
     has_begun.recv().unwrap();
 
     let mut stream = UnixStream::connect(&socket).unwrap();
-    // Far more than it takes: without a limit the test would never end.
+    // A generous timeout that only keeps the test from hanging.
     let limit = Some(Duration::from_secs(60));
     stream.set_read_timeout(limit).unwrap();
     let request = b"GET /version HTTP/1.0\r\n\r\n";
@@ -181,14 +180,14 @@ fn other_members_are_answered_whatever_clients_wait_for() {
     runtime.block_on(node.stop());
 }
 
-/// URLs at an address of loopback that no other process uses, so that the ports are free.
+/// URLs on a loopback address derived from our process id, so that the ports are free.
 fn member_urls(count: usize) -> Vec<String> {
     let [.., high, low] = std::process::id().to_be_bytes();
     let url = |number| format!("http://127.77.{high}.{low}:{}", 7000 + number);
     (0..count).map(url).collect()
 }
 
-/// What member `number` of those at `urls` is started with.
+/// The configuration of member `number` in a new cluster with these peer URLs.
 fn founder(data_dir: &Path, urls: &[String], number: usize, args: &[&str]) -> Config {
     let members = urls.iter().enumerate();
     let members: Vec<String> = members
@@ -224,7 +223,7 @@ async fn members_that_start_together_make_one_user_root() {
     for node in &nodes {
         let permissions = node.published.permissions().clone();
         assert!(permissions.is_enabled());
-        // One was added, and was granted its role once.
+        // Root was added once and granted its role once.
         assert_eq!(permissions.revision(), 3);
         assert!(permissions.user(ROOT).unwrap().is_root());
         let root = table::user(&node.engine, ROOT).unwrap().unwrap();
@@ -239,8 +238,8 @@ async fn members_that_start_together_make_one_user_root() {
     }
 }
 
-/// As when a cluster is restored in its place (etcd's TestInPlaceRecovery): its first
-/// members find those of the old one at the URLs of the others.
+/// During an in-place restore, the first new members find old members at their peers' URLs (etcd's
+/// TestInPlaceRecovery).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_takes_the_urls_of_an_old_one_by_and_by() {
     let dir = tempfile::tempdir().unwrap();
@@ -268,7 +267,7 @@ async fn a_new_cluster_takes_the_urls_of_an_old_one_by_and_by() {
     }
 }
 
-/// One that has caught up, by the leader itself.
+/// The leader promotes the learner once it has caught up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_becomes_a_voter_without_being_asked() {
     let dir = tempfile::tempdir().unwrap();
@@ -315,8 +314,7 @@ async fn a_learner_becomes_a_voter_without_being_asked() {
     first.stop().await;
 }
 
-/// GHSA-3wh4-j44w-pg92: once plain HTTP had a port of its own, etcd's port for gRPC let
-/// revoked certificates in.
+/// With a separate HTTP port, etcd's gRPC port accepted revoked certificates (GHSA-3wh4-j44w-pg92).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoked_clients_are_kept_out_of_each_port() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,6 @@
-//! Founders that find each other through an etcd that runs already: each writes
-//! down its URLs under the token of the new cluster, and waits until as many are
-//! there as somebody has written down before. Keys and values are those of etcd
-//! (server/etcdserver/api/v3discovery), so that a cluster may be founded by
-//! both.
+//! Discovery through a running etcd. Each initial member registers its URLs under the new cluster's
+//! token, and waits until the configured number of members have registered. The keys and values are
+//! the same as etcd's (server/etcdserver/api/v3discovery).
 
 use std::time::Duration;
 
@@ -20,8 +18,7 @@ use crate::proto::client::etcdserverpb::{
     AuthenticateRequest, PutRequest, RangeRequest, RangeResponse,
 };
 
-/// How often to look who has come, and how long to wait after a failure. People
-/// start founders by hand, so there is no hurry and no end.
+/// Interval for polling and retries. There is no timeout, because members may be started by hand.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Error)]
@@ -42,11 +39,10 @@ pub enum ServiceError {
     Call(#[from] Status),
 }
 
-/// Registers this member and returns all, once they are there.
+/// Registers this member, waits for the others, and returns them all.
 ///
 /// # Errors
-/// When the service does not know the token, or enough members came before.
-/// That it cannot be reached is no error: it is asked again.
+/// Fails if the token is unknown or the cluster is already full. Connection errors are retried.
 pub(super) async fn join(
     service: &ServiceDiscovery,
     config: &Config,
@@ -72,7 +68,7 @@ pub(super) async fn join(
     }
 }
 
-/// What this member writes, and where.
+/// This member's key and value in the discovery service.
 struct Registration {
     folder: String,
     id: String,
@@ -81,8 +77,8 @@ struct Registration {
 }
 
 impl Registration {
-    /// One look at who is there; this member is after it. None: some are missing,
-    /// and the connection is kept for the next look.
+    /// Polls once, and registers this member if necessary. Returns `None` while members are
+    /// missing, and keeps the connection for the next poll.
     async fn look(
         &self,
         service: &ServiceDiscovery,
@@ -110,7 +106,7 @@ impl Registration {
             keys.put(own_key.clone(), self.own.clone()).await?;
             found = keys.range(members, true).await?;
         }
-        // Whoever came first is a member, should too many have come at once.
+        // If too many have registered at once, the earliest ones form the cluster.
         found.kvs.sort_by_key(|record| record.create_revision);
         let founders = &found.kvs[..found.kvs.len().min(size)];
         if founders.len() < size {
@@ -127,7 +123,7 @@ impl Registration {
     }
 }
 
-/// The keys of the discovery service, over a connection of its own.
+/// A KV client of the discovery service.
 struct Keys {
     client: KvClient<Link<tonic::body::Body>>,
     token: Option<String>,
@@ -135,7 +131,7 @@ struct Keys {
 }
 
 impl Keys {
-    /// Connects to the first endpoint that lets itself be reached.
+    /// Connects to the first reachable endpoint.
     async fn connect(service: &ServiceDiscovery) -> Result<Keys, ServiceError> {
         let dialer = Dialer::new(dial::Settings {
             tls: service.tls.clone(),
@@ -149,7 +145,8 @@ impl Keys {
             let url = Url::of_endpoint(endpoint, service.tls.is_some())?;
             match dialer.dial(&url, HeaderMap::new()).await {
                 Ok((link, connection)) => {
-                    // Ends with the link, or breaks, which the next call tells.
+                    // The task ends when the link is dropped. The next call reports any connection
+                    // error.
                     tokio::spawn(async move { drop(connection.await) });
                     return Keys::log_in(link, service).await;
                 }
@@ -189,10 +186,10 @@ impl Keys {
         request
     }
 
-    /// One key, or all below it.
+    /// Reads one key or, with `is_folder`, all keys under it.
     async fn range(&mut self, key: String, is_folder: bool) -> Result<RangeResponse, ServiceError> {
         let (key, range_end) = match is_folder {
-            // The byte after a slash ends the folder.
+            // `0` is the character after `/`.
             true => (format!("{key}/"), format!("{key}0")),
             false => (key, String::new()),
         };
