@@ -1,19 +1,19 @@
-//! Keys as numbers: for tables of all keys of a file, whatever their length.
+//! Fixed-size fingerprints of keys, so that a table of all keys does not grow with their length.
 
 use super::file::is_raised_revision;
 use crate::mvcc::FoundChange;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 
-/// Two hashes of a key, which together are as good as the key.
+/// Two independent hashes of a key. A collision of both is practically impossible.
 pub(super) type Fingerprint = (u64, u64);
 
-/// Makes fingerprints that nobody can foresee.
+/// Hashes with random seeds, so that a crafted file cannot cause collisions.
 #[derive(Default)]
 pub(super) struct Fingerprints(RandomState, RandomState);
 
 impl Fingerprints {
-    /// Of the key that an entry of etcd's history has changed.
+    /// The fingerprint of the user key in an entry of etcd's `key` bucket.
     pub(super) fn of_change(&self, key: &[u8], record: &[u8]) -> Result<Fingerprint, &'static str> {
         let user_key = if is_raised_revision(record) {
             b""
@@ -24,10 +24,10 @@ impl Fingerprints {
     }
 }
 
-/// A table by what is a hash already.
+/// A map whose keys are already hashes.
 pub(super) type ByHash<K, V> = HashMap<K, V, BuildHasherDefault<Hashed>>;
 
-/// Takes hashes as they are.
+/// A hasher that passes hashes through.
 #[derive(Default)]
 pub(super) struct Hashed(u64);
 

@@ -1,5 +1,4 @@
-//! HashKV of a file (MNT-20, MNT-21): the number that a server gives which holds
-//! the same.
+//! Computes HashKV of a snapshot file. It equals a server's hash of the same data (MNT-20, MNT-21).
 
 use super::file::{FileError, SnapshotFile, row_error};
 use super::fingerprint::{ByHash, Fingerprint, Fingerprints};
@@ -18,8 +17,8 @@ pub enum HashError {
     Revision(#[from] ReadError),
 }
 
-/// The hash as of `revision`; 0 is the last. Reads the file twice, and keeps some
-/// 60 bytes for each key.
+/// The hash at `revision`, or at the latest for 0. Reads the file twice and uses about 60 bytes of
+/// memory per key.
 pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> {
     let (last, compacted) = (file.revision(), file.compacted_revision);
     if revision > 0 && revision < compacted {
@@ -50,7 +49,7 @@ pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> 
     })
 }
 
-/// Where each key that is live at `revision` was last put.
+/// Maps each key that is live at `revision` to the revision of its last put.
 pub(super) fn newest_puts(
     file: &SnapshotFile,
     revision: i64,
@@ -69,8 +68,7 @@ pub(super) fn newest_puts(
     Ok(newest)
 }
 
-/// Visits the changes up to `revision` with their place in history, and whether they
-/// are tombstones.
+/// Visits each change up to `revision`, with its main and sub revision and its tombstone flag.
 fn visit(
     file: &SnapshotFile,
     revision: i64,

@@ -1,4 +1,4 @@
-//! Random stores: out into a file, in again, and nothing is lost.
+//! Saves random stores to snapshot files, restores them, and compares the results.
 
 use super::*;
 use crate::auth::table::Accounts;
@@ -24,15 +24,15 @@ const MEMBER: Identity = Identity {
     member_id: 0xbeef,
 };
 
-/// What happens to a store in one command.
+/// One command on a store.
 #[derive(Debug, Clone)]
 enum Step {
     /// Key, length of the value, lease.
     Put(u8, usize, i64),
     Delete(u8, u8),
-    /// A transaction: it deletes, and puts what it has deleted again.
+    /// A transaction that deletes keys and puts them again.
     Replace(u8, u8),
-    /// To so many revisions ago.
+    /// Compacts to this many revisions before the current one.
     Compact(i64),
 }
 
@@ -62,7 +62,7 @@ impl Fixture {
         let settings = storage::Settings {
             block_cache_bytes: 2 << 20,
             memtable_bytes: 1 << 20,
-            // Some of the values are.
+            // Low enough that some values count as large.
             large_value_bytes: 40,
             ..storage::Settings::default()
         };
@@ -77,7 +77,7 @@ impl Fixture {
         }
     }
 
-    /// A member whose store went through all this.
+    /// A new member that has run these steps.
     fn after(dir: &Path, steps: &[Step]) -> Fixture {
         let mut fixture = Fixture::open(dir);
         let member = Member {
@@ -157,7 +157,7 @@ impl Fixture {
         self.writer.commit(index + 1, term.max(1)).unwrap();
     }
 
-    /// All that a client can learn, at every revision.
+    /// Everything that a client can read, at every revision.
     fn view(&self) -> View {
         let (revision, compacted) = (self.store.revision(), self.store.compacted_revision());
         let all = |revision| RangeRequest {
@@ -194,7 +194,7 @@ impl Fixture {
         }
     }
 
-    /// What is sent, checksum included.
+    /// The bytes of a snapshot stream, including the checksum.
     fn stream(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut remaining = None;
@@ -223,7 +223,7 @@ struct View {
     attached: Vec<Vec<Bytes>>,
 }
 
-/// A user with a role, after some changes.
+/// A user with a role, at an advanced auth revision.
 fn accounts() -> Accounts {
     let role = Role {
         name: "reader".into(),
@@ -279,7 +279,7 @@ proptest! {
             prop_assert_eq!(fixture.view(), view);
             prop_assert_eq!(Identity::load(&fixture.engine).unwrap(), Some(MEMBER));
         }
-        // And goes on from there.
+        // The restored store accepts further changes.
         for (number, step) in steps.iter().enumerate() {
             fixture.step(number, step);
         }
@@ -287,13 +287,13 @@ proptest! {
     }
 }
 
-/// A change that nobody need have made: revisions since the last one, whether it is a
-/// tombstone, its key, how long ago it was created, its version and its lease.
+/// A random, possibly inconsistent change: the revision increment, the tombstone flag, the key, the
+/// key's age in revisions, its version and its lease.
 type Invented = (i64, bool, u8, i64, i64, i64);
 
 fn any_history() -> impl Strategy<Value = Vec<Invented>> {
     let change = (
-        // Now and then a revision is missing.
+        // Occasionally skip a revision.
         prop_oneof![16 => 0..2_i64, 1 => Just(2)],
         any::<bool>(),
         0..3_u8,
@@ -304,7 +304,7 @@ fn any_history() -> impl Strategy<Value = Vec<Invented>> {
     vec(change, 1..30)
 }
 
-/// A database with no more in it than these changes.
+/// Writes a database that contains only these changes.
 fn write_history(path: &Path, history: &[Invented]) {
     let mut writer = bolt::Writer::new(fs::File::create(path).unwrap()).unwrap();
     writer.bucket(schema::KEY).unwrap();
@@ -317,7 +317,7 @@ fn write_history(path: &Path, history: &[Invented]) {
             create_revision: main - age,
             mod_revision: main,
             version,
-            // None at all, like a deletion's, if it has no version.
+            // Version 0 gives an empty value, as in a tombstone.
             value: vec![name; 20 * version as usize].into(),
             lease,
             ..KeyValue::default()
@@ -345,7 +345,7 @@ fn write_history(path: &Path, history: &[Invented]) {
 proptest! {
     #![proptest_config(fuzz_cases(100))]
 
-    /// Pages may be sound and the history in them still be none.
+    /// A file with valid pages can still contain an inconsistent history.
     #[test]
     fn damaged_histories_are_refused_or_restored(history in any_history()) {
         let root = tempfile::tempdir().unwrap();
@@ -365,8 +365,8 @@ proptest! {
         }
     }
 
-    /// Without a checksum, damage that leaves an etcd database makes another store of it.
-    /// All else is refused, and nothing is left half restored.
+    /// Without a checksum, a damaged file that is still valid is restored. Any other is refused,
+    /// and leaves no partial directory.
     #[test]
     fn damaged_files_are_refused_or_restored(
         changes in vec((any::<prop::sample::Index>(), 0..800_usize, any::<u8>()), 1..6),
@@ -379,7 +379,7 @@ proptest! {
         });
         let mut bytes = WHOLE.clone();
         for (page, at, byte) in changes {
-            // At the start of a page stands what matters.
+            // Damage the start of a page, where its structure is.
             bytes[page.index(WHOLE.len() / 4096) * 4096 + at] = byte;
         }
         let root = tempfile::tempdir().unwrap();
@@ -393,7 +393,7 @@ proptest! {
     }
 }
 
-/// A client may compact to revision 0, which gives up nothing and is still told.
+/// A compaction to revision 0 removes nothing, but clients can see it, so it must be saved.
 #[test]
 fn a_compaction_of_nothing_survives() {
     let root = tempfile::tempdir().unwrap();
@@ -406,7 +406,7 @@ fn a_compaction_of_nothing_survives() {
     assert_eq!(file.compacted_revision, 0);
 }
 
-/// A file of some pages.
+/// A snapshot of several pages.
 fn saved(root: &Path) -> Vec<u8> {
     let steps: Vec<Step> = (0..200)
         .map(|n| match n {
@@ -431,8 +431,7 @@ fn cut_files_leave_nothing_behind() {
     }
 }
 
-/// The checksum sees every changed bit. Without one, what cannot be etcd's is
-/// refused, and nothing panics.
+/// The checksum detects every flipped bit. Without it, invalid files are refused without a panic.
 #[test]
 fn flipped_bits_are_found() {
     let root = tempfile::tempdir().unwrap();
@@ -450,7 +449,7 @@ fn flipped_bits_are_found() {
         fs::write(&path, &flipped[..database_len]).unwrap();
         if let Ok(file) = SnapshotFile::open(&path, false) {
             let dir = root.path().join("restored");
-            // A value may have changed, and then this is a store with that value.
+            // If the bit was in a value, the restore succeeds with the changed value.
             let restored = restore(&file, &dir, &founding(), |_| ());
             assert_eq!(restored.is_ok(), dir.exists());
             let _ = fs::remove_dir_all(&dir);
@@ -458,8 +457,8 @@ fn flipped_bits_are_found() {
     }
 }
 
-/// Large values lie apart, and what a restored history has replaced must still find
-/// its way out.
+/// Large values are stored separately. Compaction must also remove those that were overwritten
+/// before the snapshot.
 #[test]
 fn values_replaced_before_a_restore_are_removed() {
     let root = tempfile::tempdir().unwrap();
@@ -482,7 +481,7 @@ fn values_replaced_before_a_restore_are_removed() {
     assert_eq!(values.len(), 1);
 }
 
-/// What etcd writes to changes while it is read.
+/// A running etcd could change the file while we read it.
 #[test]
 fn a_database_in_use_is_refused() {
     let root = tempfile::tempdir().unwrap();
@@ -518,7 +517,7 @@ fn a_raised_revision_gives_up_the_history() {
         .store
         .events(&EventsRequest::all(revision - 1, 10, 1000));
     assert_eq!(early, Err(ReadError::Compacted));
-    // Nothing is known to have happened at the new revision itself.
+    // The raised revision itself has no events.
     let events = fixture
         .store
         .events(&EventsRequest::all(revision, 10, 1000))
@@ -533,7 +532,7 @@ fn a_raised_revision_gives_up_the_history() {
         .events(&EventsRequest::all(revision, 10, 1000))
         .unwrap();
     assert_eq!(events.next_revision, revision + 2);
-    // It can be saved and restored like any other.
+    // A store with a raised revision can be saved again.
     fs::write(&path, fixture.stream()).unwrap();
     let again = SnapshotFile::open(&path, true).unwrap();
     assert_eq!(again.revision(), revision + 1);
