@@ -14,7 +14,7 @@ function equal(found, expected) {
   if (left !== right) throw new Error(`${left} should be ${right}`);
 }
 
-/** The headers that say whose request it is. */
+/** The headers that authenticate a request. */
 const user = {};
 
 async function login() {

@@ -97,7 +97,7 @@ func run() {
 	pods.expect(1, "hello\n", "get", "--print-value-only", "greeting")
 	fmt.Println("chart: a pod that lost its data is a member again")
 
-	// Scale up, then down. The other pods restart one at a time, because their template changes.
+	// Scale up, then down.
 	grown := render(chart, values(5), "--is-upgrade")
 	pods.start(grown, 4)
 	pods.start(grown, 3)

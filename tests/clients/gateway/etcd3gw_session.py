@@ -1,8 +1,8 @@
-"""A session of etcd3gw, OpenStack's client of the JSON gateway, against one server.
+"""Runs etcd3gw, OpenStack's client of the JSON gateway, against one server.
 
-STELE_ENDPOINT names the server (default 127.0.0.1:2379). With the authority's file in
-STELE_CA it speaks TLS, as root with STELE_PASSWORD. Ends with a traceback and status 1 at
-the first thing that is not as etcd answers it.
+STELE_ENDPOINT names the server (default 127.0.0.1:2379). If STELE_CA names a CA file, the
+client uses TLS and logs in as root with STELE_PASSWORD.
+Fails at the first difference from etcd.
 """
 
 import os

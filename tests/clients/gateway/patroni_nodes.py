@@ -1,10 +1,11 @@
-"""Two nodes of Patroni without their PostgreSQL.
+"""Runs two Patroni nodes without PostgreSQL.
 
-Its own classes for etcd v3 found a cluster, elect a leader, hand over and follow
-each other's changes, all by the JSON gateway. STELE_ENDPOINT names the server
-(default 127.0.0.1:2379). With the authority's file in STELE_CA they speak TLS, as
-root with STELE_PASSWORD. Ends with a traceback and status 1 at the first thing that is
-not as with etcd.
+Patroni's own etcd v3 classes create a cluster, elect a leader, hand over leadership and watch
+each other's changes, all through the JSON gateway.
+
+STELE_ENDPOINT names the server (default 127.0.0.1:2379). If STELE_CA names a CA file, the
+client uses TLS and logs in as root with STELE_PASSWORD.
+Fails at the first difference from etcd.
 """
 
 import logging
@@ -24,7 +25,7 @@ if "STELE_CA" in os.environ:
 
 
 def node(name):
-    """A node as Patroni makes it of its configuration."""
+    """Creates a node from a Patroni configuration."""
     return get_dcs(
         {
             "scope": "batman",
@@ -40,7 +41,7 @@ def node(name):
 
 
 def seen(dcs, is_wanted):
-    """The cluster as a node sees it, once it has heard of a change."""
+    """Waits until the node's view of the cluster satisfies `is_wanted`, and returns it."""
     deadline = time.monotonic() + PATIENCE_SECONDS
     while True:
         cluster = dcs.get_cluster()

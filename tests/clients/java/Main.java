@@ -26,11 +26,11 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
 /**
- * A session of the Java client jetcd against one server: what a program relies on when it shares
- * state with others. Ends with status 1 at the first thing that is not as etcd does it.
+ * Runs the Java client jetcd against one server, with common patterns for shared state. Exits with
+ * status 1 at the first difference from etcd.
  *
- * <p>STELE_ENDPOINT names the server, STELE_RESTART a command that starts it again. If STELE_CA
- * names an authority, it speaks TLS and signs in as STELE_USER with STELE_PASSWORD.
+ * <p>STELE_ENDPOINT names the server, and STELE_RESTART a command that restarts it. If STELE_CA
+ * names a CA file, the client uses TLS and logs in as STELE_USER with STELE_PASSWORD.
  */
 public final class Main {
   /** Longest time one answer or event may take, on a machine that is busy. */
@@ -137,7 +137,7 @@ public final class Main {
     equal("more and count", "true 5", page.isMore() + " " + page.getCount());
   }
 
-  /** The client resumes after the server was away; no event is lost, none comes twice. */
+  /** The client resumes after a restart, without lost or duplicate events. */
   private void watchOverRestart() throws Exception {
     long start = await(kv.put(bytes("watch/0"), bytes("0"))).getHeader().getRevision();
     BlockingQueue<String> seen = new LinkedBlockingQueue<>();

@@ -15,7 +15,7 @@ function watchdog() {
   }, PATIENCE_MS).unref();
 }
 
-/** Runs all steps in order; says what each has to tell. */
+/** Runs all steps in order and prints their results. */
 async function counted(name, steps) {
   const entries = Object.entries(steps);
   try {
@@ -30,7 +30,7 @@ async function counted(name, steps) {
   }
 }
 
-/** Tries until it succeeds: while a server is away, or an event on its way. */
+/** Retries until it succeeds, for example during a restart. */
 async function until(attempt) {
   const deadline = Date.now() + PATIENCE_MS / 2;
   for (;;) {
@@ -43,7 +43,7 @@ async function until(attempt) {
   }
 }
 
-/** Stops the server in order and starts it again; returns when it serves. */
+/** Restarts the server gracefully and waits until it serves. */
 function restart() {
   execSync(process.env.STELE_RESTART, { stdio: ["ignore", "ignore", "inherit"] });
 }

@@ -1,8 +1,8 @@
-"""A session of the Python client etcd3 against one server.
+"""Runs the Python client etcd3 against one server.
 
-STELE_ENDPOINT names the server (default 127.0.0.1:2379); if STELE_CA names an
-authority, it speaks TLS and signs in as STELE_USER with STELE_PASSWORD. Ends with
-a traceback and status 1 at the first thing that is not as etcd answers it.
+STELE_ENDPOINT names the server (default 127.0.0.1:2379). If STELE_CA names a CA file, the
+client uses TLS and logs in as STELE_USER with STELE_PASSWORD.
+Fails at the first difference from etcd.
 """
 
 import os

@@ -1,10 +1,10 @@
-"""What gRPC's C core (Python, C++, Ruby, PHP and others) asks of a server under
-targets that are more than a host and a port: it sends such a target as the
-authority of each call, be it a list of addresses or an escaped path.
+"""Tests unusual targets with gRPC's C core, which Python, C++, Ruby and PHP use.
 
-STELE_ENDPOINTS names two addresses of the server, with a comma between them,
-and STELE_SOCKET its unix socket. Ends with a traceback and status 1 at the first
-thing that is not as etcd answers it.
+The library sends the target as the authority of each call, even if it is a list of addresses or
+an escaped path.
+
+STELE_ENDPOINTS contains two addresses of the server, separated by a comma, and STELE_SOCKET its
+Unix socket. Fails at the first difference from etcd.
 """
 
 import os
