@@ -340,9 +340,17 @@ impl<S: Service> Calls<S> {
 
 impl<S: Service> Drop for Calls<S> {
     fn drop(&mut self) {
-        for (_, open) in self.open.drain() {
-            self.service.close(open.call, End::Disconnected);
+        let ids: Vec<u32> = self.open.keys().copied().collect();
+        for id in ids {
+            self.close(id, End::Disconnected);
         }
+        let MemoryUse {
+            request,
+            granted,
+            backlog,
+        } = self.memory;
+        let is_balanced = request + granted + backlog + self.timers.len() == 0;
+        debug_assert!(is_balanced || std::thread::panicking());
     }
 }
 
@@ -367,7 +375,8 @@ impl<C> OpenCall<C> {
     fn count_backlog(&mut self, total: &mut MemoryUse) {
         if let ResponsePhase::Draining(_) = self.stream.phase {
             total.backlog -= self.memory.backlog;
-            self.memory.backlog = self.stream.queued_bytes.min(MAX_BACKLOG_SHARE_BYTES);
+            self.memory.backlog =
+                MAX_BACKLOG_SHARE_BYTES.min(self.stream.queued_bytes + STREAM_BYTES);
             total.backlog += self.memory.backlog;
         }
     }

@@ -81,6 +81,12 @@ pub async fn serve<S: Service>(
         match tokio::task::unconstrained(slice).await {
             Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
             Ok(SliceEnd::Closed) => break Ok(()),
+            // An idle client may close as soon as it sees the first GOAWAY.
+            Err(ConnectionError::Io(_))
+                if task.stopped.is_some() && task.session.calls.count() == 0 =>
+            {
+                return Ok(());
+            }
             Err(error @ ConnectionError::Violation(_)) => break Err(error),
             Err(error) => return Err(error),
         }
@@ -191,45 +197,49 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
     }
 
     /// The times at which the connection itself must act.
-    fn alarms(&self) -> [Option<(Instant, Alarm)>; 5] {
-        let after = |start: Option<Instant>, wait, alarm| Some((start?.checked_add(wait)?, alarm));
+    fn timers(&self) -> [Option<(Instant, TimerKind)>; 5] {
+        let after = |start: Option<Instant>, wait, kind| Some((start?.checked_add(wait)?, kind));
         let ping = match self.ping_sent {
             None => self
                 .limits
                 .ping_interval
-                .and_then(|wait| after(Some(self.last_read), wait, Alarm::Ping)),
-            sent => after(sent, self.limits.ping_timeout, Alarm::PingTimeout),
+                .and_then(|wait| after(Some(self.last_read), wait, TimerKind::Ping)),
+            sent => after(sent, self.limits.ping_timeout, TimerKind::PingTimeout),
         };
         [
             ping,
-            after(self.last_traffic, IDLE_AFTER, Alarm::Idle),
-            after(self.blocked_since, STALL_LIMIT, Alarm::Stalled),
+            after(self.last_traffic, IDLE_AFTER, TimerKind::Idle),
+            after(self.blocked_since, STALL_LIMIT, TimerKind::Stalled),
             after(
                 self.stopped.filter(|_| self.session.takes_calls()),
                 PARTING_LIMIT,
-                Alarm::GoAwayUnconfirmed,
+                TimerKind::GoAwayUnconfirmed,
             ),
-            after(self.stopped, self.limits.drain_limit, Alarm::DrainTimeout),
+            after(
+                self.stopped,
+                self.limits.drain_limit,
+                TimerKind::DrainTimeout,
+            ),
         ]
     }
 
     fn on_timer(&mut self, now: Instant) -> Result<(), ConnectionError> {
-        for (time, alarm) in self.alarms().into_iter().flatten() {
-            match alarm {
+        for (time, kind) in self.timers().into_iter().flatten() {
+            match kind {
                 _ if time > now => {}
-                Alarm::Ping => {
+                TimerKind::Ping => {
                     self.ping_sent = Some(now);
                     self.session.calls.output.frame(frame::PING, 0, 0, &[0; 8]);
                 }
-                Alarm::Idle => {
+                TimerKind::Idle => {
                     self.last_traffic = None;
                     self.input.shrink_to(MIN_READ_BYTES);
                     self.session.shrink();
                 }
-                Alarm::GoAwayUnconfirmed => self.session.refuse_new_calls(),
-                Alarm::PingTimeout => return Err(ConnectionError::PingTimeout),
-                Alarm::Stalled => return Err(ConnectionError::Stalled),
-                Alarm::DrainTimeout => return Err(ConnectionError::DrainTimeout),
+                TimerKind::GoAwayUnconfirmed => self.session.refuse_new_calls(),
+                TimerKind::PingTimeout => return Err(ConnectionError::PingTimeout),
+                TimerKind::Stalled => return Err(ConnectionError::Stalled),
+                TimerKind::DrainTimeout => return Err(ConnectionError::DrainTimeout),
             }
         }
         Ok(())
@@ -237,8 +247,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
 
     /// Moves a running timer only to an earlier time, so that most passes leave it alone.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
-        let alarms = self.alarms().into_iter().flatten().map(|alarm| alarm.0);
-        let Some(next) = alarms.chain(self.session.next_timer()).min() else {
+        let timers = self.timers().into_iter().flatten().map(|timer| timer.0);
+        let Some(next) = timers.chain(self.session.next_timer()).min() else {
             return Poll::Pending;
         };
         if next < self.timer.deadline() || self.timer.deadline() <= now {
@@ -248,7 +258,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
     }
 }
 
-enum Alarm {
+enum TimerKind {
     Ping,
     PingTimeout,
     Idle,

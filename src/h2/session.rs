@@ -222,7 +222,7 @@ impl<S: Service> Session<S> {
             *input = &input[frame::HEADER_BYTES + frame.payload.len()..];
             match std::mem::replace(&mut self.expected, Expected::AnyFrame) {
                 Expected::Continuation(start, block) => {
-                    self.on_continuation(frame, start, block)?
+                    self.on_continuation(frame, start, block)?;
                 }
                 Expected::Settings if frame.kind != frame::SETTINGS => {
                     return Err(ErrorCode::Protocol.because("the first frame must be SETTINGS"));
@@ -288,6 +288,7 @@ impl<S: Service> Session<S> {
         if start.wire_bytes > MAX_BLOCK_BYTES {
             return Err(BLOCK_TOO_LARGE);
         }
+        self.charge(Throttle::CHEAP);
         block.extend_from_slice(frame.payload);
         if frame.has(frame::END_HEADERS) {
             return self.on_block(start, &block);
@@ -405,7 +406,7 @@ impl<S: Service> Session<S> {
                 }
                 (frame::INITIAL_WINDOW_SIZE, size) => self.initial_send_window = size.into(),
                 (frame::HEADER_TABLE_SIZE, size) => {
-                    self.calls.output.encoder.set_table_size(size as usize)
+                    self.calls.output.encoder.set_table_size(size as usize);
                 }
                 _ => {}
             }
