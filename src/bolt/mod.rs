@@ -32,7 +32,7 @@ mod write;
 
 pub use ahead::ReadAhead;
 pub use read::{Cursor, Entry, Reader};
-pub use write::Writer;
+pub use write::{Layout, Writer};
 
 use std::io;
 use thiserror::Error;

@@ -1,9 +1,9 @@
-//! A database file, written from its first byte to its last.
+//! Writes a database file from its first byte to its last.
 //!
-//! Buckets are written one after another, each in the order of its keys, so that
-//! a leaf is done when it is full and a branch when its leaves are: in memory are
-//! one page for each level of the tree. Only the meta pages, which say where the
-//! root is, are written at the end; they are the first ones of the file.
+//! Buckets are written one after another, each in key order, so only one page for each
+//! level of the tree is in memory. The meta pages at the start of the file contain its
+//! [`Layout`], which depends on all that follows. A stream gets the layout from a dry
+//! run, which needs only the lengths of the values. A file can be patched at the end.
 
 use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, Kind, head};
@@ -12,15 +12,45 @@ use std::io::{self, Seek, SeekFrom, Write};
 /// What bbolt takes on nearly all machines; it reads others.
 const PAGE_SIZE: usize = 4096;
 
+static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
+
 const FREE_LIST: u64 = 2;
-/// The metas and the free list come before the content.
-const FIRST_PAGE: u64 = 3;
 
 /// Limits of bbolt.
 const MAX_KEY_LEN: usize = 32768;
 const MAX_VALUE_LEN: usize = (1 << 31) - 2;
 
-/// Writes a file from its beginning. Should any call fail, the file is worthless.
+/// The size of a file and the place of its root.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    root: u64,
+    pages: u64,
+}
+
+impl Layout {
+    pub fn byte_size(self) -> u64 {
+        self.pages * PAGE_SIZE as u64
+    }
+
+    fn write_meta_pages(self, file: &mut impl Write) -> io::Result<()> {
+        for id in 0..2 {
+            let meta = Meta {
+                page_size: PAGE_SIZE as u32,
+                root: self.root,
+                free_list: FREE_LIST,
+                pages: self.pages,
+                transaction: id,
+            };
+            let meta = meta.encode(id);
+            file.write_all(&meta)?;
+            file.write_all(&ZEROS[meta.len()..])?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes to `F`, which should be buffered, and syncs nothing. After an error the file
+/// is unusable.
 pub struct Writer<F> {
     pages: Pages<F>,
     /// Name and root page of the buckets that are done.
@@ -30,16 +60,43 @@ pub struct Writer<F> {
 }
 
 impl<F: Write + Seek> Writer<F> {
-    /// Begins a file in `file`, which should be buffered.
-    pub fn new(mut file: F) -> io::Result<Writer<F>> {
-        // Room for the metas, and a free list without a page.
-        file.write_all(&[0; 2 * PAGE_SIZE])?;
+    /// Begins a file whose layout is not known yet.
+    pub fn new(file: F) -> io::Result<Writer<F>> {
+        Writer::with_layout(file, Layout::default())
+    }
+
+    /// Ends the file and corrects its meta pages. Returns it positioned at its end.
+    pub fn finish(self) -> io::Result<F> {
+        let (mut file, layout) = self.end()?;
+        file.rewind()?;
+        layout.write_meta_pages(&mut file)?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(file)
+    }
+}
+
+impl Writer<io::Sink> {
+    /// A writer that only computes the layout.
+    pub fn dry_run() -> Self {
+        Writer::with_layout(io::sink(), Layout::default()).expect("a sink cannot fail")
+    }
+
+    /// Like [`Writer::put`], with only the length of the value.
+    pub fn reserve(&mut self, key: &[u8], value_len: usize) -> io::Result<()> {
+        let (_, tree) = self.open.as_mut().expect("a pair belongs to a bucket");
+        tree.put_key(&mut self.pages, 0, key, value_len)
+    }
+}
+
+impl<F: Write> Writer<F> {
+    /// Begins a file with the layout from a dry run over the same pairs.
+    pub fn with_layout(mut file: F, layout: Layout) -> io::Result<Writer<F>> {
+        layout.write_meta_pages(&mut file)?;
         let mut pages = Pages {
             file,
             next: FREE_LIST,
         };
-        pages.write(Kind::FreeList, 0, &[])?;
-        assert_eq!(pages.next, FIRST_PAGE);
+        pages.write(Kind::FreeList, &mut OpenPage::default())?;
         Ok(Writer {
             pages,
             buckets: Vec::new(),
@@ -50,7 +107,7 @@ impl<F: Write + Seek> Writer<F> {
     /// Begins a bucket, which ends the one before.
     pub fn bucket(&mut self, name: &[u8]) -> io::Result<()> {
         self.end_bucket()?;
-        self.open = Some((name.to_vec(), Tree::default()));
+        self.open = Some((name.to_vec(), Tree::new()));
         Ok(())
     }
 
@@ -64,36 +121,19 @@ impl<F: Write + Seek> Writer<F> {
         tree.put(&mut self.pages, 0, key, value)
     }
 
-    /// Bytes written so far.
-    pub fn byte_size(&self) -> u64 {
-        self.pages.next * PAGE_SIZE as u64
-    }
-
-    /// Ends the file and gives it back, at its end. Nothing is synced.
-    pub fn finish(mut self) -> io::Result<F> {
+    /// Writes the last pages. Returns the file and its actual layout.
+    pub fn end(mut self) -> io::Result<(F, Layout)> {
         self.end_bucket()?;
         self.buckets.sort_unstable();
-        let mut tree = Tree::default();
+        let mut tree = Tree::new();
         for (name, root) in &self.buckets {
             let sequence = 0_u64;
             let value = [root.to_le_bytes(), sequence.to_le_bytes()].concat();
             tree.put(&mut self.pages, IS_BUCKET, name, &value)?;
         }
         let root = tree.finish(&mut self.pages)?;
-        let Pages { mut file, next } = self.pages;
-        for id in 0..2 {
-            let meta = Meta {
-                page_size: PAGE_SIZE as u32,
-                root,
-                free_list: FREE_LIST,
-                pages: next,
-                transaction: id,
-            };
-            file.seek(SeekFrom::Start(id * PAGE_SIZE as u64))?;
-            file.write_all(&meta.encode(id))?;
-        }
-        file.seek(SeekFrom::End(0))?;
-        Ok(file)
+        let pages = self.pages.next;
+        Ok((self.pages.file, Layout { root, pages }))
     }
 
     fn end_bucket(&mut self) -> io::Result<()> {
@@ -113,30 +153,46 @@ struct Pages<F> {
 }
 
 impl<F: Write> Pages<F> {
-    /// Writes a page, with as many more as `content` needs, and returns its id.
-    fn write(&mut self, kind: Kind, count: u16, content: &[u8]) -> io::Result<u64> {
-        let len = HEAD_LEN + content.len();
+    /// Writes a page with its overflow pages, empties it, and returns its id.
+    fn write(&mut self, kind: Kind, page: &mut OpenPage) -> io::Result<u64> {
+        let (id, len, count) = (self.next, page.len(), page.elements.len());
         let pages = len.div_ceil(PAGE_SIZE);
-        let id = self.next;
+        // In the file, an element gives the offset of its key relative to itself.
+        for (index, element) in page.elements.iter_mut().enumerate() {
+            let offset = &mut element[usize::from(kind == Kind::Leaf)];
+            let to_data = ((count - index) * ELEMENT_LEN) as u32;
+            *offset = (u32::from_le_bytes(*offset) + to_data).to_le_bytes();
+        }
+        let count = u16::try_from(count).expect("a page has room for some hundred elements");
         let overflow = u32::try_from(pages - 1).expect("a value has less than 2 GiB");
         self.file.write_all(&head(id, kind, count, overflow))?;
-        self.file.write_all(content)?;
         self.file
-            .write_all(&[0; PAGE_SIZE][..pages * PAGE_SIZE - len])?;
+            .write_all(page.elements.as_flattened().as_flattened())?;
+        self.file.write_all(&page.data)?;
+        self.file.write_all(&ZEROS[..pages * PAGE_SIZE - len])?;
         self.next += pages as u64;
+        page.elements.clear();
+        page.data.clear();
+        page.data_len = 0;
         Ok(id)
     }
 }
 
-/// One bucket on its way: a page for each level, the leaves first.
-#[derive(Default)]
+/// The bucket that is being written.
 struct Tree {
-    leaf: Filling,
-    branches: Vec<Filling>,
+    /// One page for each level, the leaf first.
+    levels: Vec<OpenPage>,
     last_key: Vec<u8>,
 }
 
 impl Tree {
+    fn new() -> Tree {
+        Tree {
+            levels: vec![OpenPage::default()],
+            last_key: Vec::new(),
+        }
+    }
+
     fn put<F: Write>(
         &mut self,
         pages: &mut Pages<F>,
@@ -144,7 +200,20 @@ impl Tree {
         key: &[u8],
         value: &[u8],
     ) -> io::Result<()> {
-        if key.len() > MAX_KEY_LEN || value.len() > MAX_VALUE_LEN {
+        self.put_key(pages, flags, key, value.len())?;
+        self.levels[0].data.extend_from_slice(value);
+        Ok(())
+    }
+
+    /// Adds a pair except for the bytes of its value.
+    fn put_key<F: Write>(
+        &mut self,
+        pages: &mut Pages<F>,
+        flags: u32,
+        key: &[u8],
+        value_len: usize,
+    ) -> io::Result<()> {
+        if key.len() > MAX_KEY_LEN || value_len > MAX_VALUE_LEN {
             return Err(io::Error::other("a pair is too large for the format"));
         }
         if key <= self.last_key.as_slice() {
@@ -152,99 +221,79 @@ impl Tree {
         }
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
-        if !self.leaf.has_room(key.len() + value.len()) {
+        if !self.levels[0].has_room(key.len() + value_len) {
             self.end_page(pages, 0)?;
         }
-        let start = self.leaf.data.len() as u32;
-        let element = [flags, start, key.len() as u32, value.len() as u32];
-        self.leaf.push(element, key, value);
+        let leaf = &mut self.levels[0];
+        let offset = leaf.data_len as u32;
+        let element = [flags, offset, key.len() as u32, value_len as u32];
+        leaf.push(element, key, value_len);
         Ok(())
     }
 
-    /// The page of a level: 0 is the leaf.
-    fn filling(&mut self, level: usize) -> &mut Filling {
-        match level {
-            0 => &mut self.leaf,
-            _ => &mut self.branches[level - 1],
-        }
-    }
-
-    /// Writes the page of a level and enters it in the branch above.
+    /// Writes the page of a level and adds it to the branch above.
     fn end_page<F: Write>(&mut self, pages: &mut Pages<F>, level: usize) -> io::Result<()> {
-        let kind = if level == 0 { Kind::Leaf } else { Kind::Branch };
-        let (id, first_key) = self.filling(level).write(pages, kind)?;
-        if self.branches.len() == level {
-            self.branches.push(Filling::default());
+        let id = self.write_page(pages, level)?;
+        if self.levels.len() == level + 1 {
+            self.levels.push(OpenPage::default());
         }
-        if !self.branches[level].has_room(first_key.len()) {
+        if !self.levels[level + 1].has_room(self.levels[level].first_key.len()) {
             self.end_page(pages, level + 1)?;
         }
-        let branch = &mut self.branches[level];
-        let start = branch.data.len() as u32;
-        let element = [start, first_key.len() as u32, id as u32, (id >> 32) as u32];
-        branch.push(element, &first_key, &[]);
+        let (below, above) = self.levels.split_at_mut(level + 1);
+        let (key, branch) = (&below[level].first_key, &mut above[0]);
+        let offset = branch.data_len as u32;
+        let element = [offset, key.len() as u32, id as u32, (id >> 32) as u32];
+        branch.push(element, key, 0);
         Ok(())
     }
 
-    /// Writes what is left and returns the root.
+    fn write_page<F: Write>(&mut self, pages: &mut Pages<F>, level: usize) -> io::Result<u64> {
+        let kind = if level == 0 { Kind::Leaf } else { Kind::Branch };
+        pages.write(kind, &mut self.levels[level])
+    }
+
+    /// Writes the remaining pages and returns the id of the root.
     fn finish<F: Write>(mut self, pages: &mut Pages<F>) -> io::Result<u64> {
-        for level in 0.. {
-            // Nothing above it, so it is the only page of its level.
-            if self.branches.len() == level {
-                let kind = if level == 0 { Kind::Leaf } else { Kind::Branch };
-                let (root, _) = self.filling(level).write(pages, kind)?;
-                return Ok(root);
-            }
+        let mut level = 0;
+        while level + 1 < self.levels.len() {
             self.end_page(pages, level)?;
+            level += 1;
         }
-        unreachable!("a tree has a root")
+        self.write_page(pages, level)
     }
 }
 
 /// A page that is being filled.
 #[derive(Default)]
-struct Filling {
-    /// As they will be, but for the word that says where an element's data begin:
-    /// it counts from the first of the data.
-    elements: Vec<[u32; 4]>,
+struct OpenPage {
+    /// Four little-endian words each. Key offsets are relative to the start of `data`.
+    elements: Vec<[[u8; 4]; 4]>,
+    /// Keys and values.
     data: Vec<u8>,
+    /// Their length, including the values that a dry run leaves out.
+    data_len: usize,
     first_key: Vec<u8>,
 }
 
-impl Filling {
-    /// Whether `len` more bytes of data fit the page. A first element always does:
-    /// it gets as many pages as it needs.
-    fn has_room(&self, len: usize) -> bool {
-        let elements = (self.elements.len() + 1) * ELEMENT_LEN;
-        self.elements.is_empty() || HEAD_LEN + elements + self.data.len() + len <= PAGE_SIZE
+impl OpenPage {
+    fn len(&self) -> usize {
+        HEAD_LEN + self.elements.len() * ELEMENT_LEN + self.data_len
     }
 
-    fn push(&mut self, element: [u32; 4], key: &[u8], value: &[u8]) {
+    /// Whether another element with `data_len` bytes fits. The first always does,
+    /// because it can have overflow pages.
+    fn has_room(&self, data_len: usize) -> bool {
+        self.elements.is_empty() || self.len() + ELEMENT_LEN + data_len <= PAGE_SIZE
+    }
+
+    #[inline]
+    fn push(&mut self, element: [u32; 4], key: &[u8], value_len: usize) {
         if self.elements.is_empty() {
-            self.first_key = key.to_vec();
+            key.clone_into(&mut self.first_key);
         }
-        self.elements.push(element);
+        self.elements.push(element.map(u32::to_le_bytes));
         self.data.extend_from_slice(key);
-        self.data.extend_from_slice(value);
-    }
-
-    /// Writes the page and begins another. Returns its id and its first key.
-    fn write<F: Write>(&mut self, pages: &mut Pages<F>, kind: Kind) -> io::Result<(u64, Vec<u8>)> {
-        let start_word = match kind {
-            Kind::Leaf => 1,
-            _ => 0,
-        };
-        let count = self.elements.len();
-        let mut content = Vec::with_capacity(count * ELEMENT_LEN + self.data.len());
-        for (index, element) in self.elements.iter_mut().enumerate() {
-            element[start_word] += ((count - index) * ELEMENT_LEN) as u32;
-            content.extend(element.iter().flat_map(|word| word.to_le_bytes()));
-        }
-        content.extend_from_slice(&self.data);
-        let count = u16::try_from(count).expect("a page has room for some hundred elements");
-        let id = pages.write(kind, count, &content)?;
-        self.elements.clear();
-        self.data.clear();
-        Ok((id, std::mem::take(&mut self.first_key)))
+        self.data_len += key.len() + value_len;
     }
 }

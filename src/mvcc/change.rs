@@ -35,15 +35,7 @@ impl<'a> Change<'a> {
 
     /// The key under which etcd's database has it.
     pub fn key(&self) -> ChangeKey {
-        let mut bytes = [0; ChangeKey::MAX_LEN];
-        bytes[..8].copy_from_slice(&self.main.to_be_bytes());
-        bytes[8] = b'_';
-        bytes[9..17].copy_from_slice(&i64::from(self.sub).to_be_bytes());
-        bytes[17] = b't';
-        ChangeKey {
-            bytes,
-            len: ChangeKey::MAX_LEN - usize::from(!self.is_tombstone),
-        }
+        ChangeKey::new(self.main, self.sub, self.is_tombstone)
     }
 }
 
@@ -114,6 +106,18 @@ pub struct ChangeKey {
 
 impl ChangeKey {
     const MAX_LEN: usize = 18;
+
+    pub fn new(main: i64, sub: u32, is_tombstone: bool) -> ChangeKey {
+        let mut bytes = [0; ChangeKey::MAX_LEN];
+        bytes[..8].copy_from_slice(&main.to_be_bytes());
+        bytes[8] = b'_';
+        bytes[9..17].copy_from_slice(&i64::from(sub).to_be_bytes());
+        bytes[17] = b't';
+        ChangeKey {
+            bytes,
+            len: ChangeKey::MAX_LEN - usize::from(!is_tombstone),
+        }
+    }
 
     /// Main, sub, and whether it is of a tombstone.
     pub fn parse(key: &[u8]) -> Result<(i64, u32, bool), &'static str> {

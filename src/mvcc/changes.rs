@@ -10,7 +10,7 @@
 //! same passes, so that equal hashes say something about the file.
 
 use super::ReadError;
-use super::change::Change;
+use super::change::{Change, ChangeKey};
 use super::log_row::{LogRow, Predecessor};
 use super::meta;
 use super::range::KeyRange;
@@ -18,9 +18,12 @@ use super::record;
 use super::revision::{NEVER_COMPACTED, Revision};
 use super::shared::Shared;
 use super::values::Values;
-use crate::storage::{Bounds, Column, Snapshot, Sorted, Sorter, StorageError, keys};
+use crate::storage::{Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageError, keys};
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
+
+/// A flag in the summary of a sorted row. The other bits are the length of its record.
+const IS_TOMBSTONE: u64 = 1 << 63;
 
 /// All changes of a store as of one moment, for as long as it lives, whatever is
 /// written and compacted meanwhile. Disk space that compactions free is given
@@ -89,6 +92,38 @@ impl Changes {
         pace: impl Fn() -> Result<(), E>,
         mut visit: impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.visit_compacted(true, pace, |head, stored| {
+            let at = Revision::new(head.main, head.sub);
+            self.visit_stored(at, head.summary & IS_TOMBSTONE != 0, stored, &mut visit)
+        })?;
+        self.visit_log(self.revision, &mut visit)
+    }
+
+    /// Like [`Changes::visit_paced`], but passes only the key of each change and the
+    /// length of its record, which is much cheaper.
+    pub fn visit_lens<E: From<StorageError>>(
+        &self,
+        pace: impl Fn() -> Result<(), E>,
+        mut visit: impl FnMut(ChangeKey, usize) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.visit_compacted(false, pace, |RowHead { main, sub, summary }, _| {
+            let key = ChangeKey::new(main, sub, summary & IS_TOMBSTONE != 0);
+            visit(key, (summary & !IS_TOMBSTONE) as usize)
+        })?;
+        let first = self.compacted_revision.max(0) + 1;
+        self.read_log(first..=self.revision, |at, row| {
+            let key = ChangeKey::new(at.main, at.sub, row.is_tombstone);
+            visit(key, record::whole_len(etcd_record(row)))
+        })
+    }
+
+    /// Visits the changes up to the compacted revision. The first call sorts them.
+    fn visit_compacted<E: From<StorageError>>(
+        &self,
+        needs_records: bool,
+        pace: impl Fn() -> Result<(), E>,
+        visit: impl FnMut(RowHead, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
         let fill = |sorter: &mut Sorter| self.push_compacted(sorter, &pace);
         let sorted = match self.sorted.get() {
             Some(sorted) => sorted,
@@ -98,15 +133,9 @@ impl Changes {
                 self.sorted.get_or_init(|| sorter.finish())
             }
         };
-        sorted.visit(fill, |key, row| {
-            let at = Revision::from_log_key(key)?;
-            self.visit_stored(at, row[0] != 0, &row[1..], &mut visit)
-        })?;
-        self.visit_log(self.revision, &mut visit)
+        sorted.visit(needs_records, fill, visit)
     }
 
-    /// Pushes the changes up to the compacted revision: one byte that marks a
-    /// tombstone, then the record or its stub.
     fn push_compacted<E: From<StorageError>>(
         &self,
         sorter: &mut Sorter,
@@ -116,12 +145,14 @@ impl Changes {
         if compacted <= 0 {
             return Ok(());
         }
-        self.read_survivors(compacted, pace, |at, stored| {
-            sorter.push(at.to_bytes(), &[&[0], stored]);
-        })?;
+        let mut push = |Revision { main, sub }, flags: u64, stored: &[u8]| {
+            let summary = flags | record::whole_len(stored) as u64;
+            sorter.push(RowHead { main, sub, summary }, stored);
+        };
+        self.read_survivors(compacted, pace, |at, stored| push(at, 0, stored))?;
         self.read_log(compacted..=compacted, |at, row| {
             if row.is_tombstone {
-                sorter.push(at.to_bytes(), &[&[1], etcd_record(row)]);
+                push(at, IS_TOMBSTONE, etcd_record(row));
             }
             pace()
         })

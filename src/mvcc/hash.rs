@@ -9,14 +9,13 @@
 //! so only the CRC and the length of each are sorted, not its record.
 
 use super::ReadError;
-use super::change::Change;
+use super::change::{Change, ChangeKey};
 use super::changes::Changes;
 use super::record::{self, current_row};
 use super::revision::Revision;
 use super::shared::Shared;
 use super::values::Values;
-use crate::storage::{Bounds, Column, Sorter, keys};
-use bytes::Buf as _;
+use crate::storage::{Bounds, Column, RowHead, Sorter, keys};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -31,9 +30,6 @@ pub struct HashKv {
 
 /// What the checksum begins with: the name of etcd's bucket.
 const SEED: &[u8] = b"key";
-
-/// Starts a sorted row that holds a CRC and a length (u32 each) instead of a stub.
-const CRC_MARK: &[u8] = &[1];
 
 pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
     let changes = Changes::new(shared)?;
@@ -77,36 +73,32 @@ fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<
     };
     let mut sorter = changes.snapshot().sorter();
     let is_any_live = fill(&mut sorter)?;
-    let append = |key: &[u8], row: &[u8]| {
-        if let Some(mut row) = row.strip_prefix(CRC_MARK) {
-            *hash = append_crc(*hash, row.get_u32(), row.get_u32() as usize);
+    let append = |RowHead { main, sub, summary }, stub: &[u8]| {
+        if stub.is_empty() {
+            *hash = append_crc(*hash, summary as u32, (summary >> 32) as usize);
             return Ok(());
         }
-        changes.visit_stored(Revision::from_log_key(key)?, false, row, &mut |change| {
+        changes.visit_stored(Revision::new(main, sub), false, stub, &mut |change| {
             *hash = append_change(*hash, change);
             Ok(())
         })
     };
     let sorted = sorter.finish();
-    sorted.visit(|sorter| fill(sorter).map(drop), append)?;
+    sorted.visit(true, |sorter| fill(sorter).map(drop), append)?;
     Ok(is_any_live)
 }
 
-fn push(sorter: &mut Sorter, at: Revision, stored: &[u8]) {
+/// Pushes either a stub, or no value and a summary with the length and CRC of the change.
+fn push(sorter: &mut Sorter, Revision { main, sub }: Revision, stored: &[u8]) {
+    let head = |summary| RowHead { main, sub, summary };
     // Large values are stored in revision order, so they are best read after the sort.
     if record::is_stub(stored) {
-        return sorter.push(at.to_bytes(), &[stored]);
+        return sorter.push(head(0), stored);
     }
-    let change = Change {
-        main: at.main,
-        sub: at.sub,
-        is_tombstone: false,
-        record: stored,
-    };
-    let len = change.key().as_ref().len() + stored.len();
-    let len = u32::try_from(len).expect("a command is smaller than 4 GiB");
-    let [crc, len] = [append_change(0, change), len].map(u32::to_be_bytes);
-    sorter.push(at.to_bytes(), &[CRC_MARK, &crc, &len]);
+    let key = ChangeKey::new(main, sub, false);
+    let crc = crc32c::crc32c_append(crc32c::crc32c(key.as_ref()), stored);
+    let len = (key.as_ref().len() + stored.len()) as u64;
+    sorter.push(head(len << 32 | u64::from(crc)), &[]);
 }
 
 fn append_change(hash: u32, change: Change<'_>) -> u32 {

@@ -71,18 +71,23 @@ pub(super) fn is_stub(stored: &[u8]) -> bool {
     stored.first() == Some(&STUB_MARK)
 }
 
-/// What a record begins with: its first field's tag.
+// The first byte of each field: its number and wire type.
 pub(super) const KEY_FIELD: u8 = 0x0a;
+const CREATE_REVISION_FIELD: u8 = 0x10;
+const MOD_REVISION_FIELD: u8 = 0x18;
+const VERSION_FIELD: u8 = 0x20;
+const VALUE_FIELD: u8 = 0x2a;
+const LEASE_FIELD: u8 = 0x30;
 
 /// The key that a record or its stub begins with: all that can be said without reading it.
 pub(super) fn key_of(stored: &[u8]) -> Option<&[u8]> {
-    let record = if is_stub(stored) {
+    let mut record = if is_stub(stored) {
         stored.get(STUB_HEAD_LEN..)?
     } else {
         stored
     };
-    let mut rest = record.strip_prefix(&[KEY_FIELD])?;
-    take_bytes(&mut rest).ok()
+    let key = take_bytes(&mut record, KEY_FIELD).ok()?;
+    (!key.is_empty()).then_some(key)
 }
 
 /// The stub of a sound record whose put had this sub-revision.
@@ -123,48 +128,38 @@ impl<'a> Fields<'a> {
         } else {
             (None, stored)
         };
-        let mut fields = Fields {
+        let mut rest = record;
+        let key = take_bytes(&mut rest, KEY_FIELD)?;
+        let after_key = record.len() - rest.len();
+        let create_revision = take_int64(&mut rest, CREATE_REVISION_FIELD)?;
+        let mod_revision = take_int64(&mut rest, MOD_REVISION_FIELD)?;
+        let version = take_int64(&mut rest, VERSION_FIELD)?;
+        let before_value = record.len() - rest.len();
+        let value = take_bytes(&mut rest, VALUE_FIELD)?;
+        let after_value = record.len() - rest.len();
+        let lease = take_int64(&mut rest, LEASE_FIELD)?;
+        if !rest.is_empty() {
+            return Err(match decode_key(&mut rest) {
+                Ok((1 | 5, WireType::LengthDelimited) | (2..=4 | 6, WireType::Varint)) => {
+                    "fields are out of order"
+                }
+                Ok(_) => "a field is unknown",
+                Err(_) => "a field's key is malformed",
+            });
+        }
+        let fields = Fields {
             record,
             apart,
-            key: &[],
-            create_revision: 0,
-            mod_revision: 0,
-            version: 0,
-            value: &[],
-            lease: 0,
-            before_value: 0,
-            after_value: 0,
-            after_key: 0,
+            key,
+            create_revision,
+            mod_revision,
+            version,
+            value,
+            lease,
+            before_value,
+            after_value,
+            after_key,
         };
-        let mut rest = record;
-        let mut last_tag = 0;
-        while !rest.is_empty() {
-            let (tag, wire_type) =
-                decode_key(&mut rest).map_err(|_| "a field's key is malformed")?;
-            if tag <= last_tag {
-                return Err("fields are out of order");
-            }
-            last_tag = tag;
-            match (tag, wire_type) {
-                (1, WireType::LengthDelimited) => fields.key = take_bytes(&mut rest)?,
-                (2, WireType::Varint) => fields.create_revision = take_int64(&mut rest)?,
-                (3, WireType::Varint) => fields.mod_revision = take_int64(&mut rest)?,
-                (4, WireType::Varint) => fields.version = take_int64(&mut rest)?,
-                (5, WireType::LengthDelimited) => fields.value = take_bytes(&mut rest)?,
-                (6, WireType::Varint) => fields.lease = take_int64(&mut rest)?,
-                _ => return Err("a field is unknown"),
-            }
-            let end = record.len() - rest.len();
-            if tag == 1 {
-                fields.after_key = end;
-            }
-            if tag <= 4 {
-                fields.before_value = end;
-            }
-            if tag <= 5 {
-                fields.after_value = end;
-            }
-        }
         fields.check()?;
         Ok(fields)
     }
@@ -206,21 +201,23 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], &'static str> {
-    let len = decode_varint(rest).map_err(|_| "a length is malformed")?;
-    let len = usize::try_from(len).map_err(|_| "a length is malformed")?;
-    let (bytes, after) = rest
-        .split_at_checked(len)
-        .ok_or("a field is longer than its record")?;
-    *rest = after;
-    Ok(bytes)
+/// Takes `field` if it comes next. An absent field is empty.
+#[inline(always)]
+fn take_bytes<'a>(rest: &mut &'a [u8], field: u8) -> Result<&'a [u8], &'static str> {
+    let len = take_int64(rest, field).map_err(|_| "a length is malformed")?;
+    rest.split_off(..len as usize)
+        .ok_or("a field is longer than its record")
 }
 
-fn take_int64(rest: &mut &[u8]) -> Result<i64, &'static str> {
-    // int64 on the wire is its two's complement.
-    decode_varint(rest)
-        .map(|value| value as i64)
-        .map_err(|_| "a number is malformed")
+/// Takes `field` if it comes next. An absent field is 0.
+#[inline(always)]
+fn take_int64(rest: &mut &[u8], field: u8) -> Result<i64, &'static str> {
+    let Some(after) = rest.strip_prefix(&[field]) else {
+        return Ok(0);
+    };
+    *rest = after;
+    let value = decode_varint(rest).map_err(|_| "a number is malformed")?;
+    Ok(value as i64)
 }
 
 /// Reads a record out of a row of `column`, whose key is named in the error.

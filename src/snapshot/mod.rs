@@ -24,6 +24,6 @@ mod tests;
 pub use file::{CHECKSUM_LEN, Checksum, FileError, SnapshotFile, Status};
 pub use hash::{HashError, hash_kv};
 pub use restore::{Founding, RestoreError, Restored, check, restore};
-pub use save::{SaveError, save};
+pub use save::SaveError;
 pub use schema::STORAGE_VERSION;
 pub use stream::{Piece, stream};

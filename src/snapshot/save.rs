@@ -1,17 +1,20 @@
-//! From the store to the file.
+//! Writes a store as etcd's database.
+//!
+//! The file begins with its own size, so a dry run comes first. It needs only the lengths
+//! of the records: it reads neither large values nor the sorted records.
 
 use super::schema::{self, ConfState, Lease, Member};
 use crate::auth::table::Accounts;
-use crate::bolt::Writer;
+use crate::bolt::{Layout, Writer};
 use crate::machine::Contents;
-use crate::mvcc::{Change, Changes, ReadError};
+use crate::mvcc::{ChangeKey, Changes, ReadError};
 use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::storage::StorageError;
 use prost::Message as _;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::{self, Seek, Write};
+use std::io::{self, Write};
 use thiserror::Error;
 
 /// Why there is no file.
@@ -36,23 +39,16 @@ impl From<StorageError> for SaveError {
 /// hundred microseconds of work.
 const ROWS_PER_STEP: u64 = 64;
 
-/// Writes a store as etcd's database to `file`, which should be buffered, and
-/// gives it back at its end. Reads each change once and keeps a bounded part of
-/// them in memory. Nothing is synced.
+/// Writes the database to the output that `open` returns for its size in bytes.
 ///
-/// `go_on` is asked all the time and may take a while to answer, so as to leave
-/// the processor to others; false ends the work.
-///
-/// # Errors
-/// What was written until then is worthless.
-pub fn save<F: Write + Seek>(
+/// `go_on` is called regularly. It may sleep to leave the processor to clients, and
+/// returns false to end the work.
+pub(super) fn save<F: Write>(
     changes: &Changes,
-    file: F,
+    open: impl FnOnce(u64) -> F,
     go_on: impl FnMut() -> bool,
 ) -> Result<F, SaveError> {
-    let contents = Contents::read(changes)?;
-    let mut writer = Writer::new(file)?;
-    writer.bucket(schema::KEY)?;
+    let small_buckets = small_buckets(changes, &Contents::read(changes)?);
     let (rows, go_on) = (Cell::new(0_u64), RefCell::new(go_on));
     let pace = || {
         let is_due = rows.replace(rows.get() + 1).is_multiple_of(ROWS_PER_STEP);
@@ -61,17 +57,37 @@ pub fn save<F: Write + Seek>(
         }
         Ok(())
     };
+
+    let mut dry_run = Writer::dry_run();
+    dry_run.bucket(schema::KEY)?;
+    changes.visit_lens(pace, |key, len| {
+        pace()?;
+        Ok(dry_run.reserve(key.as_ref(), len)?)
+    })?;
+    let (_, layout) = end_with(dry_run, &small_buckets)?;
+
+    let mut writer = Writer::with_layout(open(layout.byte_size()), layout)?;
+    writer.bucket(schema::KEY)?;
     changes.visit_paced(pace, |change| {
         pace()?;
         Ok(writer.put(change.key().as_ref(), change.record)?)
     })?;
-    for (name, pairs) in small_buckets(changes, &contents) {
+    let (file, written) = end_with(writer, &small_buckets)?;
+    assert_eq!(written, layout, "the dry run saw the same pairs");
+    Ok(file)
+}
+
+fn end_with<F: Write>(
+    mut writer: Writer<F>,
+    buckets: &[(&[u8], Pairs)],
+) -> io::Result<(F, Layout)> {
+    for (name, pairs) in buckets {
         writer.bucket(name)?;
         for (key, value) in pairs {
-            writer.put(&key, &value)?;
+            writer.put(key, value)?;
         }
     }
-    Ok(writer.finish()?)
+    writer.end()
 }
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -147,14 +163,9 @@ fn meta(changes: &Changes, contents: &Contents) -> Pairs {
     put(schema::STORAGE_VERSION_NAME, schema::STORAGE_VERSION.into());
     if changes.compacted_revision() >= 0 {
         // What a compaction removes is not in the file, finished or not.
-        let compacted = Change {
-            main: changes.compacted_revision(),
-            sub: 0,
-            is_tombstone: false,
-            record: &[],
-        };
-        put(schema::COMPACT_SCHEDULED, compacted.key().as_ref().to_vec());
-        put(schema::COMPACT_FINISHED, compacted.key().as_ref().to_vec());
+        let compacted = ChangeKey::new(changes.compacted_revision(), 0, false);
+        put(schema::COMPACT_SCHEDULED, compacted.as_ref().to_vec());
+        put(schema::COMPACT_FINISHED, compacted.as_ref().to_vec());
     }
     meta
 }

@@ -46,7 +46,7 @@ pub(crate) use generation::Generation;
 pub use options::Settings;
 pub(crate) use read::{Bounds, Lookup, Rows, Snapshot, Value};
 pub use sizes::Figures;
-pub(crate) use sorter::{Sorted, Sorter};
+pub(crate) use sorter::{RowHead, Sorted, Sorter};
 #[cfg(test)]
 pub(crate) use work::rows_touched;
 pub(crate) use write_behind::WriteBehind;

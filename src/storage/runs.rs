@@ -28,24 +28,19 @@ pub(super) fn write<'r>(
 }
 
 /// A run at one of its rows.
-pub(super) struct RunReader<'a> {
-    file: BufReader<Box<dyn Read + 'a>>,
+pub(super) struct RunReader {
+    file: BufReader<File>,
     row: Vec<u8>,
     key_len: usize,
 }
 
-impl<'a> RunReader<'a> {
-    /// Opens a run and unlinks its file.
+impl RunReader {
+    /// Opens a run at its first row and unlinks its file. The run must not be empty.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         fs::remove_file(path)?;
-        RunReader::new(file)
-    }
-
-    /// Starts at the first row. The run must not be empty.
-    pub(super) fn new(run: impl Read + 'a) -> io::Result<Self> {
         let mut reader = RunReader {
-            file: BufReader::with_capacity(BUFFER_BYTES, Box::new(run)),
+            file: BufReader::with_capacity(BUFFER_BYTES, file),
             row: Vec::new(),
             key_len: 0,
         };
@@ -79,40 +74,40 @@ impl<'a> RunReader<'a> {
 
 /// All rows of several runs in the order of their keys.
 #[derive(Default)]
-pub(super) struct Merge<'a> {
-    runs: BinaryHeap<ByKey<'a>>,
+pub(super) struct Merge {
+    runs: BinaryHeap<ByKey>,
 }
 
 /// Compares the other way round: the heap's greatest is the smallest key.
-struct ByKey<'a>(RunReader<'a>);
+struct ByKey(RunReader);
 
-impl Ord for ByKey<'_> {
+impl Ord for ByKey {
     fn cmp(&self, other: &Self) -> Ordering {
         other.0.key().cmp(self.0.key())
     }
 }
 
-impl PartialOrd for ByKey<'_> {
+impl PartialOrd for ByKey {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for ByKey<'_> {
+impl PartialEq for ByKey {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for ByKey<'_> {}
+impl Eq for ByKey {}
 
-impl<'a> Merge<'a> {
-    pub(super) fn add(&mut self, run: RunReader<'a>) {
+impl Merge {
+    pub(super) fn add(&mut self, run: RunReader) {
         self.runs.push(ByKey(run));
     }
 
     /// The run that is at the smallest key.
-    pub(super) fn first(&self) -> Option<&RunReader<'a>> {
+    pub(super) fn first(&self) -> Option<&RunReader> {
         self.runs.peek().map(|run| &run.0)
     }
 

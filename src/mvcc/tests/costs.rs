@@ -107,6 +107,23 @@ fn a_snapshot_finds_replaced_puts_in_one_pass_over_the_log() {
 }
 
 #[test]
+fn measuring_a_snapshot_reads_no_large_value() {
+    let mut fixture = fixture();
+    for key in 0..100 {
+        fixture.put(&format!("a/{key}"), &"large".repeat(500));
+    }
+    fixture.compact(51);
+    let changes = fixture.store.changes().unwrap();
+    let mut lens = Vec::new();
+    let measure = |_, len| {
+        lens.push(len);
+        Ok::<(), ReadError>(())
+    };
+    assert_touches_at_most(210, || changes.visit_lens(|| Ok(()), measure).unwrap());
+    assert_eq!(lens.iter().filter(|&&len| len > 2500).count(), 100);
+}
+
+#[test]
 fn pages_at_an_old_revision_count_the_range_once() {
     for is_deleted in [false, true] {
         let mut fixture = fixture();
