@@ -9,7 +9,6 @@
 //! [`hash`](super::hash) and the snapshots that leave as a file are made from the
 //! same passes, so that equal hashes say something about the file.
 
-use super::ReadError;
 use super::change::{Change, ChangeKey};
 use super::log_row::{LogRow, Predecessor};
 use super::meta;
@@ -39,16 +38,7 @@ pub struct Changes {
 impl Changes {
     pub(super) fn new(shared: &Shared) -> Result<Changes, StorageError> {
         let snapshot = shared.load().generation.snapshot_with_log();
-        let Some(row) = snapshot.get(Column::Current, keys::REVISION)? else {
-            let problem = "the row is missing";
-            return Err(StorageError::corrupt(
-                Column::Current,
-                keys::REVISION,
-                problem,
-            ));
-        };
-        let revision = record::current_row::parse_revision(&row)?;
-        drop(row);
+        let revision = record::current_row::read_revision(snapshot.columns())?;
         let compacted_revision = meta::read_revision(&snapshot, meta::COMPACT_SCHEDULED)?;
         let compacted_revision = compacted_revision.unwrap_or(NEVER_COMPACTED);
         Ok(Changes {
@@ -78,7 +68,7 @@ impl Changes {
     ///
     /// # Errors
     /// A row that cannot be ours, or a failure of the disk.
-    pub fn visit<E: From<ReadError> + From<StorageError>>(
+    pub fn visit<E: From<StorageError>>(
         &self,
         visit: impl FnMut(Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -87,7 +77,7 @@ impl Changes {
 
     /// Like [`Changes::visit`], and calls `pace` for each row that is read for sorting.
     /// It may sleep, or end the work with an error.
-    pub fn visit_paced<E: From<ReadError> + From<StorageError>>(
+    pub fn visit_paced<E: From<StorageError>>(
         &self,
         pace: impl Fn() -> Result<(), E>,
         mut visit: impl FnMut(Change<'_>) -> Result<(), E>,
@@ -177,9 +167,8 @@ impl Changes {
         let mut rows = self.snapshot.rows(Column::Current, bounds);
         rows.seek(KeyRange::all().start);
         while let Some((key, value)) = rows.row()? {
-            let (sub, stored) = record::current_row::parse(key, value)?;
-            let fields = record::parse_in(Column::Current, key, stored)?;
-            on_put(fields.mod_revision, sub, stored);
+            let (at, stored) = record::current_row::parse_put(key, value)?;
+            on_put(at.main, at.sub, stored);
             pace()?;
             rows.step();
         }
@@ -194,7 +183,7 @@ impl Changes {
     }
 
     /// Visits the changes after the compacted revision, up to `last`.
-    pub(super) fn visit_log<E: From<ReadError> + From<StorageError>>(
+    pub(super) fn visit_log<E: From<StorageError>>(
         &self,
         last: i64,
         visit: &mut impl FnMut(Change<'_>) -> Result<(), E>,
@@ -205,7 +194,7 @@ impl Changes {
     }
 
     /// Visits one change, and reads its value first if `stored` is a stub.
-    pub(super) fn visit_stored<E: From<ReadError>>(
+    pub(super) fn visit_stored<E: From<StorageError>>(
         &self,
         at: Revision,
         is_tombstone: bool,
@@ -216,7 +205,7 @@ impl Changes {
             main: at.main,
             sub: at.sub,
             is_tombstone,
-            record: &Values::Snapshot(&self.snapshot).whole(stored)?,
+            record: &Values::of(self.snapshot.columns()).whole(stored)?,
         })
     }
 

@@ -2,7 +2,6 @@
 //! of one another (ARCHITECTURE.md, "On disk"). Reading them all has RocksDB compare
 //! every block with its checksum.
 
-use super::ReadError;
 use super::log_row::{LogRow, Predecessor};
 use super::record::{self, current_row};
 use super::revision::Revision;
@@ -28,11 +27,11 @@ pub struct Checked {
 impl Store {
     /// Reads everything and compares it. Nobody may write meanwhile.
     pub fn check(&self) -> Checked {
-        let published = self.shared().load();
+        let committed = self.shared().load();
         let mut check = Check {
-            generation: Arc::clone(&published.generation),
-            revision: published.revision,
-            compacted_revision: published.compacted_revision,
+            generation: Arc::clone(&committed.generation),
+            revision: committed.revision,
+            compacted_revision: committed.compacted_revision,
             live_keys: 0,
             checked: Checked::default(),
         };
@@ -43,7 +42,7 @@ impl Store {
             check.column(Column::Values, Check::value);
         }
         check.column(Column::Meta, |_, _, _| Ok(()));
-        let counted = published.counts.total();
+        let counted = committed.counts.total();
         if counted != check.live_keys {
             let problem = format!("{counted} keys are counted, {} are there", check.live_keys);
             check.add(StorageError::corrupt(Column::Meta, b"counts", problem));
@@ -193,7 +192,7 @@ impl Check {
     fn value(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let at = Revision::from_log_key(key)?;
         let fields = record::parse_in(Column::Values, key, value)?;
-        if fields.apart.is_some() || fields.mod_revision != at.main {
+        if fields.stub.is_some() || fields.mod_revision != at.main {
             let problem = "the record is of another revision";
             return Err(StorageError::corrupt(Column::Values, key, problem));
         }
@@ -202,18 +201,7 @@ impl Check {
 
     /// Looks for the record that is stored as `stored`.
     fn whole(&self, stored: &[u8]) -> Result<(), StorageError> {
-        match Values::Now(&self.generation).whole(stored) {
-            Ok(_) => Ok(()),
-            Err(ReadError::Storage(error)) => Err(error),
-            Err(_) => {
-                let at = record::parse_in(Column::Values, stored, stored)?.put_at();
-                let problem = "the record is missing";
-                Err(StorageError::corrupt(
-                    Column::Values,
-                    &at.to_bytes(),
-                    problem,
-                ))
-            }
-        }
+        Values::of(self.generation.columns()).whole(stored)?;
+        Ok(())
     }
 }

@@ -23,10 +23,8 @@
 use super::meta;
 use super::revision::{NEVER_COMPACTED, Revision};
 use super::shared::Shared;
-use super::writer::Writer;
 use crate::metrics;
 use crate::storage::{Batch, Bounds, Column, Generation, StorageError, keys};
-use std::sync::Arc;
 
 /// How far the removal is.
 pub(super) struct Compaction {
@@ -39,15 +37,6 @@ pub(super) struct Compaction {
     next_value: Vec<u8>,
     /// The first row before `next_value` that has to wait for the next compaction.
     first_kept_value: Option<Vec<u8>>,
-}
-
-impl Writer {
-    /// Does a part of the pending removal, looking at about `max_rows` rows.
-    /// True when there is more to do.
-    pub fn compaction_step(&mut self, max_rows: usize) -> Result<bool, StorageError> {
-        let generation = Arc::clone(self.generation());
-        self.compaction.step(&self.shared, &generation, max_rows)
-    }
 }
 
 impl Compaction {
@@ -90,7 +79,7 @@ impl Compaction {
         self.scheduled_revision = revision;
     }
 
-    fn step(
+    pub(super) fn step(
         &mut self,
         shared: &Shared,
         generation: &Generation,

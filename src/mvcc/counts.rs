@@ -16,15 +16,15 @@
 //! row for each group, of which those are written that have changed since the last
 //! time; the creates and deletes of the log since then are applied to it.
 
-mod checkpoint;
 mod index;
+mod saved;
 
 pub(super) use index::CountIndex;
 
 use super::log_row::LogRow;
 use super::range::{KeyRange, RangeEnd};
 use super::revision::Revision;
-use crate::storage::{Bounds, Rows, StorageError, keys};
+use crate::storage::{Bounds, Column, Columns, Rows, StorageError, keys};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -197,12 +197,12 @@ impl Counts {
     }
 
     /// The counts of another revision, in the same blocks: these, corrected by
-    /// the creates and deletes between the two, which `log` reads. `None` when
+    /// the creates and deletes between the two, . `None` when
     /// the log does not have them all: a compaction may be dropping its files.
-    pub(super) fn as_of<'l>(
+    pub(super) fn as_of(
         &self,
         revision: i64,
-        log: impl FnOnce(Bounds) -> Rows<'l>,
+        columns: Columns<'_>,
     ) -> Result<Option<Counts>, StorageError> {
         let mut counts = self.clone();
         counts.revision = revision;
@@ -214,6 +214,7 @@ impl Counts {
         // Summed up before they are applied: backwards, a key that came and went
         // again would leave its block with less than nothing.
         let mut growth = BTreeMap::<Position, i64>::new();
+        let log = |bounds| columns.rows(Column::Log, bounds);
         let is_whole = life_changes(older, newer, log, |change| {
             if change.delta != 0 {
                 *growth.entry(self.position(change.key)).or_default() += sign * change.delta;

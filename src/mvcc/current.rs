@@ -4,32 +4,9 @@ use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
 use super::range::KeyRange;
 use super::record::current_row;
-use super::source::{Row, Source};
+use super::source::{LiveKey, Source};
 use super::values::Values;
-use crate::storage::{Bounds, Column, Generation, Rows, Snapshot, StorageError, keys};
-
-/// Where the log is read when the counts are of another revision.
-#[derive(Clone, Copy)]
-pub(super) enum LogReader<'a> {
-    Present(&'a Generation),
-    Snapshot(&'a Snapshot),
-}
-
-impl<'a> LogReader<'a> {
-    fn values(self) -> Values<'a> {
-        match self {
-            LogReader::Present(generation) => Values::Now(generation),
-            LogReader::Snapshot(snapshot) => Values::Snapshot(snapshot),
-        }
-    }
-
-    pub(super) fn rows(self, bounds: Bounds) -> Rows<'a> {
-        match self {
-            LogReader::Present(generation) => generation.rows(Column::Log, bounds),
-            LogReader::Snapshot(snapshot) => snapshot.rows(Column::Log, bounds),
-        }
-    }
-}
+use crate::storage::{Column, Columns, Rows, StorageError, keys};
 
 pub(super) struct CurrentSource<'a> {
     rows: Rows<'a>,
@@ -40,53 +17,26 @@ pub(super) struct CurrentSource<'a> {
     /// `next` has returned the row it is at.
     is_on_row: bool,
     counts: &'a Counts,
-    log: LogReader<'a>,
+    columns: Columns<'a>,
 }
 
 impl<'a> CurrentSource<'a> {
-    /// The state as of now. Its revision stands in the row under the empty
-    /// key, so the same iterator gives the revision and the keys that belong
-    /// to it, without a snapshot and whatever is written meanwhile.
-    ///
-    /// `counts` may be of a neighbouring revision: a commit publishes them
-    /// just after its write.
-    pub(super) fn now(
-        generation: &'a Generation,
-        range: &KeyRange<'_>,
-        counts: &'a Counts,
-    ) -> Result<CurrentSource<'a>, StorageError> {
-        let mut rows = generation.rows(Column::Current, bounds(range));
-        let revision = read_revision(&mut rows)?;
-        Ok(CurrentSource {
-            rows,
-            revision,
-            end: None,
-            is_on_row: false,
-            counts,
-            log: LogReader::Present(generation),
-        })
-    }
-
-    /// The state a snapshot holds.
-    pub(super) fn of_snapshot(
-        snapshot: &'a Snapshot,
+    /// `columns` must be at `revision`. `counts` may be slightly older, because a commit
+    /// publishes them after its write.
+    pub(super) fn new(
+        columns: Columns<'a>,
         revision: i64,
         range: &KeyRange<'_>,
         counts: &'a Counts,
     ) -> CurrentSource<'a> {
-        let rows = snapshot.rows(Column::Current, bounds(range));
         CurrentSource {
-            rows,
+            rows: columns.rows(Column::Current, range.bounds()),
             revision,
             end: None,
             is_on_row: false,
             counts,
-            log: LogReader::Snapshot(snapshot),
+            columns,
         }
-    }
-
-    pub(super) fn revision(&self) -> i64 {
-        self.revision
     }
 
     /// Moves to the first key `>= start`; [`CurrentSource::peek`] shows it.
@@ -103,17 +53,11 @@ impl<'a> CurrentSource<'a> {
     }
 
     /// The row it is at; `None` past the end.
-    pub(super) fn peek(&self) -> Result<Option<Row<'_>>, StorageError> {
+    pub(super) fn peek(&self) -> Result<Option<LiveKey<'_>>, StorageError> {
         match self.rows.row()? {
             Some((key, value)) if self.end.as_deref().is_none_or(|end| key < end) => {
                 let (sub, stored) = current_row::parse(key, value)?;
-                let values = self.log.values();
-                Ok(Some(Row {
-                    key,
-                    sub,
-                    stored,
-                    values,
-                }))
+                Ok(Some(LiveKey { key, sub, stored }))
             }
             _ => Ok(None),
         }
@@ -125,33 +69,13 @@ impl<'a> CurrentSource<'a> {
     }
 }
 
-fn bounds(range: &KeyRange<'_>) -> Bounds {
-    Bounds {
-        end: range.upper_bound().map(Into::into),
-        is_bulk: false,
-    }
-}
-
-/// The revision row is the first of `Current` and there from the start.
-fn read_revision(rows: &mut Rows<'_>) -> Result<i64, StorageError> {
-    rows.seek(keys::REVISION);
-    match rows.row()? {
-        Some((keys::REVISION, value)) => current_row::parse_revision(value),
-        _ => Err(StorageError::corrupt(
-            Column::Current,
-            keys::REVISION,
-            "the store's revision is missing",
-        )),
-    }
-}
-
-impl Source for CurrentSource<'_> {
+impl<'a> Source<'a> for CurrentSource<'a> {
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError> {
         self.start(start, end);
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
+    fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
         if self.is_on_row {
             self.step();
         }
@@ -160,8 +84,8 @@ impl Source for CurrentSource<'_> {
         Ok(self.peek()?)
     }
 
-    fn values(&self) -> Values<'_> {
-        self.log.values()
+    fn values(&self) -> Values<'a> {
+        Values::of(self.columns)
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
@@ -169,9 +93,7 @@ impl Source for CurrentSource<'_> {
         if whole.is_none() || self.counts.revision() == self.revision {
             return Ok(whole);
         }
-        let counts = self
-            .counts
-            .as_of(self.revision, |bounds| self.log.rows(bounds))?;
+        let counts = self.counts.as_of(self.revision, self.columns)?;
         Ok(counts.and_then(|counts| counts.whole_blocks(range)))
     }
 }

@@ -2,12 +2,11 @@
 
 use super::ReadError;
 use super::buffer::Buffer;
-use super::log_row::{LogRow, WholeEvent};
-use super::record;
+use super::log_row::{self, Kv, LogRow};
 use super::revision::{FIRST_MAIN, Revision};
-use super::shared::{Published, Shared};
+use super::shared::{Committed, Shared};
 use super::sweep::ChangedKeys;
-use super::values::{Values, Whole};
+use super::values::Values;
 use crate::storage::{Bounds, Column, StorageError, keys};
 use bytes::Bytes;
 
@@ -41,35 +40,6 @@ pub struct Event {
 }
 
 impl Event {
-    /// Of a change in whose row it stands, or all but a large `prev_kv`.
-    pub(super) fn in_row(key: Bytes, row: &Bytes, parsed: &LogRow<'_>) -> Event {
-        let lacks_prev = parsed.prev.is_some_and(record::is_stub);
-        let event = row.slice_ref(parsed.event);
-        Event {
-            key,
-            kind: EventKind::of(parsed.is_tombstone),
-            encoded: if lacks_prev {
-                event.slice(..parsed.without_prev_len)
-            } else {
-                event
-            },
-            without_prev_len: parsed.without_prev_len,
-            lacks_prev,
-        }
-    }
-
-    /// Of a change whose row has stubs in the place of `whole` records.
-    pub(super) fn apart(key: Bytes, whole: WholeEvent, parsed: &LogRow<'_>) -> Event {
-        let has_prev = whole.encoded.len() > whole.without_prev_len;
-        Event {
-            key,
-            kind: EventKind::of(parsed.is_tombstone),
-            encoded: whole.encoded,
-            without_prev_len: whole.without_prev_len,
-            lacks_prev: parsed.prev.is_some() && !has_prev,
-        }
-    }
-
     /// The event for a watcher that asked for `prev_kv`, where there is one
     /// (WAT-19).
     pub fn with_prev(&self) -> Bytes {
@@ -140,17 +110,17 @@ pub struct EventsPage {
 /// Reads a page of the log.
 pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
     // One state for all of the page, whatever takes its place meanwhile.
-    let published = shared.load();
-    let store_revision = published.revision;
+    let committed = shared.load();
+    let store_revision = committed.revision;
     let from_revision = request.from_revision;
-    if from_revision < published.compacted_revision {
+    if from_revision < committed.compacted_revision {
         return Err(ReadError::Compacted);
     }
-    let mut page = Page::new(shared, &published, request);
+    let mut page = PageBuilder::new(shared, &committed, request);
     // Not beyond what is published, although the engine may show it already:
     // those revisions reach the hub from the writer.
     let end = keys::log(store_revision.max(0) + 1, 0);
-    let mut rows = published.generation.rows(Column::Log, Bounds::until(end));
+    let mut rows = committed.generation.rows(Column::Log, Bounds::until(end));
     rows.seek(&keys::log(page.first_revision, 0));
     let mut is_full = false;
     while let Some((key, value)) = rows.row()? {
@@ -213,9 +183,9 @@ fn missing(shared: &Shared, from_revision: i64, at: Revision) -> ReadError {
 }
 
 /// Revisions being read, row by row.
-struct Page<'a> {
+struct PageBuilder<'a> {
     shared: &'a Shared,
-    published: &'a Published,
+    committed: &'a Committed,
     request: &'a EventsRequest<'a>,
     first_revision: i64,
     /// Of this one changes may be missing: a store that came from a file has only
@@ -228,15 +198,15 @@ struct Page<'a> {
     buffer: Buffer,
 }
 
-impl<'a> Page<'a> {
-    fn new(shared: &'a Shared, published: &'a Published, request: &'a EventsRequest<'a>) -> Self {
-        Page {
+impl<'a> PageBuilder<'a> {
+    fn new(shared: &'a Shared, committed: &'a Committed, request: &'a EventsRequest<'a>) -> Self {
+        PageBuilder {
             shared,
-            published,
+            committed,
             request,
             // Revision 1 is the empty store.
             first_revision: request.from_revision.max(FIRST_MAIN + 1),
-            compacted_revision: published.compacted_revision,
+            compacted_revision: committed.compacted_revision,
             revisions: Vec::new(),
             rows: 0,
             byte_len: 0,
@@ -304,61 +274,35 @@ impl<'a> Page<'a> {
     }
 
     fn event(&mut self, at: Revision, row: &LogRow<'_>) -> Result<Event, ReadError> {
-        // The record is the last field before `prev_kv`, the key its own first.
-        let key_of = |event: &Bytes, record_start: usize| {
-            let end = record_start + row.fields.after_key;
-            event.slice(end - row.fields.key.len()..end)
-        };
-        if row.is_whole() {
-            let lacks_prev = row.prev.is_some() && !self.request.with_prev;
-            let encoded = if lacks_prev {
-                self.buffer.copy(&row.event[..row.without_prev_len])
-            } else {
-                self.buffer.copy(row.event)
+        let mut prev = row.prev.filter(|_| self.request.with_prev);
+        let (encoded, kv) = if row.is_whole() {
+            let end = row.without_prev_len;
+            let event = prev.map_or(&row.event[..end], |_| row.event);
+            (self.buffer.copy(event), end - row.stored.len()..end)
+        } else {
+            // A compaction can remove large values while the page is read.
+            let compacted_revision = || self.shared.load().compacted_revision;
+            let values = Values::of(self.committed.generation.columns());
+            let record = match values.whole(row.stored) {
+                Err(_) if at.main < compacted_revision() => return Err(ReadError::Compacted),
+                record => record?,
             };
-            return Ok(Event {
-                key: key_of(&encoded, row.without_prev_len - row.stored.len()),
-                kind: EventKind::of(row.is_tombstone),
-                encoded,
-                without_prev_len: row.without_prev_len,
-                lacks_prev,
-            });
-        }
-        let values = Values::Now(&self.published.generation);
-        let record = values
-            .whole(row.stored)
-            .map_err(|error| self.unless_compacted(at, error))?;
-        let prev = match row.prev {
-            Some(prev) if self.request.with_prev => self.previous(at, values, prev)?,
-            _ => None,
+            let whole_prev = match prev.map(|prev| values.whole(prev)) {
+                Some(Err(_)) if at.main <= compacted_revision() => None,
+                whole => whole.transpose()?,
+            };
+            prev = prev.filter(|_| whole_prev.is_some());
+            let (mut event, kv) = (Vec::new(), Kv::Encoded(&record, row.fields.version));
+            let kv = log_row::encode_event(&mut event, kv, whole_prev.as_deref());
+            (event.into(), kv)
         };
-        let buffer = &mut self.buffer;
-        let whole = WholeEvent::copy(row.is_tombstone, &record, prev.as_deref(), buffer);
-        let key = key_of(&whole.encoded, whole.record.start);
-        Ok(Event::apart(key, whole, row))
-    }
-
-    /// A large previous value. It may have gone with the compaction of the
-    /// revision that superseded it, and then is not to be given either.
-    fn previous<'v>(
-        &self,
-        at: Revision,
-        values: Values<'v>,
-        prev: &'v [u8],
-    ) -> Result<Option<Whole<'v>>, ReadError> {
-        match values.whole(prev) {
-            Ok(record) => Ok(Some(record)),
-            Err(ReadError::Compacted) if at.main <= self.shared.load().compacted_revision => {
-                Ok(None)
-            }
-            Err(error) => Err(self.unless_compacted(at, error)),
-        }
-    }
-
-    fn unless_compacted(&self, at: Revision, error: ReadError) -> ReadError {
-        match error {
-            ReadError::Compacted => missing(self.shared, self.request.from_revision, at),
-            error => error,
-        }
+        let key_end = kv.start + row.fields.after_key;
+        Ok(Event {
+            key: encoded.slice(key_end - row.fields.key.len()..key_end),
+            kind: EventKind::of(row.is_tombstone),
+            encoded,
+            without_prev_len: kv.end,
+            lacks_prev: row.prev.is_some() && prev.is_none(),
+        })
     }
 }

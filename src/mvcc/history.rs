@@ -8,14 +8,13 @@
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
-use super::current::LogReader;
 use super::log_row::{LogRow, Predecessor};
 use super::range::KeyRange;
 use super::record::{self, current_row};
 use super::revision::Revision;
 use super::shared::Shared;
 use super::shortcuts::Shortcuts;
-use super::source::{self, Row, Source};
+use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
 
@@ -42,12 +41,6 @@ pub(super) struct HistorySource<'a> {
     stored: Vec<u8>,
 }
 
-/// What the log or an index says a key was at some revision.
-enum Version<'a> {
-    Put { sub: u32, stored: &'a [u8] },
-    Tombstone,
-}
-
 impl<'a> HistorySource<'a> {
     pub(super) fn new(
         snapshot: &'a Snapshot,
@@ -57,10 +50,6 @@ impl<'a> HistorySource<'a> {
         counts: &'a Counts,
     ) -> HistorySource<'a> {
         let end = range.upper_bound();
-        let live = Bounds {
-            end: end.as_deref().map(<[u8]>::to_vec),
-            is_bulk: false,
-        };
         // Without an end, the rows by user key end where those by revision begin.
         let deleted_end = end.map_or(keys::DELETED_BY_REVISION.to_vec(), |end| {
             keys::deleted_by_key(&end)
@@ -69,7 +58,7 @@ impl<'a> HistorySource<'a> {
             snapshot,
             shared,
             revision,
-            live: snapshot.rows(Column::Current, live),
+            live: snapshot.rows(Column::Current, range.bounds()),
             deleted: snapshot.rows(Column::Deleted, Bounds::until(deleted_end)),
             end: None,
             counts,
@@ -107,14 +96,8 @@ impl<'a> HistorySource<'a> {
             (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
                 self.key.clear();
                 self.key.extend_from_slice(key);
-                let (sub, stored) = current_row::parse(key, value)?;
-                let main = record::parse_in(Column::Current, key, stored)?.mod_revision;
-                let sub = walk.back(
-                    key,
-                    Revision::new(main, sub),
-                    Version::Put { sub, stored },
-                    &mut self.stored,
-                )?;
+                let (at, stored) = current_row::parse_put(key, value)?;
+                let sub = walk.back(key, at, Some(stored), &mut self.stored)?;
                 self.live.step();
                 sub
             }
@@ -124,7 +107,7 @@ impl<'a> HistorySource<'a> {
                 let at = Revision::from_bytes(at).ok_or_else(|| {
                     StorageError::corrupt(Column::Deleted, key, "the value is not a revision")
                 })?;
-                let sub = walk.back(key, at, Version::Tombstone, &mut self.stored)?;
+                let sub = walk.back(key, at, None, &mut self.stored)?;
                 self.deleted.step();
                 sub
             }
@@ -134,7 +117,7 @@ impl<'a> HistorySource<'a> {
     }
 }
 
-impl Source for HistorySource<'_> {
+impl<'a> Source<'a> for HistorySource<'a> {
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError> {
         self.live.seek(start);
         self.deleted.seek(&keys::deleted_by_key(start));
@@ -142,23 +125,22 @@ impl Source for HistorySource<'_> {
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
+    fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
         while let Some(found) = self.advance()? {
             self.keys_read += 1;
             if let Some(sub) = found {
-                return Ok(Some(Row {
+                return Ok(Some(LiveKey {
                     key: &self.key,
                     sub,
                     stored: &self.stored,
-                    values: self.values(),
                 }));
             }
         }
         Ok(None)
     }
 
-    fn values(&self) -> Values<'_> {
-        Values::Snapshot(self.snapshot)
+    fn values(&self) -> Values<'a> {
+        Values::of(self.snapshot.columns())
     }
 
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
@@ -189,8 +171,7 @@ impl Source for HistorySource<'_> {
             // To read the keys is less work.
             return Ok(None);
         }
-        let log = LogReader::Snapshot(self.snapshot);
-        let counts = nearest.as_of(self.revision, |bounds| log.rows(bounds))?;
+        let counts = nearest.as_of(self.revision, self.snapshot.columns())?;
         // Files of the log may have been dropped while it was read, taking a
         // part of a revision unnoticed.
         let is_reliable = compacted_revision() <= nearest.revision().min(self.revision);
@@ -220,14 +201,14 @@ impl Walk<'_, '_> {
     fn back(
         &mut self,
         key: &[u8],
-        at: Revision,
-        version: Version<'_>,
+        mut at: Revision,
+        last: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) -> Result<Option<u32>, ReadError> {
         if at.main <= self.target {
-            return Ok(settle(version, out));
+            last.unwrap_or_default().clone_into(out);
+            return Ok(last.map(|_| at.sub));
         }
-        let mut at = at;
         let mut steps = 0;
         loop {
             at = self.shortcuts.skip(key, at, steps)?;
@@ -245,7 +226,8 @@ impl Walk<'_, '_> {
                 Predecessor::Inline { sub, stored } => {
                     let main = record::parse_in(Column::Log, &at.to_bytes(), stored)?.mod_revision;
                     if main <= self.target {
-                        return Ok(settle(Version::Put { sub, stored }, out));
+                        stored.clone_into(out);
+                        return Ok(Some(sub));
                     }
                     Revision::new(main, sub)
                 }
@@ -265,17 +247,6 @@ impl Walk<'_, '_> {
             ReadError::Compacted
         } else {
             StorageError::corrupt(Column::Log, &at.to_bytes(), "the row is missing").into()
-        }
-    }
-}
-
-fn settle(version: Version<'_>, out: &mut Vec<u8>) -> Option<u32> {
-    match version {
-        Version::Tombstone => None,
-        Version::Put { sub, stored } => {
-            out.clear();
-            out.extend_from_slice(stored);
-            Some(sub)
         }
     }
 }

@@ -6,14 +6,12 @@
 //! over all keys, which a store has no use for.
 
 use super::change::{Change, FoundChange};
-use super::log_row::{self, Kind, Predecessor};
+use super::log_row::{self, Kv, Predecessor};
 use super::meta;
 use super::record;
 use super::revision::{FIRST_MAIN, NEVER_COMPACTED, Revision};
-use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Batch, Bulk, Column, Engine, StorageError, keys};
 use bytes::Bytes;
-use prost::Message as _;
 use std::borrow::Cow;
 
 /// Those that are filled in the order of revisions.
@@ -97,19 +95,18 @@ impl<'e> Loader<'e> {
             }
         };
         let tombstone;
-        let record = if change.is_tombstone {
-            tombstone = tombstone_record(found);
-            tombstone.as_slice()
+        let kv = if change.is_tombstone {
+            tombstone = record::tombstone(Bytes::copy_from_slice(found.user_key), at.main);
+            Kv::Message(&tombstone)
         } else {
-            &stored
+            Kv::Encoded(&stored, found.version)
         };
         // WAT-19: a key created in this revision has no prev_kv, whatever the
         // revision deleted before.
         let is_created = found.create_revision == at.main;
         let prev = before.filter(|_| !is_created);
-        let kind = Kind::of(found.version);
         self.rows.put_with(Column::Log, &at.to_bytes(), |row| {
-            log_row::encode_to(row, kind, record, predecessor, prev);
+            log_row::encode(row, kv, predecessor, prev);
         })
     }
 
@@ -162,14 +159,4 @@ impl<'e> Loader<'e> {
         self.engine.write(batch)?;
         self.engine.flush()
     }
-}
-
-/// As we have it, with its revision.
-fn tombstone_record(found: &FoundChange<'_>) -> Vec<u8> {
-    let kv = KeyValue {
-        key: Bytes::copy_from_slice(found.user_key),
-        mod_revision: found.change.main,
-        ..KeyValue::default()
-    };
-    kv.encode_to_vec()
 }

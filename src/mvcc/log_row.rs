@@ -19,14 +19,14 @@
 //! the pair before the transaction (WAT-19), the predecessor is the earlier
 //! change, which stands in another row of the same revision.
 
-use super::buffer::Buffer;
 use super::record::{self, Fields};
 use super::revision::Revision;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, StorageError};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BufMut;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
+use std::ops::Range;
 
 /// What a key was before a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,45 +74,31 @@ const TYPE_DELETE: &[u8] = &[0x08, 0x01];
 const KV_FIELD: u8 = 0x12;
 const PREV_KV_FIELD: u8 = 0x1a;
 
-/// Encodes a row. `stored` must be sound; `prev` is the event's `prev_kv`, and
-/// an inline predecessor's record must be the same.
-pub(super) fn encode(
-    kind: Kind,
-    stored: &[u8],
-    predecessor: Predecessor<'_>,
-    prev: Option<&[u8]>,
-) -> Bytes {
-    let lens = stored.len() + prev.map_or(0, <[u8]>::len);
-    let mut row = Vec::with_capacity(MAX_FRAME_LEN + lens);
-    encode_to(&mut row, kind, stored, predecessor, prev);
-    row.into()
-}
-
-/// What a row says of its change beside the record.
+/// The `kv` of an event that is being encoded.
 #[derive(Clone, Copy)]
-pub(super) struct Kind {
-    pub(super) is_tombstone: bool,
-    pub(super) is_create: bool,
+pub(super) enum Kv<'a> {
+    Message(&'a KeyValue),
+    /// A valid record or stub, and its version.
+    Encoded(&'a [u8], i64),
 }
 
-impl Kind {
-    /// Of a change to a record with this version (0: it is a tombstone).
-    pub(super) fn of(version: i64) -> Kind {
-        Kind {
-            is_tombstone: version == 0,
-            is_create: version == 1,
+impl Kv<'_> {
+    fn len_and_version(self) -> (usize, i64) {
+        match self {
+            Kv::Message(kv) => (kv.encoded_len(), kv.version),
+            Kv::Encoded(stored, version) => (stored.len(), version),
         }
     }
 }
 
-/// As [`encode`], for somebody who has room for the row.
-pub(super) fn encode_to(
-    row: &mut impl BufMut,
-    kind: Kind,
-    stored: &[u8],
+/// Appends a row to `row`. Returns where the event starts in it and where `kv` is.
+/// `prev` is the event's `prev_kv`, and must equal the record of an inline predecessor.
+pub(super) fn encode(
+    row: &mut Vec<u8>,
+    kv: Kv<'_>,
     predecessor: Predecessor<'_>,
     prev: Option<&[u8]>,
-) {
+) -> (usize, Range<usize>) {
     if let Predecessor::Inline { stored, .. } = predecessor {
         // Mostly they are one slice, whose bytes need not be compared.
         let is_prev = |prev: &[u8]| std::ptr::eq(stored, prev) || stored == prev;
@@ -127,15 +113,15 @@ pub(super) fn encode_to(
         Predecessor::Put(_) => KIND_PUT,
         Predecessor::Inline { .. } => KIND_INLINE,
     };
-    let tombstone_bit = if kind.is_tombstone { IS_TOMBSTONE } else { 0 };
-    let create_bit = if kind.is_create { IS_CREATE } else { 0 };
-    row.put_u8(kind_of_predecessor | tombstone_bit | create_bit);
-    let type_len = if kind.is_tombstone {
-        TYPE_DELETE.len()
-    } else {
-        0
+    let (len, version) = kv.len_and_version();
+    let (flags, type_len) = match version {
+        0 => (IS_TOMBSTONE, TYPE_DELETE.len()),
+        1 => (IS_CREATE, 0),
+        _ => (0, 0),
     };
-    let without_prev_len = type_len + field_len(stored.len());
+    row.reserve(MAX_FRAME_LEN + len + prev.map_or(0, <[u8]>::len));
+    row.put_u8(kind_of_predecessor | flags);
+    let without_prev_len = type_len + field_len(len);
     row.put_u32(u32::try_from(without_prev_len).expect("a command is smaller than 4 GiB"));
     match predecessor {
         Predecessor::None => {}
@@ -144,82 +130,35 @@ pub(super) fn encode_to(
         }
         Predecessor::Inline { sub, .. } => row.put_u32(sub),
     }
-    if kind.is_tombstone {
-        row.put_slice(TYPE_DELETE);
+    (row.len(), encode_event(row, kv, prev))
+}
+
+/// Appends an `mvccpb.Event` to `out`. Returns where `kv` is in it.
+pub(super) fn encode_event(out: &mut Vec<u8>, kv: Kv<'_>, prev: Option<&[u8]>) -> Range<usize> {
+    let (len, version) = kv.len_and_version();
+    let prev_len = prev.map_or(0, |prev| field_len(prev.len()));
+    out.reserve(TYPE_DELETE.len() + field_len(len) + prev_len);
+    if version == 0 {
+        out.put_slice(TYPE_DELETE);
     }
-    put_field(row, KV_FIELD, stored);
+    out.put_u8(KV_FIELD);
+    encode_varint(len as u64, out);
+    let start = out.len();
+    match kv {
+        Kv::Message(kv) => kv.encode_raw(out),
+        Kv::Encoded(stored, _) => out.put_slice(stored),
+    }
     if let Some(prev) = prev {
-        put_field(row, PREV_KV_FIELD, prev);
+        out.put_u8(PREV_KV_FIELD);
+        encode_varint(prev.len() as u64, out);
+        out.put_slice(prev);
     }
-}
-
-/// An event apart from its row, because the row has a stub of it.
-pub(super) struct WholeEvent {
-    pub(super) encoded: Bytes,
-    pub(super) without_prev_len: usize,
-    /// Where `kv` stands in it.
-    pub(super) record: std::ops::Range<usize>,
-}
-
-impl WholeEvent {
-    pub(super) fn of(kv: &KeyValue, prev: Option<&[u8]>) -> WholeEvent {
-        let record_len = kv.encoded_len();
-        let is_tombstone = kv.version == 0;
-        let type_len = if is_tombstone { TYPE_DELETE.len() } else { 0 };
-        let without_prev_len = type_len + field_len(record_len);
-        let prev_len = prev.map_or(0, |prev| field_len(prev.len()));
-        let mut event = BytesMut::with_capacity(without_prev_len + prev_len);
-        if is_tombstone {
-            event.put_slice(TYPE_DELETE);
-        }
-        event.put_u8(KV_FIELD);
-        encode_varint(record_len as u64, &mut event);
-        kv.encode(&mut event).expect("there is room for it");
-        if let Some(prev) = prev {
-            put_field(&mut event, PREV_KV_FIELD, prev);
-        }
-        WholeEvent {
-            encoded: event.freeze(),
-            without_prev_len,
-            record: without_prev_len - record_len..without_prev_len,
-        }
-    }
-
-    /// The same, copied from whole records.
-    pub(super) fn copy(
-        is_tombstone: bool,
-        record: &[u8],
-        prev: Option<&[u8]>,
-        buffer: &mut Buffer,
-    ) -> WholeEvent {
-        let kind = if is_tombstone { TYPE_DELETE } else { &[] };
-        let without_prev_len = kind.len() + field_len(record.len());
-        let kv_head = field_head(KV_FIELD, record.len());
-        let prev_head = prev.map_or(Vec::new(), |prev| field_head(PREV_KV_FIELD, prev.len()));
-        let prev = prev.unwrap_or_default();
-        WholeEvent {
-            encoded: buffer.copy_parts(&[kind, &kv_head, record, &prev_head, prev]),
-            without_prev_len,
-            record: without_prev_len - record.len()..without_prev_len,
-        }
-    }
+    start..start + len
 }
 
 /// The length of a field with `len` bytes in it.
 fn field_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
-}
-
-fn field_head(tag: u8, len: usize) -> Vec<u8> {
-    let mut head = vec![tag];
-    encode_varint(len as u64, &mut head);
-    head
-}
-
-fn put_field(row: &mut impl BufMut, tag: u8, bytes: &[u8]) {
-    row.put_u8(tag);
-    encode_varint(bytes.len() as u64, row);
-    row.put_slice(bytes);
 }
 
 impl<'a> LogRow<'a> {
@@ -320,8 +259,8 @@ mod tests {
 
     fn round_trip(kv: &KeyValue, predecessor: Predecessor<'_>, prev: Option<&KeyValue>) -> Event {
         let (record, prev_record) = (kv.encode_to_vec(), prev.map(Message::encode_to_vec));
-        let kind = Kind::of(kv.version);
-        let row = encode(kind, &record, predecessor, prev_record.as_deref());
+        let (mut row, encoded) = (Vec::new(), Kv::Encoded(&record, kv.version));
+        let (start, place) = encode(&mut row, encoded, predecessor, prev_record.as_deref());
         let parsed = LogRow::parse(Revision::new(kv.mod_revision, 3), &row).unwrap();
         assert_eq!(parsed.predecessor, predecessor);
         assert_eq!(parsed.stored, record);
@@ -333,19 +272,11 @@ mod tests {
         let short = Event::decode(&parsed.event[..parsed.without_prev_len]).unwrap();
         let event = Event::decode(parsed.event).unwrap();
         let server_kv = crate::proto::mvccpb::KeyValue::decode(&record[..]).unwrap();
-        for whole in [
-            WholeEvent::of(&server_kv, prev_record.as_deref()),
-            WholeEvent::copy(
-                parsed.is_tombstone,
-                &record,
-                prev_record.as_deref(),
-                &mut Buffer::default(),
-            ),
-        ] {
-            assert_eq!(whole.encoded, parsed.event);
-            assert_eq!(whole.without_prev_len, parsed.without_prev_len);
-            assert_eq!(whole.encoded[whole.record.clone()], record);
-        }
+        assert_eq!((&row[start..], &row[place]), (parsed.event, parsed.stored));
+        let mut alone = Vec::new();
+        let place = encode_event(&mut alone, Kv::Message(&server_kv), parsed.prev);
+        assert_eq!(place.end, parsed.without_prev_len);
+        assert_eq!((&alone[..], &alone[place]), (parsed.event, parsed.stored));
         assert_eq!(
             short,
             Event {
@@ -408,7 +339,8 @@ mod tests {
     #[test]
     fn a_row_under_another_revision_is_corrupt() {
         let record = put(5, 1).encode_to_vec();
-        let row = encode(Kind::of(1), &record, Predecessor::None, None);
+        let mut row = Vec::new();
+        encode(&mut row, Kv::Encoded(&record, 1), Predecessor::None, None);
         assert!(LogRow::parse(Revision::new(6, 0), &row).is_err());
     }
 }

@@ -24,17 +24,14 @@ fn parse_revision(name: &[u8], value: &[u8]) -> Result<i64, StorageError> {
     Ok(i64::from_be_bytes(value))
 }
 
-pub(super) fn encode_applied(index: u64, term: u64) -> [u8; 16] {
-    (u128::from(index) << 64 | u128::from(term)).to_be_bytes()
-}
-
 /// Makes a new store count as what the log's first entries have left behind.
 pub fn put_applied(batch: &mut Batch, index: u64, term: u64) {
-    batch.put(Column::Meta, APPLIED, &encode_applied(index, term));
+    let applied = u128::from(index) << 64 | u128::from(term);
+    batch.put(Column::Meta, APPLIED, &applied.to_be_bytes());
 }
 
 /// (0, 0) on a new store.
-pub(super) fn read_applied(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
+pub(crate) fn applied_in(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
     let Some(value) = state.get(Column::Meta, APPLIED)? else {
         return Ok((0, 0));
     };

@@ -30,7 +30,7 @@
 //!
 //! - **The present** is `Current`, and nothing else is read for it.
 //! - **Revision 3, seen from 5**: `Current` says `a` was last changed at 5,
-//!   after 3. Row 5 says it was gone at 4, also after 3. Row 4 says it was `y`,
+//!   after 3. LiveKey 5 says it was gone at 4, also after 3. LiveKey 4 says it was `y`,
 //!   put at 3: the answer. A key that is gone now is found through `Deleted`.
 //! - **The events from 3 on** are the rows 3 to 5 of `Log`, ready to send.
 //! - **After compact 4**, revisions below 4 are refused. The rows below 4 go,
@@ -65,22 +65,21 @@ mod error;
 mod events;
 mod hash;
 mod history;
-mod known_keys;
+mod key_cache;
+mod key_state;
 mod load;
 mod log_row;
 mod meta;
-mod overlay;
 mod past_counts;
+mod pending;
 pub mod range;
 mod record;
 mod revision;
 mod select;
 mod shared;
 mod shortcuts;
-mod single;
 mod source;
 mod staged;
-mod staged_source;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -97,12 +96,12 @@ pub use error::{CompactError, ReadError};
 pub use events::{Event, EventKind, EventsPage, EventsRequest, RevisionEvents};
 pub use hash::HashKv;
 pub use load::{Earlier, Loader};
+pub(crate) use meta::applied_in;
 pub use meta::put_applied;
 pub use range::{KeyRange, RangeEnd};
 pub use select::{Progress, RangeResult};
 pub use staged::{Previous, Staged};
 pub use store::Store;
-pub(crate) use store::applied_in;
 pub use sweep::ChangedKeys;
 pub use unread::Unread;
 pub use view::{Reads, View};

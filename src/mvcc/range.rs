@@ -2,6 +2,7 @@
 //! RNG-7). The one place for these rules; txn compares, watchers and
 //! permissions use them too.
 
+use crate::storage::{Bounds, keys};
 use std::borrow::Cow;
 
 /// The `range_end` that stands for "no end" (RNG-3).
@@ -63,26 +64,28 @@ impl<'a> KeyRange<'a> {
     /// The first key beyond the range; `None` when there is none.
     pub fn upper_bound(&self) -> Option<Cow<'a, [u8]>> {
         match self.end {
-            RangeEnd::Single => Some(Cow::Owned(crate::storage::keys::successor(self.start))),
+            RangeEnd::Single => Some(Cow::Owned(keys::successor(self.start))),
             RangeEnd::Before(end) => Some(Cow::Borrowed(end)),
             RangeEnd::Open => None,
         }
     }
-}
 
-/// Does the range hold `probe`?
-pub fn covers(key: &[u8], range_end: &[u8], probe: &[u8]) -> bool {
-    KeyRange::new(key, range_end).contains(probe)
-}
-
-/// Can no key lie in the range?
-pub fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
-    KeyRange::new(key, range_end).is_empty()
+    pub(super) fn bounds(&self) -> Bounds {
+        self.upper_bound().map(Bounds::until).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn covers(key: &[u8], range_end: &[u8], probe: &[u8]) -> bool {
+        KeyRange::new(key, range_end).contains(probe)
+    }
+
+    fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
+        KeyRange::new(key, range_end).is_empty()
+    }
 
     #[test]
     fn the_three_forms_of_range_end() {

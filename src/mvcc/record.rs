@@ -24,9 +24,8 @@
 
 use super::revision::Revision;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Column, StorageError};
-use bytes::BufMut;
-use prost::Message;
+use crate::storage::{Column, Columns, StorageError, keys};
+use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// What a stub begins with.
@@ -43,7 +42,7 @@ pub(super) struct Fields<'a> {
     /// The record; of a stub, that without the value.
     pub(super) record: &'a [u8],
     /// Of a stub.
-    pub(super) apart: Option<Apart>,
+    pub(super) stub: Option<StubHead>,
     pub(super) key: &'a [u8],
     pub(super) create_revision: i64,
     pub(super) mod_revision: i64,
@@ -60,7 +59,7 @@ pub(super) struct Fields<'a> {
 
 /// What a stub knows of the record that it stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Apart {
+pub(super) struct StubHead {
     /// With the main revision of its put, the row of `Values`.
     pub(super) sub: u32,
     pub(super) whole_len: usize,
@@ -103,28 +102,28 @@ pub(super) fn encode_stub(record: &[u8], sub: u32, out: &mut Vec<u8>) {
 /// The length of the record that is stored as `stored`.
 pub(super) fn whole_len(stored: &[u8]) -> usize {
     match split_stub(stored) {
-        Some((apart, _)) if is_stub(stored) => apart.whole_len,
+        Some((stub, _)) if is_stub(stored) => stub.whole_len,
         _ => stored.len(),
     }
 }
 
-fn split_stub(stored: &[u8]) -> Option<(Apart, &[u8])> {
+fn split_stub(stored: &[u8]) -> Option<(StubHead, &[u8])> {
     let (head, record) = stored.split_first_chunk::<STUB_HEAD_LEN>()?;
     let [_, sub @ .., a, b, c, d] = *head;
-    let apart = Apart {
+    let stub = StubHead {
         sub: u32::from_be_bytes(sub),
         whole_len: u32::from_be_bytes([a, b, c, d]) as usize,
     };
-    Some((apart, record))
+    Some((stub, record))
 }
 
 impl<'a> Fields<'a> {
     /// Reads a record or a stub. The error says what is wrong; the caller knows
     /// where it came from.
     pub(super) fn parse(stored: &'a [u8]) -> Result<Fields<'a>, &'static str> {
-        let (apart, record) = if is_stub(stored) {
-            let (apart, record) = split_stub(stored).ok_or("a stub is too short")?;
-            (Some(apart), record)
+        let (stub, record) = if is_stub(stored) {
+            let (stub, record) = split_stub(stored).ok_or("a stub is too short")?;
+            (Some(stub), record)
         } else {
             (None, stored)
         };
@@ -149,7 +148,7 @@ impl<'a> Fields<'a> {
         }
         let fields = Fields {
             record,
-            apart,
+            stub,
             key,
             create_revision,
             mod_revision,
@@ -166,7 +165,7 @@ impl<'a> Fields<'a> {
 
     /// Of a stub: the row of `Values` that holds the record.
     pub(super) fn put_at(&self) -> Revision {
-        let sub = self.apart.map_or(0, |apart| apart.sub);
+        let sub = self.stub.map_or(0, |stub| stub.sub);
         Revision::new(self.mod_revision, sub)
     }
 
@@ -184,10 +183,10 @@ impl<'a> Fields<'a> {
             self.create_revision == 0
                 && self.value.is_empty()
                 && self.lease == 0
-                && self.apart.is_none()
+                && self.stub.is_none()
         } else {
             self.version > 0
-                && (self.apart.is_none() || self.value.is_empty())
+                && (self.stub.is_none() || self.value.is_empty())
                 && self.create_revision > 0
                 && self.create_revision <= self.mod_revision
         };
@@ -229,14 +228,26 @@ pub(super) fn parse_in<'a>(
     Fields::parse(record).map_err(|problem| StorageError::corrupt(column, row_key, problem))
 }
 
-/// A record as message. Only for records that were checked when they were read.
-pub(super) fn to_key_value(
-    column: Column,
-    row_key: &[u8],
-    record: impl bytes::Buf,
-) -> Result<KeyValue, StorageError> {
-    KeyValue::decode(record)
-        .map_err(|error| StorageError::corrupt(column, row_key, error.to_string()))
+/// Decodes the record of a live key without copying. A stub gives an empty value.
+pub(super) fn decode(key: &[u8], stored: &Bytes) -> Result<KeyValue, StorageError> {
+    let fields = parse_in(Column::Current, key, stored)?;
+    Ok(KeyValue {
+        key: stored.slice_ref(fields.key),
+        create_revision: fields.create_revision,
+        mod_revision: fields.mod_revision,
+        version: fields.version,
+        value: stored.slice_ref(fields.value),
+        lease: fields.lease,
+    })
+}
+
+/// The record of a deletion in revision `main`.
+pub(super) fn tombstone(key: Bytes, main: i64) -> KeyValue {
+    KeyValue {
+        key,
+        mod_revision: main,
+        ..KeyValue::default()
+    }
 }
 
 /// How a row of `Current` is laid out: the sub-revision (u32, big-endian) of
@@ -262,7 +273,24 @@ pub(super) mod current_row {
         Ok((u32::from_be_bytes(*sub), stored))
     }
 
+    /// Like [`parse`], but checks the whole record and returns the revision of its put.
+    pub(in crate::mvcc) fn parse_put<'a>(
+        user_key: &[u8],
+        value: &'a [u8],
+    ) -> Result<(Revision, &'a [u8]), StorageError> {
+        let (sub, stored) = parse(user_key, value)?;
+        let main = parse_in(Column::Current, user_key, stored)?.mod_revision;
+        Ok((Revision::new(main, sub), stored))
+    }
+
     /// The store's revision, from the row under the empty key.
+    pub(in crate::mvcc) fn read_revision(columns: Columns<'_>) -> Result<i64, StorageError> {
+        let problem = "the store's revision is missing";
+        let missing = || StorageError::corrupt(Column::Current, keys::REVISION, problem);
+        let row = columns.get(Column::Current, keys::REVISION)?;
+        parse_revision(&row.ok_or_else(missing)?)
+    }
+
     pub(in crate::mvcc) fn parse_revision(value: &[u8]) -> Result<i64, StorageError> {
         let revision = value.try_into().map(i64::from_be_bytes).unwrap_or(0);
         if revision < crate::mvcc::revision::FIRST_MAIN {
@@ -279,8 +307,8 @@ pub(super) mod current_row {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use proptest::prelude::*;
+    use prost::Message as _;
 
     fn any_put() -> impl Strategy<Value = KeyValue> {
         let bytes = |min| prop::collection::vec(any::<u8>(), min..300).prop_map(Bytes::from);
@@ -330,7 +358,7 @@ mod tests {
             encode_stub(&record, sub, &mut stub);
             prop_assert!(is_stub(&stub) && !is_stub(&record));
             let (whole, fields) = (Fields::parse(&record).unwrap(), Fields::parse(&stub).unwrap());
-            prop_assert_eq!(fields.apart, Some(Apart { sub, whole_len: record.len() }));
+            prop_assert_eq!(fields.stub, Some(StubHead { sub, whole_len: record.len() }));
             prop_assert_eq!(
                 (fields.key, fields.create_revision, fields.mod_revision, fields.version, fields.lease),
                 (whole.key, whole.create_revision, whole.mod_revision, whole.version, whole.lease)

@@ -9,13 +9,12 @@ use super::ReadError;
 use super::buffer::Buffer;
 use super::range::KeyRange;
 use super::record::{self, Fields};
-use super::source::{Row, Source};
+use super::source::Source;
 use super::values::Values;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::storage::{Column, keys};
 use bytes::Bytes;
-use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 /// The answer to a range request.
@@ -47,23 +46,35 @@ pub struct Progress {
 /// may have to begin again.
 pub(super) type OnProgress<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
 
-/// Answers `request` from `source`, whatever revision the request names: the
-/// caller has chosen the source accordingly. `revision` is the store's, for
-/// the header (GEN-7).
-pub(super) fn select(
-    source: &mut impl Source,
+/// Answers a request for one key from its record or stub, or `None` if it does not exist.
+pub(super) fn select_one(
+    stored: Option<Bytes>,
+    values: Values<'_>,
     request: &RangeRequest,
     revision: i64,
-    on_progress: &mut OnProgress<'_>,
 ) -> Result<RangeResult, ReadError> {
-    let mut result = select_stored(source, request, revision, on_progress)?;
-    result.kvs = source.values().whole_of_all(result.kvs)?;
+    let mut result = RangeResult {
+        count: stored.is_some().into(),
+        revision,
+        ..RangeResult::default()
+    };
+    let plan = Plan::new(request);
+    if let Some(mut stored) = stored
+        && !request.count_only
+        && plan.passes(&request.key, &stored)?
+    {
+        if request.keys_only {
+            stored = stored.slice_ref(plan.content_of(&request.key, &stored)?);
+        }
+        result.kvs = plan.finish(vec![values.resolve(stored)?], values)?;
+    }
     Ok(result)
 }
 
-/// The same, but the records are as they are stored: large values are still to be read.
-pub(super) fn select_stored(
-    source: &mut impl Source,
+/// Answers `request` from `source`, which the caller has chosen for the requested
+/// revision. The result may contain stubs. `revision` is the store's (GEN-7).
+pub(super) fn select<'s>(
+    source: &mut impl Source<'s>,
     request: &RangeRequest,
     revision: i64,
     on_progress: &mut OnProgress<'_>,
@@ -175,9 +186,9 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn collect(
+    fn collect<'s>(
         &self,
-        source: &mut impl Source,
+        source: &mut impl Source<'s>,
         range: &KeyRange<'_>,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<Selection, ReadError> {
@@ -197,14 +208,15 @@ impl<'a> Plan<'a> {
         source.seek(range.start, None)?;
         while let Some(row) = source.next()? {
             selection.seen += 1;
-            if self.has_filters && !self.passes(&row)? {
+            if !self.passes(row.key, row.stored)? {
                 continue;
             }
+            let content = self.content_of(row.key, row.stored)?;
             if stop_at.is_some_and(|limit| selection.kvs.len() == limit) {
                 // The one too many proves `more`. It is returned only where a
                 // sort may move it in front.
                 selection.stopped_at = Some(keys::successor(row.key));
-                selection.kvs.push(self.copy(&row, &mut buffer)?);
+                selection.kvs.push(buffer.copy(content));
                 break;
             }
             let records = selection.kvs.len();
@@ -212,7 +224,7 @@ impl<'a> Plan<'a> {
                 selection.is_cut = true;
                 break;
             }
-            let stored = self.copy(&row, &mut buffer)?;
+            let stored = buffer.copy(content);
             bytes += record::whole_len(&stored);
             selection.kvs.push(stored);
         }
@@ -220,8 +232,12 @@ impl<'a> Plan<'a> {
     }
 
     /// RNG-22: inclusive bounds, zero is none; all must hold.
-    fn passes(&self, row: &Row<'_>) -> Result<bool, ReadError> {
-        let fields = fields(row.key, row.stored)?;
+    #[inline]
+    fn passes(&self, key: &[u8], stored: &[u8]) -> Result<bool, ReadError> {
+        if !self.has_filters {
+            return Ok(true);
+        }
+        let fields = fields(key, stored)?;
         let request = self.request;
         let within = |value: i64, min: i64, max: i64| {
             (min == 0 || value >= min) && (max == 0 || value <= max)
@@ -237,21 +253,20 @@ impl<'a> Plan<'a> {
         ))
     }
 
-    fn copy(&self, row: &Row<'_>, buffer: &mut Buffer) -> Result<Bytes, ReadError> {
-        Ok(match self.content {
-            Content::Whole | Content::WholeThenValueDropped => buffer.copy(row.stored),
-            Content::BeforeValue => {
-                let fields = fields(row.key, row.stored)?;
-                buffer.copy(&fields.record[..fields.before_value])
-            }
-        })
+    #[inline]
+    fn content_of<'r>(&self, key: &[u8], stored: &'r [u8]) -> Result<&'r [u8], ReadError> {
+        if self.content != Content::BeforeValue {
+            return Ok(stored);
+        }
+        let fields = fields(key, stored)?;
+        Ok(&fields.record[..fields.before_value])
     }
 
     /// Sorts, cuts, and drops what was only needed for sorting.
     fn finish(&self, mut kvs: Vec<Bytes>, values: Values<'_>) -> Result<Vec<Bytes>, ReadError> {
         if let Some(sort) = self.sort {
             if sort.target == SortTarget::Value {
-                kvs = values.whole_of_all(kvs)?;
+                kvs = values.resolve_all(kvs)?;
             }
             kvs = sort.apply(kvs)?;
         }
@@ -299,20 +314,10 @@ impl Sort {
 }
 
 /// All keys of one sort are of one kind.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey {
     Number(i64),
     Bytes(Bytes),
-}
-
-impl SortKey {
-    fn cmp(&self, other: &SortKey) -> Ordering {
-        match (self, other) {
-            (SortKey::Number(a), SortKey::Number(b)) => a.cmp(b),
-            (SortKey::Bytes(a), SortKey::Bytes(b)) => a.cmp(b),
-            _ => Ordering::Equal,
-        }
-    }
 }
 
 /// An empty key (a record that has left its row) is replaced by the record's

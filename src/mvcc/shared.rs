@@ -2,6 +2,7 @@
 
 use super::counted_ranges::CountedRanges;
 use super::counts::Counts;
+use super::key_cache::KeyCache;
 use super::past_counts::PastCounts;
 use super::revision::NEVER_COMPACTED;
 use crate::storage::{Engine, Generation};
@@ -16,7 +17,7 @@ pub(super) struct Shared {
     /// For its sizes, and for the writer. What is read is read from the
     /// published generation.
     pub(super) engine: Arc<Engine>,
-    published: ArcSwap<Published>,
+    committed: ArcSwap<Committed>,
     pub(super) past_counts: PastCounts,
     pub(super) counted_ranges: CountedRanges,
     finished_revision: AtomicI64,
@@ -28,19 +29,21 @@ pub(super) struct Shared {
 /// The state as of the last commit. One load of it gives a reader what belongs
 /// together, also while another state takes this one's place.
 #[derive(Clone)]
-pub(super) struct Published {
+pub(super) struct Committed {
     /// Shows the revision below, or a later one: a write comes first.
     pub(super) generation: Arc<Generation>,
     pub(super) revision: i64,
     pub(super) compacted_revision: i64,
     pub(super) counts: Counts,
+    /// Belongs to the generation.
+    pub(super) key_cache: Arc<KeyCache>,
 }
 
 impl Shared {
-    pub(super) fn new(engine: Arc<Engine>, published: Published) -> Shared {
+    pub(super) fn new(engine: Arc<Engine>, committed: Committed) -> Shared {
         Shared {
             engine,
-            published: ArcSwap::from_pointee(published),
+            committed: ArcSwap::from_pointee(committed),
             past_counts: PastCounts::default(),
             counted_ranges: CountedRanges::default(),
             finished_revision: AtomicI64::new(NEVER_COMPACTED),
@@ -48,13 +51,13 @@ impl Shared {
         }
     }
 
-    pub(super) fn load(&self) -> Guard<Arc<Published>> {
-        self.published.load()
+    pub(super) fn load(&self) -> Guard<Arc<Committed>> {
+        self.committed.load()
     }
 
     /// Only after the write that made it true: what is published can be read.
-    pub(super) fn publish(&self, published: Published) {
-        self.published.store(Arc::new(published));
+    pub(super) fn publish(&self, committed: Committed) {
+        self.committed.store(Arc::new(committed));
     }
 
     pub(super) fn previous_wanted(&self) -> Arc<AtomicUsize> {

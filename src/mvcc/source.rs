@@ -6,36 +6,28 @@
 use super::ReadError;
 use super::counts::WholeBlocks;
 use super::range::KeyRange;
-use super::values::{Values, Whole};
+use super::values::Values;
 
 /// A live key as the source shows it.
 #[derive(Clone, Copy)]
-pub(super) struct Row<'a> {
+pub(super) struct LiveKey<'a> {
     pub(super) key: &'a [u8],
     /// The sub-revision of the key's last change.
     pub(super) sub: u32,
     /// Its record, or the stub of it.
     pub(super) stored: &'a [u8],
-    pub(super) values: Values<'a>,
 }
 
-impl<'a> Row<'a> {
-    /// The record with its value.
-    pub(super) fn whole(&self) -> Result<Whole<'a>, ReadError> {
-        self.values.whole(self.stored)
-    }
-}
-
-pub(super) trait Source: Sized {
+pub(super) trait Source<'a>: Sized {
     /// Starts over, with the keys from `start` on: below `end`, or to the end of
     /// the range the source was made for.
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError>;
 
     /// The next live key. The bytes stay valid until the next call.
-    fn next(&mut self) -> Result<Option<Row<'_>>, ReadError>;
+    fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError>;
 
     /// Where the large values of its rows are.
-    fn values(&self) -> Values<'_>;
+    fn values(&self) -> Values<'a>;
 
     /// The number of keys in the largest part of the range that can be told
     /// without reading it; `None` when reading is the cheaper or the only way.
@@ -49,7 +41,10 @@ pub(super) trait Source: Sized {
 
 /// Counts the keys from the start of `range`, which has the same end as the
 /// source: whole blocks from the index, the edges by reading them.
-pub(super) fn count(source: &mut impl Source, range: &KeyRange<'_>) -> Result<i64, ReadError> {
+pub(super) fn count<'a>(
+    source: &mut impl Source<'a>,
+    range: &KeyRange<'_>,
+) -> Result<i64, ReadError> {
     match source.whole_blocks(range)? {
         None => count_rows(source, range.start, None),
         Some(WholeBlocks { first, last, keys }) => {
@@ -63,8 +58,8 @@ pub(super) fn count(source: &mut impl Source, range: &KeyRange<'_>) -> Result<i6
     }
 }
 
-pub(super) fn count_rows(
-    source: &mut impl Source,
+pub(super) fn count_rows<'a>(
+    source: &mut impl Source<'a>,
     start: &[u8],
     end: Option<&[u8]>,
 ) -> Result<i64, ReadError> {

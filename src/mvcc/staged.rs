@@ -1,44 +1,47 @@
-//! One command's changes while it runs.
+//! One running command: its reads and its changes.
+//!
+//! Each change becomes a log row and an event, and is added to [`Pending`]. Deletions
+//! are in [`delete`], reads of ranges in [`source`].
 
-use super::buffer::Buffer;
-use super::events::{Event, RevisionEvents};
-use super::log_row::{self, Kind, LogRow, WholeEvent};
-use super::overlay::{KeyState, Latest};
+mod delete;
+mod source;
+
+use super::events::{Event, EventKind};
+use super::key_state::{KeyState, Latest};
+use super::log_row::{self, Kv};
+use super::pending::{Mark, Pending};
 use super::range::KeyRange;
-use super::record::{self, Fields};
 use super::revision::Revision;
-use super::select;
-use super::staged_source::StagedSource;
-use super::sweep::{self, ChangedKeys, SWEEP_AFTER, Sweeping, Swept};
+use super::shared::{Committed, Shared};
 use super::unread::Unread;
-use super::view::{self, Reads};
-use super::writer::{Lengths, Writer};
-use super::{RangeResult, ReadError};
+use super::values::Values;
+use super::view::{self, Reads, View};
+use super::{RangeResult, ReadError, record, select, sweep};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Column, StorageError, keys};
+use crate::storage::{Column, StorageError};
 use bytes::Bytes;
-use prost::Message;
-use std::collections::BTreeSet;
+use source::StagedSource;
+use std::cell::Cell;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-/// Keys that a deletion reads before it changes them: some 100 KB.
-const KEYS_AT_ONCE: usize = if cfg!(test) { 3 } else { 1024 };
-
-/// A command between [`Writer::begin`] and [`Staged::finish`]. It sees its own
-/// changes and those of the commands before it. Dropped without `finish` it
-/// leaves no trace; with changes it is one new revision (REV-2).
+/// A command between [`Writer::begin`](super::Writer::begin) and [`Staged::finish`]. It
+/// sees its own changes and those of earlier commands. All its changes make one revision
+/// (REV-2). Dropping it without `finish` undoes them.
 pub struct Staged<'a> {
-    writer: &'a mut Writer,
-    /// The store's revision before the command.
-    base_revision: i64,
-    /// What the writer had staged before the command.
-    before: Lengths,
-    /// How much it has changed.
-    changes: usize,
-    /// Empty once it has swept.
-    events: Vec<Event>,
-    has_swept: bool,
+    shared: &'a Arc<Shared>,
+    committed: &'a Committed,
+    pending: &'a mut Pending,
+    mark: Mark,
+    /// The revision of the next change.
+    next: Revision,
+    compacted_revision: i64,
+    /// `None` after a sweep has begun: watchers then read the revision from the log.
+    events: Option<Vec<Event>>,
+    /// The key last read from the engine. A transaction usually changes the key that it
+    /// has just compared, and a key that is being created is never in the cache.
+    last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
     is_finished: bool,
 }
 
@@ -51,425 +54,203 @@ pub struct Previous {
     stored: Bytes,
 }
 
-/// A live key that is about to be deleted.
-struct Found {
-    key: Bytes,
-    state: KeyState,
-    /// The overlay knows it.
-    is_staged: bool,
-}
-
-impl Previous {
-    fn new(key: &Bytes, stored: &Bytes, fields: &Fields<'_>) -> Previous {
-        Previous {
-            key: key.clone(),
-            lease: fields.lease,
-            stored: stored.clone(),
-        }
-    }
-}
-
 impl<'a> Staged<'a> {
-    pub(super) fn new(writer: &'a mut Writer) -> Staged<'a> {
-        debug_assert!(writer.undo.is_empty());
+    pub(super) fn new(
+        shared: &'a Arc<Shared>,
+        committed: &'a Committed,
+        pending: &'a mut Pending,
+        compacted_revision: i64,
+    ) -> Staged<'a> {
         Staged {
-            base_revision: writer.revision,
-            before: writer.lengths(),
-            changes: 0,
-            events: Vec::new(),
-            has_swept: false,
+            mark: pending.mark(),
+            next: Revision::new(committed.revision + pending.new_revisions() + 1, 0),
+            shared,
+            committed,
+            pending,
+            compacted_revision,
+            events: Some(Vec::new()),
+            last_loaded: Cell::default(),
             is_finished: false,
-            writer,
         }
     }
 
-    /// The pair as the command sees it.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, StorageError> {
         self.pair(key, true)
     }
 
-    /// The pair, unless the caller `needs_value` perhaps without a large one.
-    fn pair(&self, key: &[u8], needs_value: bool) -> Result<Option<KeyValue>, StorageError> {
-        let state = self.writer.read_state(key)?;
-        let Some(stored) = state.stored() else {
-            return Ok(None);
-        };
-        let record = if needs_value {
-            self.writer.large_values().whole(stored)?
-        } else {
-            stored.slice_ref(record::parse_in(Column::Current, key, stored)?.record)
-        };
-        record::to_key_value(Column::Current, key, record).map(Some)
-    }
-
-    /// Does the command see the key?
     pub fn contains(&self, key: &[u8]) -> Result<bool, StorageError> {
-        Ok(self.writer.read_state(key)?.stored().is_some())
+        Ok(self.state(key)?.stored().is_some())
     }
 
-    /// The encoded pair that was replaced or deleted.
+    /// The whole record of a replaced or deleted pair.
     pub fn encoded(&self, previous: &Previous) -> Result<Bytes, StorageError> {
-        self.writer.large_values().whole(&previous.stored)
+        self.values().resolve(previous.stored.clone())
     }
 
-    /// The encoded pairs that a deletion has taken away.
+    /// The whole records of deleted pairs.
     pub fn all_encoded(&self, previous: Vec<Previous>) -> Result<Vec<Bytes>, StorageError> {
         let stored = previous.into_iter().map(|previous| previous.stored);
-        self.writer.large_values().whole_of_all(stored.collect())
+        self.values().resolve_all(stored.collect())
     }
 
-    /// The same, but large values can be read later, also when the command and others
-    /// after it are committed.
+    /// Like [`Staged::all_encoded`], but another thread can read the large values later.
     pub fn unread(&self, previous: Vec<Previous>) -> Result<Unread, StorageError> {
-        let values = self.writer.large_values();
         let stored = previous.into_iter();
-        let stored = stored.map(|previous| values.with_staged(previous.stored));
-        let snapshot = self.writer.generation().snapshot();
+        let stored = stored.map(|previous| self.values().resolve_staged(previous.stored));
+        let snapshot = self.committed.generation.snapshot();
         Ok(Unread::new(snapshot, stored.collect::<Result<_, _>>()?))
     }
 
-    /// Writes a pair; returns the pair it replaces, if any.
+    /// Writes a pair and returns the one that it replaces.
     pub fn put(
         &mut self,
         key: Bytes,
         value: Bytes,
         lease: i64,
     ) -> Result<Option<Previous>, StorageError> {
-        let state = self.writer.state(&key)?;
-        let main = self.base_revision + 1;
-        let mut previous = None;
-        let (create_revision, version) = match state.stored() {
-            None => (main, 1),
-            Some(stored) => {
-                let fields = record::parse_in(Column::Current, &key, stored)?;
-                previous = Some(Previous::new(&key, stored, &fields));
-                (fields.create_revision, fields.version + 1)
-            }
-        };
-        let kv = KeyValue {
+        let state = self.state(&key)?;
+        let mut kv = KeyValue {
             key,
-            create_revision,
-            mod_revision: main,
-            version,
+            create_revision: self.next.main,
+            mod_revision: self.next.main,
+            version: 1,
             value,
             lease,
         };
-        self.change(&state, kv)?;
-        Ok(previous)
-    }
-
-    /// Deletes the live keys of a range and shows each pair to `visit`, in key
-    /// order; returns how many. One revision whatever their number (DEL-3, DEL-7).
-    pub fn delete_range(
-        &mut self,
-        key: &[u8],
-        range_end: &[u8],
-        mut visit: impl FnMut(Previous),
-    ) -> Result<i64, StorageError> {
-        let range = KeyRange::new(key, range_end);
-        if range.is_empty() {
-            return Ok(0);
-        }
-        if range.is_single() {
-            let key = Bytes::copy_from_slice(key);
-            let state = self.writer.state(&key)?;
-            return self.delete(key, &state, &mut visit);
-        }
-        let changes = self.changes;
-        let mut from = key.to_vec();
-        while self.changes < SWEEP_AFTER {
-            let found = self.live(&range, &from)?;
-            let Some(last) = found.last() else {
-                return Ok((self.changes - changes) as i64);
-            };
-            from = keys::successor(&last.key);
-            for Found { key, state, .. } in found {
-                self.delete(key, &state, &mut visit)?;
-            }
-        }
-        self.sweep_range(&range, from, &mut visit)?;
-        Ok((self.changes - changes) as i64)
-    }
-
-    /// Deletes those of the keys that are live, in their order and in the same
-    /// revision.
-    pub fn delete_keys(&mut self, mut doomed: BTreeSet<Bytes>) -> Result<(), StorageError> {
-        while self.changes < SWEEP_AFTER
-            && let Some(key) = doomed.pop_first()
-        {
-            let state = self.writer.state(&key)?;
-            self.delete(key, &state, &mut |_| ())?;
-        }
-        self.sweep_keys(doomed)
-    }
-
-    /// Keys that hang on one lease mostly lie side by side. So they are met one after
-    /// the other instead of being looked for, until more keys that stay were met than
-    /// keys that go.
-    fn sweep_keys(&mut self, doomed: BTreeSet<Bytes>) -> Result<(), StorageError> {
-        let mut sweeping = Sweeping::new(self.writer.engine());
-        let (Some(first), Some(last)) = (doomed.first().cloned(), doomed.last().cloned()) else {
-            return Ok(());
-        };
-        let end = keys::successor(&last);
-        let range = KeyRange::new(&first, &end);
-        let mut from = first.to_vec();
-        let (mut going, mut staying) = (0, 0);
-        while staying <= going {
-            let found = self.live(&range, &from)?;
-            let Some(met) = found.last() else {
-                let swept = match staying {
-                    0 => Swept::Stretch { first, last },
-                    _ => Swept::Keys(doomed),
-                };
-                return self.end_sweep(sweeping, swept);
-            };
-            from = keys::successor(&met.key);
-            for found in found {
-                if doomed.contains(&found.key) {
-                    going += 1;
-                    self.sweep(&mut sweeping, found, &mut |_| ())?;
-                } else {
-                    staying += 1;
-                }
-            }
-        }
-        for key in doomed.range(Bytes::from(from)..) {
-            let found = Found {
-                is_staged: self.writer.overlay.contains_key(key),
-                key: key.clone(),
-                state: self.writer.state(key)?,
-            };
-            self.sweep(&mut sweeping, found, &mut |_| ())?;
-        }
-        self.end_sweep(sweeping, Swept::Keys(doomed))
-    }
-
-    /// Deletes the live keys of a range from `from` on, however many.
-    fn sweep_range(
-        &mut self,
-        range: &KeyRange<'_>,
-        mut from: Vec<u8>,
-        visit: &mut impl FnMut(Previous),
-    ) -> Result<(), StorageError> {
-        let mut sweeping = Sweeping::new(self.writer.engine());
-        let mut stretch: Option<(Bytes, Bytes)> = None;
-        loop {
-            let found = self.live(range, &from)?;
-            let (Some(first), Some(last)) = (found.first(), found.last()) else {
-                break;
-            };
-            from = keys::successor(&last.key);
-            // Slices of a larger buffer until now.
-            let last = Bytes::copy_from_slice(&last.key);
-            let first = match stretch.take() {
-                Some((first, _)) => first,
-                None => Bytes::copy_from_slice(&first.key),
-            };
-            stretch = Some((first, last));
-            for found in found {
-                self.sweep(&mut sweeping, found, visit)?;
-            }
-        }
-        match stretch {
-            Some((first, last)) => self.end_sweep(sweeping, Swept::Stretch { first, last }),
-            None => Ok(()),
-        }
-    }
-
-    /// Deletes a key if it is live, without keeping it in memory.
-    fn sweep(
-        &mut self,
-        sweeping: &mut Sweeping,
-        found: Found,
-        visit: &mut impl FnMut(Previous),
-    ) -> Result<(), StorageError> {
-        let Found {
-            key,
-            state,
-            is_staged,
-        } = found;
-        if is_staged {
-            self.delete(key, &state, visit)?;
-            return Ok(());
-        }
         let Some(stored) = state.stored() else {
-            return Ok(());
+            self.change(&state, &kv)?;
+            return Ok(None);
         };
-        self.has_swept = true;
-        let at = self.next_change();
-        let writer = &*self.writer;
-        sweeping.delete(writer.counts(), &key, &state, at)?;
-        self.changes += 1;
-        let fields = record::parse_in(Column::Current, &key, stored)?;
-        visit(Previous::new(&key, stored, &fields));
-        Ok(())
+        let old = record::parse_in(Column::Current, &kv.key, stored)?;
+        (kv.create_revision, kv.version) = (old.create_revision, old.version + 1);
+        self.change(&state, &kv)?;
+        Ok(Some(Previous {
+            key: kv.key,
+            lease: old.lease,
+            stored: stored.clone(),
+        }))
     }
 
-    fn end_sweep(&mut self, sweeping: Sweeping, swept: Swept) -> Result<(), StorageError> {
-        if let Some(sweep) = sweeping.finish(swept)? {
-            self.events = Vec::new();
-            self.writer.sweeps.push(sweep);
-        }
-        Ok(())
-    }
-
-    fn next_change(&self) -> Revision {
-        let sub = u32::try_from(self.changes).expect("a command has fewer than 2^32 changes");
-        Revision::new(self.base_revision + 1, sub)
-    }
-
-    /// Does the command make a new revision?
+    /// Whether the command makes a new revision.
     pub fn has_changed(&self) -> bool {
-        self.changes > 0
+        self.next.sub > 0
     }
 
     /// Keeps the command's changes for the next commit.
     pub fn finish(mut self) {
         self.is_finished = true;
-        let in_log = self.has_swept.then(|| {
-            let others = self.writer.undo.drain(..).map(|(key, _)| key);
-            ChangedKeys::new(&self.writer.sweeps[self.before.sweeps..], others.collect())
-        });
-        self.writer.undo.clear();
         if self.has_changed() {
-            let revision = self.base_revision + 1;
-            self.writer.revision = revision;
-            let events = std::mem::take(&mut self.events);
-            self.writer.events.push(RevisionEvents {
-                revision,
-                events,
-                in_log,
-            });
+            let events = self.events.take().unwrap_or_default();
+            self.pending
+                .end_revision(&self.mark, self.next.main, events);
         }
     }
 
-    /// The next live keys of a range, as the command sees them.
-    fn live(&self, range: &KeyRange<'_>, from: &[u8]) -> Result<Vec<Found>, StorageError> {
-        let mut buffer = Buffer::default();
-        let mut found = Vec::new();
-        let mut source = StagedSource::new(self.writer, range)?;
-        source.start(from, None);
-        while found.len() < KEYS_AT_ONCE
-            && let Some(row) = source.next_row()?
-        {
-            let key = buffer.copy(row.key);
-            let (sub, stored) = (row.sub, buffer.copy(row.stored));
-            let staged = self.writer.overlay.get(&key);
-            found.push(Found {
-                is_staged: staged.is_some(),
-                state: match staged {
-                    Some(state) => state.clone(),
-                    None => KeyState::live(&key, sub, stored)?,
-                },
-                key,
-            });
+    /// A key as this command sees it.
+    fn state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
+        let committed = self.committed;
+        if let Some(state) = self.pending.keys().get(key) {
+            return Ok(state.clone());
         }
-        Ok(found)
+        if self.pending.sweep_of(key).is_some() {
+            return KeyState::swept(&committed.generation, key);
+        }
+        if let Some((at, stored)) = committed.key_cache.get(key, committed.revision) {
+            return Ok(KeyState::stored_at(at, stored));
+        }
+        let (key, state) = match self.last_loaded.take() {
+            Some(last) if last.0 == key => last,
+            _ => (key.to_vec(), KeyState::load(&committed.generation, key)?),
+        };
+        self.last_loaded.set(Some((key, state.clone())));
+        Ok(state)
     }
 
-    /// Deletes a key if it is live; returns how many were.
-    fn delete(
-        &mut self,
-        key: Bytes,
-        state: &KeyState,
-        visit: &mut impl FnMut(Previous),
-    ) -> Result<i64, StorageError> {
-        let Some(stored) = state.stored() else {
-            return Ok(0);
+    /// A large value is left out unless the caller `needs_value`.
+    fn pair(&self, key: &[u8], needs_value: bool) -> Result<Option<KeyValue>, StorageError> {
+        let Some(mut stored) = self.state(key)?.stored().cloned() else {
+            return Ok(None);
         };
-        let fields = record::parse_in(Column::Current, &key, stored)?;
-        let previous = Previous::new(&key, stored, &fields);
-        let tombstone = KeyValue {
-            key,
-            mod_revision: self.base_revision + 1,
-            ..KeyValue::default()
-        };
-        self.change(state, tombstone)?;
-        visit(previous);
-        Ok(1)
+        if needs_value {
+            stored = self.values().resolve(stored)?;
+        }
+        record::decode(key, &stored).map(Some)
     }
 
-    /// Logs one change and makes it the key's latest.
-    fn change(&mut self, state: &KeyState, kv: KeyValue) -> Result<(), StorageError> {
-        let at = self.next_change();
-        self.changes += 1;
-        // WAT-19: a key created in this revision has no prev_kv, whatever the
-        // revision deleted before.
-        let prev = if kv.create_revision == at.main {
-            None
-        } else {
-            state.stored_before(at.main)
-        };
+    fn values(&self) -> Values<'_> {
+        self.pending.values(&self.committed.generation)
+    }
+
+    fn source(&self, range: &KeyRange<'_>) -> StagedSource<'_> {
+        StagedSource::new(self.committed, self.pending, range)
+    }
+
+    fn take_revision(&mut self) -> Revision {
+        let at = self.next;
+        self.next.sub = at.sub.checked_add(1).expect("fewer than 2^32 changes");
+        at
+    }
+
+    /// Stages a put or a tombstone for a key in `state`.
+    fn change(&mut self, state: &KeyState, kv: &KeyValue) -> Result<(), StorageError> {
+        let at = self.take_revision();
         let is_tombstone = kv.version == 0;
-        let whole = self.event_apart(&kv, prev)?;
+        let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
+        // WAT-19: a key created in this revision has no prev_kv, even if the revision
+        // deleted it first.
+        let prev = state.stored_before(at.main).map(Bytes::as_ref);
+        let prev = prev.filter(|_| kv.create_revision != at.main);
+        let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
+        let sent_prev = prev.filter(|_| !lacks_prev);
 
-        let writer = &mut *self.writer;
-        writer.scratch.clear();
-        match &whole {
-            Some(whole) if writer.is_large(&kv) => {
-                let record = whole.encoded.slice(whole.record.clone());
-                record::encode_stub(&record, at.sub, &mut writer.scratch);
-                writer.staged_bytes += record.len();
-                writer.values.push((at, record));
+        // The event is a slice of the log row, unless watchers would find a stub there.
+        let (mut separate_event, mut stub) = (None, Vec::new());
+        if is_large || sent_prev.is_some_and(record::is_stub) {
+            let mut event = Vec::new();
+            let prev = sent_prev.map(|prev| self.values().whole(prev));
+            let place =
+                log_row::encode_event(&mut event, Kv::Message(kv), prev.transpose()?.as_deref());
+            let event = Bytes::from(event);
+            if is_large {
+                let record = event.slice(place.clone());
+                record::encode_stub(&record, at.sub, &mut stub);
+                self.pending.add_large_value(at, record);
             }
-            _ => kv
-                .encode(&mut writer.scratch)
-                .expect("a vector grows as needed"),
+            separate_event = Some((event, place.end));
         }
-        let row = log_row::encode(
-            Kind::of(kv.version),
-            &writer.scratch,
-            state.predecessor(at.main),
-            prev.map(Bytes::as_ref),
-        );
 
-        // From here on everything is a slice of the row, but for large values.
-        let parsed = LogRow::parse(at, &row).expect("a row just encoded");
-        let stored = row.slice_ref(parsed.stored);
-        let key = row.slice_ref(parsed.fields.key);
-        let event = match whole {
-            Some(whole) => Event::apart(key.clone(), whole, &parsed),
-            None => Event::in_row(key.clone(), &row, &parsed),
+        let in_row = match is_large {
+            true => Kv::Encoded(&stub, kv.version),
+            false => Kv::Message(kv),
         };
-        if !self.has_swept {
-            self.events.push(event);
+        let mut row = Vec::new();
+        let (start, place) = log_row::encode(&mut row, in_row, state.predecessor(at.main), prev);
+        let row = Bytes::from(row);
+        let stored = row.slice(place.clone());
+        // Not the request's key, which would keep the whole raft entry in memory.
+        let key = row.slice_ref(record::key_of(&stored).expect("keys are not empty"));
+        if let Some(events) = &mut self.events {
+            let end = if lacks_prev { place.end } else { row.len() };
+            let in_row = || (row.slice(start..end), place.end - start);
+            let (encoded, without_prev_len) = separate_event.unwrap_or_else(in_row);
+            events.push(Event {
+                key: key.clone(),
+                kind: EventKind::of(is_tombstone),
+                encoded,
+                without_prev_len,
+                lacks_prev,
+            });
         }
         if let Some(put_at) = state.large_value_at() {
-            writer.superseded.push((at, put_at));
+            self.pending.supersede_large_value(at, put_at);
         }
-        let latest = if is_tombstone {
-            Latest::Deleted { at }
-        } else {
-            Latest::Live { at, stored }
+        let latest = match is_tombstone {
+            true => Latest::Deleted { at },
+            false => Latest::Live { at, stored },
         };
         let state = state.changed(at.main, latest);
-
-        // Roughly what the batch will hold: the row, the record again, and keys.
-        writer.staged_bytes += 2 * row.len() + 2 * key.len();
-        writer.log.push((at, row));
-        let earlier = writer.overlay.insert(key.clone(), state);
-        writer.undo.push((key, earlier));
+        self.pending.add_change(at, row, key, state);
         Ok(())
-    }
-
-    /// The event of a change whose row will not do for watchers, because it has a
-    /// stub of a record that they are to get.
-    fn event_apart(
-        &self,
-        kv: &KeyValue,
-        prev: Option<&Bytes>,
-    ) -> Result<Option<WholeEvent>, StorageError> {
-        let has_stub_of_prev = prev.is_some_and(|prev| record::is_stub(prev));
-        let lacks_prev = has_stub_of_prev && !self.writer.is_previous_wanted();
-        if !self.writer.is_large(kv) && (!has_stub_of_prev || lacks_prev) {
-            return Ok(None);
-        }
-        let prev = match prev.filter(|_| !lacks_prev) {
-            Some(prev) => Some(self.writer.large_values().whole(prev)?),
-            None => None,
-        };
-        Ok(Some(WholeEvent::of(kv, prev.as_deref())))
     }
 }
 
@@ -478,46 +259,35 @@ impl Drop for Staged<'_> {
         if self.is_finished {
             return;
         }
-        let writer = &mut *self.writer;
-        while let Some((key, earlier)) = writer.undo.pop() {
-            match earlier {
-                Some(state) => writer.overlay.insert(key, state),
-                None => writer.overlay.remove(&key),
-            };
-        }
-        writer.cut(&self.before);
-        if self.has_swept {
-            // A failure closes the engine for writing: the next commit reports it.
-            let write = |batch| writer.engine().write(batch);
-            let _ = sweep::erase_after(writer.generation(), self.base_revision, write);
+        self.pending.roll_back(&self.mark);
+        if self.events.is_none() {
+            // After a failed write the engine refuses all others, so the commit reports it.
+            let write = |batch| self.shared.engine.write(batch);
+            let _ = sweep::erase_after(&self.committed.generation, self.next.main - 1, write);
         }
     }
 }
 
 impl Reads for Staged<'_> {
-    /// An explicit revision shows exactly that revision, never what this
-    /// command changed (TXN-15); it needs a writer that was clean before the
-    /// command, so that every revision a client can name is in the engine.
+    /// A request with a revision does not see this command's changes (TXN-15). It is
+    /// answered from the engine, so earlier commands must be committed.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
-        if request.revision <= 0 {
-            let range = KeyRange::new(&request.key, &request.range_end);
-            let mut source = StagedSource::new(self.writer, &range)?;
-            return select::select(&mut source, request, self.revision(), &mut |_| {
-                ControlFlow::Continue(())
-            });
+        let revision = self.revision();
+        if request.revision > 0 {
+            let is_committed = self.pending.new_revisions() == 0;
+            assert!(is_committed, "reads at a revision need a commit first");
+            let result = View::new(self.shared)?.range(request)?;
+            return Ok(RangeResult { revision, ..result });
         }
-        if request.revision > self.base_revision {
-            return Err(ReadError::FutureRevision);
+        let range = KeyRange::new(&request.key, &request.range_end);
+        if range.is_single() {
+            let stored = self.state(range.start)?.stored().cloned();
+            return select::select_one(stored, self.values(), request, revision);
         }
-        assert!(
-            request.revision <= self.writer.committed_revision(),
-            "reads at a revision need a commit before the command"
-        );
-        let result = self.writer.store().range(request)?;
-        Ok(RangeResult {
-            revision: self.revision(),
-            ..result
-        })
+        let go_on = &mut |_| ControlFlow::Continue(());
+        let mut result = select::select(&mut self.source(&range), request, revision, go_on)?;
+        result.kvs = self.values().resolve_all(result.kvs)?;
+        Ok(result)
     }
 
     fn scan(
@@ -528,22 +298,20 @@ impl Reads for Staged<'_> {
         visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let range = KeyRange::new(key, range_end);
-        if range.is_single() {
-            if let Some(kv) = self.pair(key, needs_values)? {
-                // Nothing follows that could be broken off.
-                let _ = visit(&kv);
-            }
-            return Ok(());
+        if !range.is_single() {
+            return view::scan(&mut self.source(&range), &range, needs_values, visit);
         }
-        let mut source = StagedSource::new(self.writer, &range)?;
-        view::scan(&mut source, &range, needs_values, visit)
+        if let Some(kv) = self.pair(key, needs_values)? {
+            let _ = visit(&kv);
+        }
+        Ok(())
     }
 
     fn revision(&self) -> i64 {
-        self.base_revision + i64::from(self.has_changed())
+        self.next.main - i64::from(!self.has_changed())
     }
 
     fn compacted_revision(&self) -> i64 {
-        self.writer.compacted_revision()
+        self.compacted_revision
     }
 }

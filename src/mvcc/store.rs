@@ -1,23 +1,16 @@
 //! The key space for readers.
 
 use super::changes::Changes;
-use super::compaction::Compaction;
-use super::counts::CountIndex;
-use super::current::CurrentSource;
-use super::events;
-use super::hash;
-use super::history::HistorySource;
-use super::meta;
-use super::range::KeyRange;
-use super::record::{self, current_row};
+use super::record::current_row;
 use super::revision::FIRST_MAIN;
 use super::select::{self, OnProgress};
-use super::shared::{Published, Shared};
-use super::single::SingleSource;
-use super::sweep;
+use super::shared::Shared;
+use super::values::Values;
 use super::{EventsPage, EventsRequest, HashKv, RangeResult, ReadError, View, Writer};
+use super::{events, hash, sweep};
 use crate::proto::etcdserverpb::RangeRequest;
-use crate::storage::{Batch, Column, Engine, Figures, Generation, Lookup, StorageError, keys};
+use crate::storage::{Batch, Bounds, Column, Engine, Figures, StorageError, keys};
+use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -35,24 +28,17 @@ impl Store {
     /// revision 1 (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
-        let loaded = Loaded::load(engine.generation())?;
+        let writer = Writer::open(Arc::clone(&engine))?;
         let write = |batch| engine.write(batch);
-        sweep::erase_after(&loaded.generation, loaded.revision, write)?;
-        let shared = Arc::new(Shared::new(engine, loaded.published()));
-        shared.set_finished_revision(loaded.compaction.finished_revision());
-        let store = Store::new(Arc::clone(&shared));
-        Ok((store, Writer::new(shared, loaded)))
+        sweep::erase_after(&engine.generation(), writer.revision(), write)?;
+        let shared = writer.shared();
+        Ok((Store { shared }, writer))
     }
 
-    /// Opens the key space of an engine that nobody writes to.
+    /// Opens the key space without writing to the engine.
     pub fn open_read_only(engine: Arc<Engine>) -> Result<Store, StorageError> {
-        let loaded = Loaded::load(engine.generation())?;
-        let shared = Shared::new(engine, loaded.published());
-        Ok(Store::new(Arc::new(shared)))
-    }
-
-    pub(super) fn new(shared: Arc<Shared>) -> Store {
-        Store { shared }
+        let shared = Writer::open(engine)?.shared();
+        Ok(Store { shared })
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -108,99 +94,42 @@ impl Store {
         request: &RangeRequest,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<RangeResult, ReadError> {
-        match self.range_now_or_at(request, on_progress) {
-            // The present is never compacted: a large value was overwritten and
-            // removed while it was being read. A snapshot keeps them all.
-            Err(ReadError::Compacted) if request.revision <= 0 => {
-                self.view()?.range_while(request, on_progress)
-            }
-            result => result,
-        }
-    }
-
-    fn range_now_or_at(
-        &self,
-        request: &RangeRequest,
-        on_progress: &mut OnProgress<'_>,
-    ) -> Result<RangeResult, ReadError> {
-        let published = self.shared.load();
-        let range = KeyRange::new(&request.key, &request.range_end);
-        let is_now = request.revision <= 0;
-        if is_now
-            && range.is_single()
-            && let Some(result) = self.get_now(request, &published)?
+        if request.revision <= 0
+            && request.range_end.is_empty()
+            && let Some(result) = self.get(request)?
         {
             return Ok(result);
         }
-        if is_now || request.revision >= published.revision {
-            let mut source = CurrentSource::now(&published.generation, &range, &published.counts)?;
-            let revision = source.revision();
-            if request.revision > revision {
-                return Err(ReadError::FutureRevision);
-            }
-            if is_now || request.revision == revision {
-                return select::select(&mut source, request, revision, on_progress);
-            }
-            // A commit came between: what was asked for is history now.
-        }
-        self.range_at(request, &range, &published, on_progress)
+        self.view()?.range_while(request, on_progress)
     }
 
-    /// The present of one key without an iterator. `None` when a commit came
-    /// in between and the answer could not be given one revision.
-    fn get_now(
-        &self,
-        request: &RangeRequest,
-        published: &Published,
-    ) -> Result<Option<RangeResult>, ReadError> {
-        let generation = &published.generation;
-        let key = request.key.as_ref();
-        let value = generation.get_pinned(Column::Current, key)?;
-        let is_of_published = match &value {
-            // Changed no later than the published revision and read after it
-            // was published: this is what the key was at that revision.
-            Some(value) => {
-                let (_, record) = current_row::parse(key, value)?;
-                record::parse_in(Column::Current, key, record)?.mod_revision <= published.revision
+    /// The fast path for the latest version of one key: no snapshot and no iterator.
+    /// Returns `None` if a concurrent commit may have changed the key.
+    fn get(&self, request: &RangeRequest) -> Result<Option<RangeResult>, ReadError> {
+        let committed = self.shared.load();
+        let (key, revision) = (&request.key[..], committed.revision);
+        let columns = committed.generation.columns();
+        let stored = if let Some((_, stored)) = committed.key_cache.get(key, revision) {
+            Some(stored)
+        } else if let Some(row) = columns.get(Column::Current, key)? {
+            let (at, stored) = current_row::parse_put(key, &row)?;
+            if at.main > revision {
+                return Ok(None);
             }
-            // A key that is not there tells no revision. If the store still is
-            // at the published one, it was so when the key was looked for.
-            None => stored_revision(generation)? == Some(published.revision),
-        };
-        if !is_of_published {
+            committed.key_cache.offer(key, revision, at, stored);
+            Some(Bytes::copy_from_slice(stored))
+        } else if current_row::read_revision(columns)? == revision {
+            None
+        } else {
+            // The key may have been deleted after `revision`.
             return Ok(None);
+        };
+        match select::select_one(stored, Values::of(columns), request, revision) {
+            // A large value can be replaced and compacted meanwhile. If it is really
+            // damaged, the view reports that.
+            Err(ReadError::Storage(StorageError::Corrupt { .. })) => Ok(None),
+            result => result.map(Some),
         }
-        let mut source = SingleSource::new(generation, key, value);
-        // One record is read whatever it takes.
-        select::select(&mut source, request, published.revision, &mut |_| {
-            ControlFlow::Continue(())
-        })
-        .map(Some)
-    }
-
-    fn range_at(
-        &self,
-        request: &RangeRequest,
-        range: &KeyRange<'_>,
-        published: &Published,
-        on_progress: &mut OnProgress<'_>,
-    ) -> Result<RangeResult, ReadError> {
-        let snapshot = published.generation.snapshot();
-        // In this order: what a compaction clears, it clears after it has
-        // published its revision, so a snapshot older than this look has all
-        // that the revision needs.
-        let latest = self.shared.load();
-        if request.revision < latest.compacted_revision {
-            return Err(ReadError::Compacted);
-        }
-        let mut source = HistorySource::new(
-            &snapshot,
-            &self.shared,
-            request.revision,
-            range,
-            &published.counts,
-        );
-        select::select(&mut source, request, latest.revision, on_progress)
     }
 
     /// The state as of now, pinned for several reads.
@@ -238,59 +167,11 @@ impl Store {
     }
 }
 
-/// Index and term of the last entry in a state.
-pub(crate) fn applied_in(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
-    meta::read_applied(state)
-}
-
-/// What the writer keeps in memory of a state, read from it.
-pub(super) struct Loaded {
-    pub(super) generation: Arc<Generation>,
-    pub(super) revision: i64,
-    pub(super) applied: (u64, u64),
-    pub(super) counts: CountIndex,
-    pub(super) compaction: Compaction,
-}
-
-impl Loaded {
-    pub(super) fn load(generation: Arc<Generation>) -> Result<Loaded, StorageError> {
-        let revision = stored_revision(&generation)?.ok_or_else(|| {
-            let problem = "the store's revision is missing";
-            StorageError::corrupt(Column::Current, keys::REVISION, problem)
-        })?;
-        let compaction = Compaction::open(&generation)?;
-        let counts = CountIndex::open(&generation, revision, compaction.scheduled_revision())?;
-        let applied = meta::read_applied(&*generation)?;
-        Ok(Loaded {
-            generation,
-            revision,
-            applied,
-            counts,
-            compaction,
-        })
-    }
-
-    pub(super) fn published(&self) -> Published {
-        Published {
-            generation: Arc::clone(&self.generation),
-            revision: self.revision,
-            compacted_revision: self.compaction.scheduled_revision(),
-            counts: self.counts.counts().clone(),
-        }
-    }
-}
-
-fn stored_revision(generation: &Generation) -> Result<Option<i64>, StorageError> {
-    generation
-        .get_pinned(Column::Current, keys::REVISION)?
-        .map(|value| current_row::parse_revision(&value))
-        .transpose()
-}
-
 /// A new store is at revision 1 (REV-1).
 fn create_if_empty(engine: &Engine) -> Result<(), StorageError> {
     let generation = engine.generation();
-    if stored_revision(&generation)?.is_some() {
+    let revision = generation.get_pinned(Column::Current, keys::REVISION)?;
+    if revision.is_some() {
         return Ok(());
     }
     for column in [
@@ -299,7 +180,7 @@ fn create_if_empty(engine: &Engine) -> Result<(), StorageError> {
         Column::Deleted,
         Column::Values,
     ] {
-        let mut rows = generation.rows(column, crate::storage::Bounds::default());
+        let mut rows = generation.rows(column, Bounds::default());
         rows.seek(b"");
         if let Some((key, _)) = rows.row()? {
             return Err(StorageError::corrupt(

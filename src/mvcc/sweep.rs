@@ -14,15 +14,13 @@
 //! those that the overlay knows more of.
 
 use super::counts::{BlockGrowth, Counts};
-use super::log_row::{self, Kind};
-use super::overlay::KeyState;
+use super::key_state::KeyState;
+use super::log_row::{self, Kv};
 use super::range::KeyRange;
+use super::record;
 use super::revision::Revision;
-use super::writer::Writer;
-use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Batch, Bounds, Column, Engine, Generation, StorageError, WriteBehind, keys};
 use bytes::Bytes;
-use prost::Message;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -35,24 +33,24 @@ const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 
 /// Rows of `Current` that go with the next commit.
 pub(super) struct Sweep {
-    swept: Arc<Swept>,
-    growth: BlockGrowth,
-    log_bytes: usize,
+    swept: Arc<SweptKeys>,
+    pub(super) growth: BlockGrowth,
+    pub(super) log_bytes: usize,
 }
 
 /// Which keys.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Swept {
+pub(super) enum SweptKeys {
     /// All that are stored from the first to the last.
-    Stretch { first: Bytes, last: Bytes },
+    Range { first: Bytes, last: Bytes },
     /// These, with others between them.
-    Keys(BTreeSet<Bytes>),
+    Set(BTreeSet<Bytes>),
 }
 
 /// The keys that a revision with sweeps has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedKeys {
-    parts: Vec<Arc<Swept>>,
+    parts: Vec<Arc<SweptKeys>>,
 }
 
 impl ChangedKeys {
@@ -60,7 +58,7 @@ impl ChangedKeys {
     pub(super) fn new(sweeps: &[Sweep], others: BTreeSet<Bytes>) -> ChangedKeys {
         let swept = sweeps.iter().map(|sweep| Arc::clone(&sweep.swept));
         ChangedKeys {
-            parts: swept.chain([Arc::new(Swept::Keys(others))]).collect(),
+            parts: swept.chain([Arc::new(SweptKeys::Set(others))]).collect(),
         }
     }
 
@@ -68,10 +66,10 @@ impl ChangedKeys {
     /// a stretch that was deleted as a whole.
     pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
         self.parts.iter().any(|part| match &**part {
-            Swept::Stretch { first, last } => {
+            SweptKeys::Range { first, last } => {
                 range.start <= &last[..] && range.contains(range.start.max(&first[..]))
             }
-            Swept::Keys(keys) => {
+            SweptKeys::Set(keys) => {
                 let from_start = (Bound::Included(range.start), Bound::Unbounded);
                 let next = keys.range::<[u8], _>(from_start).next();
                 next.is_some_and(|key| range.contains(key))
@@ -83,35 +81,31 @@ impl ChangedKeys {
 impl Sweep {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &*self.swept {
-            Swept::Stretch { first, last } => first <= key && key <= &last[..],
-            Swept::Keys(keys) => keys.contains(key),
+            SweptKeys::Range { first, last } => first <= key && key <= &last[..],
+            SweptKeys::Set(keys) => keys.contains(key),
         }
     }
 
     /// Where a search that has met `key` goes on: what lies between is swept.
     pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
         match &*self.swept {
-            Swept::Stretch { last, .. } => keys::successor(last),
-            Swept::Keys(_) => keys::successor(key),
+            SweptKeys::Range { last, .. } => keys::successor(last),
+            SweptKeys::Set(_) => keys::successor(key),
         }
     }
 
     /// Before the rows of the overlay, some of which may put keys back.
     pub(super) fn write(&self, batch: &mut Batch) {
         match &*self.swept {
-            Swept::Stretch { first, last } => {
+            SweptKeys::Range { first, last } => {
                 batch.delete_range(Column::Current, first, &keys::successor(last));
             }
-            Swept::Keys(keys) => {
+            SweptKeys::Set(keys) => {
                 for key in keys {
                     batch.delete(Column::Current, key);
                 }
             }
         }
-    }
-
-    pub(super) fn into_growth(self) -> (BlockGrowth, usize) {
-        (self.growth, self.log_bytes)
     }
 }
 
@@ -119,7 +113,7 @@ impl Sweep {
 ///
 /// Rows of one kind follow one another in the order of their keys, and are written
 /// together: then RocksDB's memtable finds the place of each next to the last.
-pub(super) struct Sweeping {
+pub(super) struct SweepBuilder {
     /// Rows of `Log`, and those of `Deleted` by revision, which lead to the others.
     by_revision: Batch,
     by_key: Batch,
@@ -130,9 +124,9 @@ pub(super) struct Sweeping {
     written: WriteBehind,
 }
 
-impl Sweeping {
-    pub(super) fn new(engine: &Arc<Engine>) -> Sweeping {
-        Sweeping {
+impl SweepBuilder {
+    pub(super) fn new(engine: &Arc<Engine>) -> SweepBuilder {
+        SweepBuilder {
             written: WriteBehind::new(engine),
             by_revision: Batch::new(),
             by_key: Batch::new(),
@@ -151,18 +145,12 @@ impl Sweeping {
         state: &KeyState,
         at: Revision,
     ) -> Result<(), StorageError> {
-        let tombstone = KeyValue {
-            key: key.clone(),
-            mod_revision: at.main,
-            ..KeyValue::default()
-        };
-        self.scratch.clear();
-        tombstone
-            .encode(&mut self.scratch)
-            .expect("a vector grows as needed");
+        let tombstone = record::tombstone(key.clone(), at.main);
         let prev = state.stored().map(Bytes::as_ref);
-        let row = log_row::encode(Kind::of(0), &self.scratch, state.predecessor(at.main), prev);
-        self.by_revision.put(Column::Log, &at.to_bytes(), &row);
+        let (row, predecessor) = (&mut self.scratch, state.predecessor(at.main));
+        row.clear();
+        log_row::encode(row, Kv::Message(&tombstone), predecessor, prev);
+        self.by_revision.put(Column::Log, &at.to_bytes(), row);
         let by_revision = keys::deleted_by_revision(at.main, at.sub);
         self.by_revision.put(Column::Deleted, &by_revision, key);
         let by_key = keys::deleted_by_key(key);
@@ -193,7 +181,7 @@ impl Sweeping {
 
     /// `swept` are the keys it went through. None when it has deleted none: the
     /// overlay knew them all, or they were gone.
-    pub(super) fn finish(mut self, swept: Swept) -> Result<Option<Sweep>, StorageError> {
+    pub(super) fn finish(mut self, swept: SweptKeys) -> Result<Option<Sweep>, StorageError> {
         self.write()?;
         self.written.finish()?;
         Ok((self.log_bytes > 0).then_some(Sweep {
@@ -201,13 +189,6 @@ impl Sweeping {
             growth: self.growth,
             log_bytes: self.log_bytes,
         }))
-    }
-}
-
-impl Writer {
-    /// The sweep that takes a stored key away, if any.
-    pub(super) fn sweep_of(&self, key: &[u8]) -> Option<&Sweep> {
-        self.sweeps.iter().find(|sweep| sweep.contains(key))
     }
 }
 

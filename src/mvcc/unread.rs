@@ -52,14 +52,14 @@ impl Unread {
     /// Shows the next records, `count` of them if there are so many, one after the other.
     pub fn visit(&mut self, count: usize, visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
         let next = self.take(count);
-        let values = Values::Snapshot(&self.snapshot);
-        values.visit_all(&next, &mut |_, record| visit(record))
+        let values = Values::of(self.snapshot.columns());
+        Ok(values.visit_all(&next, &mut |_, record| visit(record))?)
     }
 
     /// Returns all that are left.
     pub fn read_all(mut self) -> Result<Vec<Bytes>, ReadError> {
         let rest = self.take(usize::MAX);
-        Values::Snapshot(&self.snapshot).whole_of_all(rest)
+        Ok(Values::of(self.snapshot.columns()).resolve_all(rest)?)
     }
 
     fn take(&mut self, count: usize) -> Vec<Bytes> {

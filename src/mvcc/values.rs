@@ -8,11 +8,10 @@
 //! The row goes when a compaction has passed the change that superseded it
 //! ([`super::compaction`]). Until then whoever can see a stub finds the record.
 
-use super::ReadError;
 use super::buffer::Buffer;
 use super::record::{self, Fields};
 use super::revision::Revision;
-use crate::storage::{Column, Generation, Snapshot, StorageError, Value};
+use crate::storage::{Column, Columns, StorageError, Value};
 use bytes::Bytes;
 use std::ops::Deref;
 
@@ -20,29 +19,21 @@ use std::ops::Deref;
 /// to one another.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
-/// The state that a stub was read from.
+/// Turns stubs into whole records.
+///
+/// A missing record is reported as corruption. A reader without a snapshot must expect
+/// that error, because the value can be replaced and compacted while it reads.
 #[derive(Clone, Copy)]
-pub(super) enum Values<'a> {
-    /// That of a moment ago, without a snapshot. A record that is gone was
-    /// superseded and compacted since: the read fails with
-    /// [`ReadError::Compacted`] and is to be made again.
-    Now(&'a Generation),
-    Snapshot(&'a Snapshot),
-    Staged(WriterValues<'a>),
-}
-
-/// What the writer sees: also the records that it has staged.
-#[derive(Clone, Copy)]
-pub(super) struct WriterValues<'a> {
-    /// In the order of their revisions.
+pub(super) struct Values<'a> {
+    pub(super) columns: Columns<'a>,
+    /// Records that are not committed yet, in revision order.
     pub(super) staged: &'a [(Revision, Bytes)],
-    pub(super) generation: &'a Generation,
 }
 
 /// A record with its value, where it was found.
 pub(super) enum Whole<'a> {
-    Here(&'a [u8]),
-    Apart(Value<'a>),
+    Borrowed(&'a [u8]),
+    Pinned(Value<'a>),
 }
 
 impl Deref for Whole<'_> {
@@ -50,42 +41,53 @@ impl Deref for Whole<'_> {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Whole::Here(record) => record,
-            Whole::Apart(value) => value,
+            Whole::Borrowed(record) => record,
+            Whole::Pinned(value) => value,
         }
     }
 }
 
 impl<'a> Values<'a> {
-    /// The record that is stored as `stored`.
-    pub(super) fn whole(self, stored: &'a [u8]) -> Result<Whole<'a>, ReadError> {
-        if !record::is_stub(stored) {
-            return Ok(Whole::Here(stored));
-        }
-        let fields = record::parse_in(Column::Values, stored, stored)?;
-        let at = fields.put_at();
-        if let Some(record) = self.staged(at) {
-            check(at, &fields, record)?;
-            return Ok(Whole::Here(record));
-        }
-        let key = at.to_bytes();
-        let found = match self {
-            Values::Now(generation) => generation.get_pinned(Column::Values, &key)?,
-            Values::Snapshot(snapshot) => snapshot.get(Column::Values, &key)?,
-            Values::Staged(writer) => writer.generation.get_pinned(Column::Values, &key)?,
-        };
-        let record = found.ok_or_else(|| self.missing(at))?;
-        check(at, &fields, &record)?;
-        Ok(Whole::Apart(record))
+    pub(super) fn of(columns: Columns<'a>) -> Values<'a> {
+        let staged = &[];
+        Values { columns, staged }
     }
 
-    /// The records of all that is `stored`, in the same order.
-    pub(super) fn whole_of_all(self, stored: Vec<Bytes>) -> Result<Vec<Bytes>, ReadError> {
-        if !stored.iter().any(|stored| record::is_stub(stored)) {
+    /// The whole record for a record or stub.
+    #[inline]
+    pub(super) fn whole(self, stored: &'a [u8]) -> Result<Whole<'a>, StorageError> {
+        if !record::is_stub(stored) {
+            return Ok(Whole::Borrowed(stored));
+        }
+        let stub = record::parse_in(Column::Values, stored, stored)?;
+        if let Some(record) = self.staged_at(stub.put_at()) {
+            return Ok(Whole::Borrowed(record));
+        }
+        let row_key = stub.put_at().to_bytes();
+        check(&stub, self.columns.get(Column::Values, &row_key)?).map(Whole::Pinned)
+    }
+
+    /// Like [`Values::whole`], for a caller that keeps the record.
+    pub(super) fn resolve(self, stored: Bytes) -> Result<Bytes, StorageError> {
+        let stored = self.resolve_staged(stored)?;
+        if record::is_stub(&stored) {
+            return Ok(Bytes::copy_from_slice(&self.whole(&stored)?));
+        }
+        Ok(stored)
+    }
+
+    /// Resolves a stub only if its record is not in the engine yet.
+    pub(super) fn resolve_staged(self, stored: Bytes) -> Result<Bytes, StorageError> {
+        if self.staged.is_empty() || !record::is_stub(&stored) {
             return Ok(stored);
         }
-        if let [stub] = &stored[..] {
-            return Ok(vec![Bytes::copy_from_slice(&self.whole(stub)?)]);
+        let at = record::parse_in(Column::Values, &stored, &stored)?.put_at();
+        Ok(self.staged_at(at).cloned().unwrap_or(stored))
+    }
+
+    pub(super) fn resolve_all(self, stored: Vec<Bytes>) -> Result<Vec<Bytes>, StorageError> {
+        if !stored.iter().any(|stored| record::is_stub(stored)) {
+            return Ok(stored);
         }
         let mut buffer = Buffer::default();
         let mut records = Vec::with_capacity(stored.len());
@@ -98,124 +100,54 @@ impl<'a> Values<'a> {
         Ok(records)
     }
 
-    /// Shows what is `stored` with its record, one after the other.
+    /// Visits each record or stub together with its whole record, in order.
     pub(super) fn visit_all(
         self,
-        stored: &[Bytes],
+        mut stored: &[Bytes],
         visit: &mut dyn FnMut(&Bytes, &[u8]),
-    ) -> Result<(), ReadError> {
-        let mut rest = stored;
-        while !rest.is_empty() {
-            let (batch, others) = rest.split_at(batch_len(rest));
-            rest = others;
-            // One is looked for below.
-            let found = match batch {
-                [_] => vec![None],
-                _ => self.find(batch)?,
-            };
-            for (stored, found) in batch.iter().zip(&found) {
-                match found {
-                    Some(record) => visit(stored, record),
-                    None => visit(stored, &self.whole(stored)?),
-                }
+    ) -> Result<(), StorageError> {
+        while !stored.is_empty() {
+            let (batch, rest) = stored.split_at(batch_len(stored));
+            stored = rest;
+            if let [only] = batch {
+                visit(only, &self.whole(only)?);
+                continue;
+            }
+            for (stored, record) in batch.iter().zip(self.read_batch(batch)?) {
+                visit(stored, &record);
             }
         }
         Ok(())
     }
 
-    /// The records of stubs, where they are committed; they are looked for together.
-    fn find(self, stored: &[Bytes]) -> Result<Vec<Option<Value<'a>>>, ReadError> {
-        let mut found: Vec<_> = stored.iter().map(|_| None).collect();
+    fn read_batch(self, stored: &'a [Bytes]) -> Result<Vec<Whole<'a>>, StorageError> {
+        let mut records: Vec<_> = stored.iter().map(|each| Whole::Borrowed(each)).collect();
         let mut wanted = Vec::new();
         for (index, stored) in stored.iter().enumerate() {
             if record::is_stub(stored) {
                 let at = record::parse_in(Column::Values, stored, stored)?.put_at();
-                if self.staged(at).is_none() {
-                    wanted.push((at, index));
+                match self.staged_at(at) {
+                    Some(record) => records[index] = Whole::Borrowed(record),
+                    None => wanted.push((at, index)),
                 }
             }
         }
-        // As they lie.
+        if wanted.is_empty() {
+            return Ok(records);
+        }
         wanted.sort_unstable();
         let keys: Vec<_> = wanted.iter().map(|(at, _)| at.to_bytes()).collect();
-        for ((at, index), record) in wanted.into_iter().zip(self.get_many(&keys)?) {
-            let record = record.ok_or_else(|| self.missing(at))?;
-            let stub = &stored[index];
-            check(at, &record::parse_in(Column::Values, stub, stub)?, &record)?;
-            found[index] = Some(record);
+        let found = self.columns.get_many(Column::Values, &keys)?;
+        for ((_, index), record) in wanted.into_iter().zip(found) {
+            let stub = record::parse_in(Column::Values, &stored[index], &stored[index])?;
+            records[index] = Whole::Pinned(check(&stub, record)?);
         }
-        Ok(found)
+        Ok(records)
     }
 
-    /// A record that is not committed yet.
-    fn staged(self, at: Revision) -> Option<&'a Bytes> {
-        match self {
-            Values::Staged(writer) => writer.staged(at),
-            Values::Now(_) | Values::Snapshot(_) => None,
-        }
-    }
-
-    fn get_many(self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Value<'a>>>, StorageError> {
-        match self {
-            Values::Now(generation) => generation.get_many(Column::Values, keys),
-            Values::Snapshot(snapshot) => snapshot.get_many(Column::Values, keys),
-            Values::Staged(writer) => writer.generation.get_many(Column::Values, keys),
-        }
-    }
-
-    fn missing(self, at: Revision) -> ReadError {
-        match self {
-            Values::Now(_) => ReadError::Compacted,
-            Values::Snapshot(_) | Values::Staged(_) => {
-                let problem = "the record is missing";
-                StorageError::corrupt(Column::Values, &at.to_bytes(), problem).into()
-            }
-        }
-    }
-}
-
-impl<'a> WriterValues<'a> {
-    /// A record that is not committed yet.
-    fn staged(self, at: Revision) -> Option<&'a Bytes> {
+    fn staged_at(self, at: Revision) -> Option<&'a Bytes> {
         let found = self.staged.binary_search_by_key(&at, |(put_at, _)| *put_at);
         found.ok().map(|index| &self.staged[index].1)
-    }
-
-    /// [`Values::whole`] as bytes to keep. Nobody else removes values, so none
-    /// is missing here.
-    pub(super) fn whole(self, stored: &Bytes) -> Result<Bytes, StorageError> {
-        if !record::is_stub(stored) {
-            return Ok(stored.clone());
-        }
-        let fields = record::parse_in(Column::Values, stored, stored)?;
-        if let Some(record) = self.staged(fields.put_at()) {
-            return Ok(record.clone());
-        }
-        let record = Values::Staged(self).whole(stored).map_err(of_writer)?;
-        Ok(Bytes::copy_from_slice(&record))
-    }
-
-    /// The same of many, in their order.
-    pub(super) fn whole_of_all(self, stored: Vec<Bytes>) -> Result<Vec<Bytes>, StorageError> {
-        Values::Staged(self).whole_of_all(stored).map_err(of_writer)
-    }
-
-    /// What a commit would have in its place: records that are not committed yet, and
-    /// stubs of all others.
-    pub(super) fn with_staged(self, stored: Bytes) -> Result<Bytes, StorageError> {
-        if !record::is_stub(&stored) {
-            return Ok(stored);
-        }
-        let at = record::parse_in(Column::Values, &stored, &stored)?.put_at();
-        Ok(self.staged(at).cloned().unwrap_or(stored))
-    }
-}
-
-/// Why the writer cannot read a value.
-fn of_writer(error: ReadError) -> StorageError {
-    match error {
-        ReadError::Storage(error) => error,
-        error => unreachable!("the writer reads what it has not removed: {error}"),
     }
 }
 
@@ -230,18 +162,17 @@ fn batch_len(stored: &[Bytes]) -> usize {
     stored.iter().take_while(fits).count()
 }
 
-/// The value follows what the stub has of the record.
-fn check(at: Revision, fields: &Fields<'_>, record: &[u8]) -> Result<(), StorageError> {
-    let has_len = fields
-        .apart
-        .is_some_and(|apart| apart.whole_len == record.len());
-    if has_len && record.starts_with(&fields.record[..fields.before_value]) {
-        return Ok(());
-    }
-    let problem = "the record is not the one that its stub stands for";
-    Err(StorageError::corrupt(
-        Column::Values,
-        &at.to_bytes(),
-        problem,
-    ))
+/// Checks that a record exists and matches its stub.
+fn check<'a>(stub: &Fields<'_>, record: Option<Value<'a>>) -> Result<Value<'a>, StorageError> {
+    let len = stub.stub.map(|head| head.whole_len);
+    let prefix = &stub.record[..stub.before_value];
+    let problem = match record {
+        Some(record) if len == Some(record.len()) && record.starts_with(prefix) => {
+            return Ok(record);
+        }
+        Some(_) => "the record is not the one that its stub stands for",
+        None => "the record is missing",
+    };
+    let row_key = stub.put_at().to_bytes();
+    Err(StorageError::corrupt(Column::Values, &row_key, problem))
 }

@@ -5,14 +5,15 @@ use super::history::HistorySource;
 use super::range::KeyRange;
 use super::record::{self, current_row};
 use super::select::{self, OnProgress};
-use super::shared::{Published, Shared};
+use super::shared::{Committed, Shared};
 use super::source::Source;
 use super::unread::Unread;
 use super::values::Values;
 use super::{RangeResult, ReadError};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::{Column, Snapshot, StorageError, keys};
+use crate::storage::Snapshot;
+use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -52,28 +53,23 @@ pub struct View {
     compacted_revision: i64,
     /// What was published just before the snapshot: its counts are of the
     /// pinned revision or of one shortly before.
-    published: Arc<Published>,
+    committed: Arc<Committed>,
 }
 
 impl View {
     pub(super) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
-        let published = Arc::clone(&shared.load());
-        let snapshot = published.generation.snapshot();
-        // After the snapshot, see `Store::range_at`.
+        let committed = Arc::clone(&shared.load());
+        let snapshot = committed.generation.snapshot();
+        // Loaded after the snapshot. A compaction publishes its revision before it removes
+        // anything, so the snapshot has all rows from this revision on.
         let compacted_revision = shared.load().compacted_revision;
-        let revision = match snapshot.get(Column::Current, keys::REVISION)? {
-            Some(value) => current_row::parse_revision(&value)?,
-            None => {
-                let problem = "the store's revision is missing";
-                return Err(StorageError::corrupt(Column::Current, keys::REVISION, problem).into());
-            }
-        };
+        let revision = current_row::read_revision(snapshot.columns())?;
         Ok(View {
             shared: Arc::clone(shared),
             snapshot,
             revision,
             compacted_revision,
-            published,
+            committed,
         })
     }
 
@@ -84,7 +80,7 @@ impl View {
         on_progress: &mut OnProgress<'_>,
     ) -> Result<RangeResult, ReadError> {
         let mut result = self.range_stored(request, on_progress)?;
-        result.kvs = Values::Snapshot(&self.snapshot).whole_of_all(result.kvs)?;
+        result.kvs = Values::of(self.snapshot.columns()).resolve_all(result.kvs)?;
         Ok(result)
     }
 
@@ -111,8 +107,8 @@ impl View {
             return Err(ReadError::FutureRevision);
         }
         if request.revision <= 0 || request.revision == self.revision {
-            let mut source = self.now(&range);
-            return select::select_stored(&mut source, request, self.revision, on_progress);
+            let mut source = self.current(&range);
+            return select::select(&mut source, request, self.revision, on_progress);
         }
         if request.revision < self.compacted_revision {
             return Err(ReadError::Compacted);
@@ -122,13 +118,18 @@ impl View {
             &self.shared,
             request.revision,
             &range,
-            &self.published.counts,
+            &self.committed.counts,
         );
-        select::select_stored(&mut source, request, self.revision, on_progress)
+        select::select(&mut source, request, self.revision, on_progress)
     }
 
-    fn now(&self, range: &KeyRange<'_>) -> CurrentSource<'_> {
-        CurrentSource::of_snapshot(&self.snapshot, self.revision, range, &self.published.counts)
+    fn current(&self, range: &KeyRange<'_>) -> CurrentSource<'_> {
+        CurrentSource::new(
+            self.snapshot.columns(),
+            self.revision,
+            range,
+            &self.committed.counts,
+        )
     }
 }
 
@@ -145,7 +146,7 @@ impl Reads for View {
         visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let range = KeyRange::new(key, range_end);
-        scan(&mut self.now(&range), &range, needs_values, visit)
+        scan(&mut self.current(&range), &range, needs_values, visit)
     }
 
     fn revision(&self) -> i64 {
@@ -158,8 +159,8 @@ impl Reads for View {
 }
 
 /// Visits the pairs of a range in key order until told to break.
-pub(super) fn scan(
-    source: &mut impl Source,
+pub(super) fn scan<'s>(
+    source: &mut impl Source<'s>,
     range: &KeyRange<'_>,
     needs_values: bool,
     visit: &mut dyn FnMut(&KeyValue) -> ControlFlow<()>,
@@ -167,15 +168,14 @@ pub(super) fn scan(
     if range.is_empty() {
         return Ok(());
     }
+    let values = source.values();
     source.seek(range.start, None)?;
     while let Some(row) = source.next()? {
-        let kv = if needs_values {
-            record::to_key_value(Column::Current, row.key, &*row.whole()?)?
-        } else {
-            let record = record::parse_in(Column::Current, row.key, row.stored)?.record;
-            record::to_key_value(Column::Current, row.key, record)?
-        };
-        if visit(&kv).is_break() {
+        let mut stored = Bytes::copy_from_slice(row.stored);
+        if needs_values {
+            stored = values.resolve(stored)?;
+        }
+        if visit(&record::decode(row.key, &stored)?).is_break() {
             break;
         }
     }

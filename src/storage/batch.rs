@@ -14,32 +14,32 @@ pub trait MetaRows {
     fn delete_meta_range(&mut self, from: &[u8], to: &[u8]);
 }
 
-/// An ordered list of changes, applied by [`Engine::write`](super::Engine::write)
+/// An ordered list of operations, applied by [`Engine::write`](super::Engine::write)
 /// whole or not at all.
 ///
 /// Keys and values stand one after another in a single buffer, so staging a
-/// change costs a copy and no allocation; large values are shared with the caller
+/// operation costs a copy and no allocation; large values are shared with the caller
 /// instead. (RocksDB's own batch would need a column handle, hence a borrow of the
 /// engine, at every call.)
 #[derive(Default)]
 pub struct Batch {
     buffer: Vec<u8>,
-    /// The values of the changes of kind `PutShared`, in their order.
+    /// The values of the operations of kind `PutShared`, in their order.
     shared: Vec<Bytes>,
     shared_bytes: usize,
-    changes: Vec<Change>,
+    operations: Vec<Operation>,
 }
 
 /// The next `key_len + value_len` bytes of the buffer and what to do with them.
-struct Change {
+struct Operation {
     column: Column,
-    kind: ChangeKind,
+    kind: OperationKind,
     key_len: usize,
     value_len: usize,
 }
 
 #[derive(Clone, Copy)]
-enum ChangeKind {
+enum OperationKind {
     Put,
     /// The value is the next of the shared ones.
     PutShared,
@@ -68,40 +68,50 @@ impl Batch {
         Batch::default()
     }
 
+    /// A batch with room for this many operations, which copy `bytes` in total.
+    pub fn with_capacity(operations: usize, bytes: usize) -> Batch {
+        Batch {
+            buffer: Vec::with_capacity(bytes),
+            shared: Vec::with_capacity(operations),
+            shared_bytes: 0,
+            operations: Vec::with_capacity(operations),
+        }
+    }
+
     pub fn put(&mut self, column: Column, key: &[u8], value: &[u8]) {
         self.put_parts(column, key, &[value]);
     }
 
     /// A put whose value is the concatenation of `parts`.
     pub fn put_parts(&mut self, column: Column, key: &[u8], parts: &[&[u8]]) {
-        self.push(column, ChangeKind::Put, key, parts);
+        self.push(column, OperationKind::Put, key, parts);
     }
 
     /// A put of a value that is large enough not to be copied.
     pub fn put_shared(&mut self, column: Column, key: &[u8], value: Bytes) {
-        self.push(column, ChangeKind::PutShared, key, &[]);
+        self.push(column, OperationKind::PutShared, key, &[]);
         self.shared_bytes += value.len();
         self.shared.push(value);
     }
 
     pub fn delete(&mut self, column: Column, key: &[u8]) {
-        self.push(column, ChangeKind::Delete, key, &[]);
+        self.push(column, OperationKind::Delete, key, &[]);
     }
 
     /// Deletes `from <= key < to`; nothing when `from >= to`.
     pub fn delete_range(&mut self, column: Column, from: &[u8], to: &[u8]) {
         if from < to {
-            self.push(column, ChangeKind::DeleteRange, from, &[to]);
+            self.push(column, OperationKind::DeleteRange, from, &[to]);
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty()
+        self.operations.is_empty()
     }
 
-    /// The number of changes.
+    /// The number of operations.
     pub fn len(&self) -> usize {
-        self.changes.len()
+        self.operations.len()
     }
 
     /// Bytes of keys and values, about what the batch adds to the memtables.
@@ -109,14 +119,14 @@ impl Batch {
         self.buffer.len() + self.shared_bytes
     }
 
-    fn push(&mut self, column: Column, kind: ChangeKind, key: &[u8], parts: &[&[u8]]) {
+    fn push(&mut self, column: Column, kind: OperationKind, key: &[u8], parts: &[&[u8]]) {
         self.buffer.extend_from_slice(key);
         let value_start = self.buffer.len();
         for part in parts {
             self.buffer.extend_from_slice(part);
         }
         let value_len = self.buffer.len() - value_start;
-        self.changes.push(Change {
+        self.operations.push(Operation {
             column,
             kind,
             key_len: key.len(),
@@ -124,7 +134,7 @@ impl Batch {
         });
     }
 
-    /// The same changes as RocksDB takes them.
+    /// The same operations as RocksDB takes them.
     pub(super) fn to_rocksdb<'e>(
         &self,
         handle: impl Fn(Column) -> &'e rocksdb::ColumnFamily,
@@ -132,24 +142,24 @@ impl Batch {
         // Room for the record headers RocksDB adds, so that it allocates once.
         const HEADER_BYTES: usize = 16;
         let mut batch = rocksdb::WriteBatch::with_capacity_bytes(
-            self.byte_size() + HEADER_BYTES * (self.changes.len() + 1),
+            self.byte_size() + HEADER_BYTES * (self.operations.len() + 1),
         );
         let mut shared = self.shared.iter();
         let handles = Column::ALL.map(handle);
         let mut rest = self.buffer.as_slice();
-        for change in &self.changes {
-            let (key, after_key) = rest.split_at(change.key_len);
-            let (value, after_value) = after_key.split_at(change.value_len);
+        for operation in &self.operations {
+            let (key, after_key) = rest.split_at(operation.key_len);
+            let (value, after_value) = after_key.split_at(operation.value_len);
             rest = after_value;
-            let column = handles[change.column as usize];
-            match change.kind {
-                ChangeKind::Put => batch.put_cf(column, key, value),
-                ChangeKind::PutShared => {
-                    let value = shared.next().expect("one for each such change");
+            let column = handles[operation.column as usize];
+            match operation.kind {
+                OperationKind::Put => batch.put_cf(column, key, value),
+                OperationKind::PutShared => {
+                    let value = shared.next().expect("one for each such operation");
                     batch.put_cf(column, key, value);
                 }
-                ChangeKind::Delete => batch.delete_cf(column, key),
-                ChangeKind::DeleteRange => batch.delete_range_cf(column, key, value),
+                OperationKind::Delete => batch.delete_cf(column, key),
+                OperationKind::DeleteRange => batch.delete_range_cf(column, key, value),
             }
         }
         batch

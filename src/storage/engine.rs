@@ -16,8 +16,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
-pub(super) type KeyAndValue = (Vec<u8>, Vec<u8>);
-
 /// The state, shared as `Arc<Engine>`: reads from any thread, batches from the
 /// apply thread.
 ///
@@ -83,8 +81,8 @@ impl Engine {
     }
 
     /// What the writer may keep of what it has written, see [`Settings`].
-    pub(crate) fn known_keys_bytes(&self) -> usize {
-        self.memory.settings.known_keys_bytes()
+    pub(crate) fn key_cache_bytes(&self) -> usize {
+        self.memory.settings.key_cache_bytes()
     }
 
     pub(super) fn present(&self) -> Guard<Arc<Generation>> {

@@ -44,7 +44,7 @@ pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
 pub(crate) use generation::Generation;
 pub use options::Settings;
-pub(crate) use read::{Bounds, Lookup, Rows, Snapshot, Value};
+pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value};
 pub use sizes::Figures;
 pub(crate) use sorter::{RowHead, Sorted, Sorter};
 #[cfg(test)]

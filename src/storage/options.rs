@@ -53,8 +53,8 @@ impl Default for Settings {
 impl Settings {
     /// For keys that were put lately, beside the block cache: half of it. In tests
     /// there is room for a few, so that others have to be looked up.
-    pub(super) fn known_keys_bytes(&self) -> usize {
-        self.block_cache_bytes / if cfg!(test) { 4096 } else { 2 }
+    pub(super) fn key_cache_bytes(&self) -> usize {
+        self.block_cache_bytes / if cfg!(test) { 2048 } else { 2 }
     }
 
     fn memtable_limit_bytes(&self) -> usize {

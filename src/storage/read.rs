@@ -1,11 +1,13 @@
 //! Reading rows: point reads, iterators and snapshots, for `mvcc`.
 
-use super::engine::{Engine, KeyAndValue};
+use super::engine::Engine;
 use super::generation::{Generation, LogPin};
 use super::{Column, Sorter, StorageError, keys};
 use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Deref;
 use std::sync::Arc;
+
+type KeyAndValue = (Vec<u8>, Vec<u8>);
 
 /// A value where RocksDB keeps it: no copy is made until the caller makes one.
 pub(crate) struct Value<'a>(pub(super) DBPinnableSlice<'a>);
@@ -97,7 +99,7 @@ impl Rows<'_> {
 pub(crate) struct Snapshot {
     // Before `generation`: fields are dropped in order, and releasing the
     // snapshot needs the database.
-    _snapshot: rocksdb::Snapshot<'static>,
+    snapshot: rocksdb::Snapshot<'static>,
     options: ReadOptions,
     generation: Arc<Generation>,
     _pin: Option<LogPin>,
@@ -118,7 +120,7 @@ impl Snapshot {
         let mut options = ReadOptions::default();
         options.set_snapshot(&snapshot);
         Snapshot {
-            _snapshot: snapshot,
+            snapshot,
             options,
             generation: Arc::clone(generation),
             _pin: pin,
@@ -130,7 +132,7 @@ impl Snapshot {
         column: Column,
         key: &[u8],
     ) -> Result<Option<Value<'_>>, StorageError> {
-        self.generation.get_with(column, key, &self.options)
+        self.columns().get(column, key)
     }
 
     /// A sorter whose temporary file is on the same volume as the state.
@@ -138,19 +140,61 @@ impl Snapshot {
         Sorter::new(self.generation.db.path())
     }
 
-    /// As [`Generation::get_many`].
-    pub(crate) fn get_many(
-        &self,
-        column: Column,
-        keys: &[impl AsRef<[u8]>],
-    ) -> Result<Vec<Option<Value<'_>>>, StorageError> {
-        self.generation.get_many_with(column, keys, &self.options)
+    pub(crate) fn rows(&self, column: Column, bounds: Bounds) -> Rows<'_> {
+        self.columns().rows(column, bounds)
     }
 
-    pub(crate) fn rows(&self, column: Column, bounds: Bounds) -> Rows<'_> {
+    pub(crate) fn columns(&self) -> Columns<'_> {
+        Columns {
+            generation: &self.generation,
+            snapshot: Some(self),
+        }
+    }
+}
+
+/// Reads a snapshot, or else the latest state of a generation at the time of each call.
+#[derive(Clone, Copy)]
+pub(crate) struct Columns<'a> {
+    generation: &'a Generation,
+    snapshot: Option<&'a Snapshot>,
+}
+
+impl<'a> Columns<'a> {
+    pub(crate) fn get(self, column: Column, key: &[u8]) -> Result<Option<Value<'a>>, StorageError> {
+        let (db, handle) = (&self.generation.db, self.generation.handle(column));
+        Ok(db
+            .get_pinned_cf_opt(handle, key, self.options())?
+            .map(Value))
+    }
+
+    /// The keys must ascend. Cheaper than single look-ups if the rows are close together.
+    pub(crate) fn get_many(
+        self,
+        column: Column,
+        keys: &[impl AsRef<[u8]>],
+    ) -> Result<Vec<Option<Value<'a>>>, StorageError> {
+        let (db, handle) = (&self.generation.db, self.generation.handle(column));
+        let found = db.batched_multi_get_cf_opt(handle, keys, true, self.options());
+        let found = found.into_iter().map(|value| Ok(value?.map(Value)));
+        found.collect()
+    }
+
+    pub(crate) fn rows(self, column: Column, bounds: Bounds) -> Rows<'a> {
+        let (db, handle) = (&self.generation.db, self.generation.handle(column));
         let mut options = bounds.into_options();
-        options.set_snapshot(&self._snapshot);
-        self.generation.rows_with(column, options)
+        if let Some(snapshot) = self.snapshot {
+            options.set_snapshot(&snapshot.snapshot);
+        }
+        Rows {
+            iterator: db.raw_iterator_cf_opt(handle, options),
+        }
+    }
+
+    fn options(self) -> &'a ReadOptions {
+        match self.snapshot {
+            Some(snapshot) => &snapshot.options,
+            None => &self.generation.read_options,
+        }
     }
 }
 
@@ -232,53 +276,17 @@ impl Generation {
         column: Column,
         key: &[u8],
     ) -> Result<Option<Value<'_>>, StorageError> {
-        self.get_with(column, key, &self.read_options)
+        self.columns().get(column, key)
     }
 
-    /// The values of several rows, whose keys are in ascending order. Where these lie
-    /// beside one another, it takes less than a look for each.
-    pub(crate) fn get_many(
-        &self,
-        column: Column,
-        keys: &[impl AsRef<[u8]>],
-    ) -> Result<Vec<Option<Value<'_>>>, StorageError> {
-        self.get_many_with(column, keys, &self.read_options)
-    }
-
-    /// An iterator over one column as of now.
     pub(crate) fn rows(&self, column: Column, bounds: Bounds) -> Rows<'_> {
-        self.rows_with(column, bounds.into_options())
+        self.columns().rows(column, bounds)
     }
 
-    fn get_with(
-        &self,
-        column: Column,
-        key: &[u8],
-        options: &ReadOptions,
-    ) -> Result<Option<Value<'_>>, StorageError> {
-        Ok(self
-            .db
-            .get_pinned_cf_opt(self.handle(column), key, options)?
-            .map(Value))
-    }
-
-    fn get_many_with(
-        &self,
-        column: Column,
-        keys: &[impl AsRef<[u8]>],
-        options: &ReadOptions,
-    ) -> Result<Vec<Option<Value<'_>>>, StorageError> {
-        let handle = self.handle(column);
-        let found = self
-            .db
-            .batched_multi_get_cf_opt(handle, keys, true, options);
-        let found = found.into_iter().map(|value| Ok(value?.map(Value)));
-        found.collect()
-    }
-
-    fn rows_with(&self, column: Column, options: ReadOptions) -> Rows<'_> {
-        Rows {
-            iterator: self.db.raw_iterator_cf_opt(self.handle(column), options),
+    pub(crate) fn columns(&self) -> Columns<'_> {
+        Columns {
+            generation: self,
+            snapshot: None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The counts as the apply thread keeps them: brought up to date with every commit,
 //! cut into blocks of an even size, and saved now and then.
 
-use super::checkpoint::Checkpoint;
+use super::saved::SavedCounts;
 use super::{
     BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
     TARGET_BLOCK_KEYS, life_changes,
@@ -17,7 +17,7 @@ pub(in crate::mvcc) struct CountIndex {
     counts: Counts,
     /// Fences of blocks that may have become too large or too small.
     unbalanced: BTreeSet<Bytes>,
-    saved: Checkpoint,
+    saved: SavedCounts,
     /// Bytes of log written since the last checkpoint, see [`CountIndex::is_save_due`].
     log_bytes_since_save: usize,
 }
@@ -34,7 +34,7 @@ impl CountIndex {
         &self.counts
     }
 
-    fn new(counts: Counts, saved: Checkpoint) -> CountIndex {
+    fn new(counts: Counts, saved: SavedCounts) -> CountIndex {
         CountIndex {
             counts,
             unbalanced: BTreeSet::new(),
@@ -52,7 +52,7 @@ impl CountIndex {
         revision: i64,
         compacted_revision: i64,
     ) -> Result<CountIndex, StorageError> {
-        let saved = Checkpoint::load(generation)?;
+        let saved = SavedCounts::load(generation)?;
         if (compacted_revision..=revision).contains(&saved.revision())
             && let Some(counts) = saved.counts()
         {

@@ -131,6 +131,41 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
     assert!(round > 0);
 }
 
+/// A view reads the engine and a get reads the cache.
+#[test]
+fn a_get_is_never_older_than_an_earlier_view() {
+    let mut fixture = Fixture::new();
+    fixture.put("z", "");
+    let store = fixture.store.clone();
+    let writing = thread::spawn(move || {
+        for _ in 0..200 {
+            let mut staged = fixture.writer.begin();
+            staged.put(bytes("z"), Bytes::new(), 0).unwrap();
+            // Too large for the cache. They make the commit longer.
+            for key in 0..20 {
+                let key = format!("{key:0500}").into();
+                staged.put(key, Bytes::new(), 0).unwrap();
+            }
+            staged.finish();
+            fixture.commit();
+        }
+        fixture
+    });
+    let get = RangeRequest {
+        key: bytes("z"),
+        ..RangeRequest::default()
+    };
+    while !writing.is_finished() {
+        let seen = store.view().unwrap().revision();
+        let result = store.range(&get).unwrap();
+        let kv = KeyValue::decode(result.kvs[0].clone()).unwrap();
+        assert!(kv.mod_revision >= seen, "{kv:?} after revision {seen}");
+        assert_eq!(kv.mod_revision, result.revision);
+    }
+    drop(store);
+    writing.join().unwrap();
+}
+
 #[test]
 fn readers_see_whole_revisions_while_a_writer_writes_and_compacts() {
     read_while_writing(Fixture::new(), 8);

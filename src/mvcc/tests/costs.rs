@@ -1,7 +1,7 @@
 //! An operation costs in proportion to its result, however long the history is.
 
 use super::{Fixture, bytes, temp_dir};
-use crate::mvcc::{EventsRequest, ReadError};
+use crate::mvcc::{EventsRequest, ReadError, Reads as _};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, Lookup as _, Settings, rows_touched};
@@ -47,6 +47,28 @@ fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
 fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
     let rows = rows_touched(work);
     assert!((1..=max_rows).contains(&rows), "{rows} rows were touched");
+}
+
+#[test]
+fn a_key_that_was_put_or_read_lately_needs_no_look_up() {
+    let mut fixture = fixture();
+    let get = RangeRequest {
+        key: bytes("key"),
+        ..RangeRequest::default()
+    };
+    let store = fixture.store.clone();
+    let read = || assert_eq!(store.range(&get).unwrap().count, 1);
+    fixture.put("key", "1");
+    assert_eq!(rows_touched(read), 0);
+    // A sweep empties the cache.
+    fill(&mut fixture, "a", 10, 1);
+    fixture.delete("a/", "a0");
+    assert_eq!([rows_touched(read), rows_touched(read)], [1, 0]);
+    let update = || {
+        assert_eq!(fixture.writer.begin().range(&get).unwrap().count, 1);
+        fixture.put("key", "2");
+    };
+    assert_eq!(rows_touched(update), 0);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The key space as a plain map of histories, straight from the statements in
 //! behaviour.md and with no care for speed.
 
-use crate::mvcc::{EventKind, RangeResult, ReadError, range};
+use crate::mvcc::{EventKind, KeyRange, RangeResult, ReadError};
 use crate::proto::client::mvccpb::{Event, event::EventType};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
@@ -79,7 +79,7 @@ impl Model {
         let in_range = self
             .histories
             .keys()
-            .filter(|probe| range::covers(key, range_end, probe));
+            .filter(|probe| KeyRange::new(key, range_end).contains(probe));
         in_range
             .filter_map(|key| self.get(key, revision))
             .cloned()

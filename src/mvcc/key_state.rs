@@ -9,18 +9,15 @@ use super::record::{self, current_row};
 use super::revision::Revision;
 use crate::storage::{Batch, Column, Generation, StorageError, keys};
 use bytes::Bytes;
-use std::collections::BTreeMap;
-
-pub(super) type Overlay = BTreeMap<Bytes, KeyState>;
 
 /// A key as the next change finds it.
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
-    pub(super) latest: Latest,
+    latest: Latest,
     /// What is stored of the record before the revision that made `latest`: what a watcher gets
     /// as `prev_kv` of further changes in the same revision (WAT-19).
     before: Option<Bytes>,
-    rows: Rows,
+    rows: EngineRows,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +36,7 @@ pub(super) enum Latest {
 
 /// The key's rows in the engine.
 #[derive(Clone, Copy, Debug)]
-struct Rows {
+struct EngineRows {
     is_live: bool,
     deleted_at: Option<Revision>,
 }
@@ -48,14 +45,14 @@ impl KeyState {
     /// The key as the engine has it.
     pub(super) fn load(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
         if let Some(value) = generation.get_pinned(Column::Current, key)? {
-            let (sub, stored) = current_row::parse(key, &value)?;
-            return KeyState::live(key, sub, Bytes::copy_from_slice(stored));
+            let (at, stored) = current_row::parse_put(key, &value)?;
+            return Ok(KeyState::stored_at(at, Bytes::copy_from_slice(stored)));
         }
         let deleted_at = deleted_at(generation, key)?;
         Ok(KeyState {
             latest: deleted_at.map_or(Latest::Unknown, |at| Latest::Deleted { at }),
             before: None,
-            rows: Rows {
+            rows: EngineRows {
                 is_live: false,
                 deleted_at,
             },
@@ -73,7 +70,7 @@ impl KeyState {
         KeyState {
             latest: Latest::Live { at, stored },
             before: None,
-            rows: Rows {
+            rows: EngineRows {
                 is_live: true,
                 deleted_at: None,
             },
@@ -88,12 +85,18 @@ impl KeyState {
         }
     }
 
-    /// Where the key's large value lies, if it has one.
-    pub(super) fn large_value_at(&self) -> Option<Revision> {
+    /// The revision and the record or stub of the last put, if the key is live.
+    pub(super) fn last_put(&self) -> Option<(Revision, &[u8])> {
         match &self.latest {
-            Latest::Live { at, stored } if record::is_stub(stored) => Some(*at),
+            Latest::Live { at, stored } => Some((*at, stored)),
             _ => None,
         }
+    }
+
+    /// The row of `Values` with the key's large value, if it has one.
+    pub(super) fn large_value_at(&self) -> Option<Revision> {
+        let (at, stored) = self.last_put()?;
+        record::is_stub(stored).then_some(at)
     }
 
     /// A key that was deleted by a [sweep](super::sweep) of the present batch,
@@ -110,7 +113,7 @@ impl KeyState {
         Ok(KeyState {
             latest: Latest::Deleted { at },
             before: Some(before.clone()),
-            rows: Rows {
+            rows: EngineRows {
                 is_live: false,
                 deleted_at,
             },

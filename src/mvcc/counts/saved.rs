@@ -21,7 +21,7 @@ const NEVER_SAVED: i64 = -1;
 
 /// What the rows hold.
 #[derive(Clone, Debug)]
-pub(super) struct Checkpoint {
+pub(super) struct SavedCounts {
     revision: i64,
     /// To hold them makes every change of a group a new group.
     groups: Vec<Arc<Group>>,
@@ -29,21 +29,21 @@ pub(super) struct Checkpoint {
     unusable_rows: Vec<Vec<u8>>,
 }
 
-impl Checkpoint {
+impl SavedCounts {
     /// The last one; without groups if there is no usable one.
-    pub(super) fn load(generation: &Generation) -> Result<Checkpoint, StorageError> {
+    pub(super) fn load(generation: &Generation) -> Result<SavedCounts, StorageError> {
         let head = generation.get(Column::Meta, HEAD_ROW)?;
         let rows = generation.scan_prefix(Column::Meta, GROUP_ROW_PREFIX)?;
         let (row_keys, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
-        let decoded = head.and_then(|head| Checkpoint::decode(&head, &row_keys, rows));
-        Ok(decoded.unwrap_or(Checkpoint {
+        let decoded = head.and_then(|head| SavedCounts::decode(&head, &row_keys, rows));
+        Ok(decoded.unwrap_or(SavedCounts {
             revision: NEVER_SAVED,
             groups: Vec::new(),
             unusable_rows: row_keys,
         }))
     }
 
-    fn decode(mut head: &[u8], row_keys: &[Vec<u8>], rows: Vec<Vec<u8>>) -> Option<Checkpoint> {
+    fn decode(mut head: &[u8], row_keys: &[Vec<u8>], rows: Vec<Vec<u8>>) -> Option<SavedCounts> {
         let (revision, saved_groups) = (head.try_get_i64().ok()?, head.try_get_u32().ok()?);
         if head.has_remaining() || rows.len() != saved_groups as usize {
             return None;
@@ -55,7 +55,7 @@ impl Checkpoint {
         }
         let fences = groups.iter().flat_map(|group| group.fences.iter());
         let is_sound = fences.clone().next()?.is_empty() && fences.is_sorted_by(|a, b| a < b);
-        is_sound.then_some(Checkpoint {
+        is_sound.then_some(SavedCounts {
             revision,
             groups,
             unusable_rows: Vec::new(),
@@ -74,8 +74,8 @@ impl Checkpoint {
     }
 
     /// The same rows, which are of no use any more.
-    pub(super) fn outdated(self) -> Checkpoint {
-        Checkpoint {
+    pub(super) fn outdated(self) -> SavedCounts {
+        SavedCounts {
             revision: NEVER_SAVED,
             ..self
         }

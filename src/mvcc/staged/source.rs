@@ -1,14 +1,16 @@
 //! What a command reads ranges from: the present, with its own changes and those of the
 //! commands before it laid over.
 
-use super::ReadError;
-use super::counts::WholeBlocks;
-use super::current::CurrentSource;
-use super::overlay::{KeyState, Latest, Overlay};
-use super::range::KeyRange;
-use super::source::{Row, Source};
-use super::values::Values;
-use super::writer::Writer;
+use crate::mvcc::ReadError;
+use crate::mvcc::counts::WholeBlocks;
+use crate::mvcc::current::CurrentSource;
+use crate::mvcc::key_state::KeyState;
+use crate::mvcc::pending::Pending;
+use crate::mvcc::range::KeyRange;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::shared::Committed;
+use crate::mvcc::source::{LiveKey, Source};
+use crate::mvcc::values::Values;
 use crate::storage::StorageError;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -18,9 +20,9 @@ use std::ops::Bound;
 
 /// The present and the overlay as one source.
 pub(super) struct StagedSource<'a> {
-    writer: &'a Writer,
+    pending: &'a Pending,
     stored: CurrentSource<'a>,
-    overlay: &'a Overlay,
+    values: Values<'a>,
     staged: Peekable<btree_map::Range<'a, Bytes, KeyState>>,
     /// Of the range the source was made for.
     upper_bound: Option<Vec<u8>>,
@@ -38,18 +40,19 @@ enum Side {
 
 impl<'a> StagedSource<'a> {
     pub(super) fn new(
-        writer: &'a Writer,
+        committed: &'a Committed,
+        pending: &'a Pending,
         range: &KeyRange<'_>,
-    ) -> Result<StagedSource<'a>, StorageError> {
-        let stored = CurrentSource::now(writer.generation(), range, writer.counts())?;
-        Ok(StagedSource {
-            writer,
-            stored,
-            overlay: &writer.overlay,
-            staged: writer.overlay.range(Bytes::new()..Bytes::new()).peekable(),
+    ) -> Self {
+        let columns = committed.generation.columns();
+        StagedSource {
+            pending,
+            stored: CurrentSource::new(columns, committed.revision, range, &committed.counts),
+            values: pending.values(&committed.generation),
+            staged: btree_map::Range::default().peekable(),
             upper_bound: range.upper_bound().map(Into::into),
             at: None,
-        })
+        }
     }
 
     pub(super) fn start(&mut self, start: &[u8], end: Option<&[u8]>) {
@@ -59,7 +62,7 @@ impl<'a> StagedSource<'a> {
             Bound::Included(start),
             end.map_or(Bound::Unbounded, Bound::Excluded),
         );
-        self.staged = self.overlay.range::<[u8], _>(range).peekable();
+        self.staged = self.pending.keys().range::<[u8], _>(range).peekable();
         self.at = None;
     }
 
@@ -75,7 +78,7 @@ impl<'a> StagedSource<'a> {
     /// Steps over stored keys that the commit will delete all at once.
     fn skip_swept(&mut self) -> Result<(), StorageError> {
         while let Some(row) = self.stored.peek()?
-            && let Some(sweep) = self.writer.sweep_of(row.key)
+            && let Some(sweep) = self.pending.sweep_of(row.key)
         {
             let end = sweep.end_after(row.key);
             self.stored.skip_to(&end);
@@ -113,52 +116,41 @@ impl<'a> StagedSource<'a> {
         }
     }
 
-    pub(super) fn next_row(&mut self) -> Result<Option<Row<'_>>, StorageError> {
+    pub(super) fn next_row(&mut self) -> Result<Option<LiveKey<'_>>, StorageError> {
         self.advance()?;
-        let values = Values::Staged(self.writer.large_values());
         match self.at {
             None => Ok(None),
-            Some(Side::Stored) => Ok(self.stored.peek()?.map(|row| Row { values, ..row })),
-            Some(Side::Staged | Side::Both) => {
-                Ok(self
-                    .staged
-                    .peek()
-                    .and_then(|(key, state)| match &state.latest {
-                        Latest::Live { at, stored } => Some(Row {
-                            key,
-                            sub: at.sub,
-                            stored,
-                            values,
-                        }),
-                        _ => None,
-                    }))
-            }
+            Some(Side::Stored) => self.stored.peek(),
+            Some(Side::Staged | Side::Both) => Ok(self.staged.peek().and_then(|(key, state)| {
+                let (Revision { sub, .. }, stored) = state.last_put()?;
+                Some(LiveKey { key, sub, stored })
+            })),
         }
     }
 }
 
-impl Source for StagedSource<'_> {
+impl<'a> Source<'a> for StagedSource<'a> {
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError> {
         self.start(start, end);
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
+    fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError> {
         Ok(self.next_row()?)
     }
 
-    fn values(&self) -> Values<'_> {
-        Values::Staged(self.writer.large_values())
+    fn values(&self) -> Values<'a> {
+        self.values
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
-        if !self.writer.sweeps.is_empty() {
+        if self.pending.has_sweeps() {
             return Ok(None);
         }
         let Some(mut whole) = self.stored.whole_blocks(range)? else {
             return Ok(None);
         };
-        for (key, state) in self.overlay.range::<Bytes, _>(&whole.first..) {
+        for (key, state) in self.pending.keys().range::<Bytes, _>(&whole.first..) {
             if whole.last.as_ref().is_some_and(|last| key >= last) {
                 break;
             }

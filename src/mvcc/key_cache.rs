@@ -1,0 +1,187 @@
+//! The records of recently used live keys, shared by the writer and all readers.
+//!
+//! Every get and every put needs the latest record of its key, and a look-up in RocksDB
+//! costs more than the rest of the operation.
+//!
+//! The cache is never older than the engine, because a commit updates it *before* it
+//! writes. Otherwise a get could return an old value after a list had shown the new one.
+//! So an entry can be uncommitted, and a reader uses it only if it is not newer than the
+//! reader's revision. Deleted keys are not cached, since compactions remove their rows.
+
+use super::record;
+use super::revision::Revision;
+use bytes::Bytes;
+use indexmap::IndexSet;
+use parking_lot::{Mutex, MutexGuard};
+use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
+
+/// Enough that threads rarely want the same lock, and that a table grows in short steps.
+const SHARDS: usize = if cfg!(test) { 2 } else { 64 };
+
+/// An entry's slot in the table, spare slots, and the allocator's rounding.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+pub(super) struct KeyCache {
+    shards: [Mutex<Shard>; SHARDS],
+    max_shard_bytes: usize,
+}
+
+#[derive(Default)]
+struct Shard {
+    entries: IndexSet<Entry>,
+    bytes: usize,
+    /// Clock hand: index of the next entry to evict.
+    hand: usize,
+    /// The revision of the last commit that changed a key of this shard.
+    changed_revision: i64,
+}
+
+/// Hashed by the key inside the record, so keys are not stored twice.
+struct Entry {
+    at: Revision,
+    stored: Box<[u8]>,
+}
+
+impl KeyCache {
+    pub(super) fn new(max_bytes: usize) -> KeyCache {
+        KeyCache {
+            shards: std::array::from_fn(|_| Mutex::default()),
+            max_shard_bytes: max_bytes / SHARDS,
+        }
+    }
+
+    /// The last put of `key` as of a committed `revision`, and its record or stub.
+    pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(Revision, Bytes)> {
+        let shard = self.shard(key);
+        let entry = shard.entries.get(key)?;
+        (entry.at.main <= revision).then(|| (entry.at, Bytes::copy_from_slice(&entry.stored)))
+    }
+
+    /// Caches a put that a reader at `revision` found in the engine, unless a later
+    /// commit may have replaced it.
+    pub(super) fn offer(&self, key: &[u8], revision: i64, at: Revision, stored: &[u8]) {
+        let mut shard = self.shard(key);
+        if shard.changed_revision <= revision {
+            shard.set(key, Some((at, stored)), self.max_shard_bytes);
+        }
+    }
+
+    /// Records that the commit of `revision` will put or delete `key`.
+    pub(super) fn update(&self, key: &[u8], revision: i64, put: Option<(Revision, &[u8])>) {
+        let mut shard = self.shard(key);
+        shard.changed_revision = revision;
+        shard.set(key, put, self.max_shard_bytes);
+    }
+
+    /// Records that the commit of `revision` may change any key.
+    pub(super) fn clear(&self, revision: i64) {
+        for shard in &self.shards {
+            let empty = Shard {
+                changed_revision: revision,
+                ..Shard::default()
+            };
+            // Freed after the lock is released.
+            let _old = std::mem::replace(&mut *shard.lock(), empty);
+        }
+    }
+
+    fn shard(&self, key: &[u8]) -> MutexGuard<'_, Shard> {
+        self.shards[crc32c::crc32c(key) as usize % SHARDS].lock()
+    }
+}
+
+impl Shard {
+    fn set(&mut self, key: &[u8], put: Option<(Revision, &[u8])>, max_bytes: usize) {
+        let replaced = match put {
+            Some((at, stored)) if entry_bytes(stored) <= max_bytes => {
+                self.bytes += entry_bytes(stored);
+                let stored = stored.into();
+                self.entries.replace(Entry { at, stored })
+            }
+            _ => self.entries.swap_take(key),
+        };
+        self.bytes -= replaced.map_or(0, |entry| entry_bytes(&entry.stored));
+        while self.bytes > max_bytes {
+            self.hand %= self.entries.len();
+            let evicted = self.entries.swap_remove_index(self.hand);
+            self.bytes -= evicted.map_or(0, |entry| entry_bytes(&entry.stored));
+            self.hand += 1;
+        }
+    }
+}
+
+fn entry_bytes(stored: &[u8]) -> usize {
+    ENTRY_OVERHEAD_BYTES + stored.len()
+}
+
+impl Borrow<[u8]> for Entry {
+    fn borrow(&self) -> &[u8] {
+        record::key_of(&self.stored).unwrap_or_default()
+    }
+}
+
+impl Hash for Entry {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        Borrow::<[u8]>::borrow(self).hash(state);
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        Borrow::<[u8]>::borrow(self) == Borrow::<[u8]>::borrow(other)
+    }
+}
+
+impl Eq for Entry {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: Revision = Revision { main: 2, sub: 0 };
+
+    /// Only the key is valid: the cache reads nothing else.
+    fn record(key: u8, len: usize) -> Vec<u8> {
+        let mut record = vec![record::KEY_FIELD, 1, key];
+        record.resize(len, 0);
+        record
+    }
+
+    #[test]
+    fn a_shard_stays_within_its_memory() {
+        let mut shard = Shard::default();
+        let mut set = |key: u8, len: Option<usize>| {
+            let record = len.map(|len| record(key, len));
+            let put = record.as_deref().map(|record| (AT, record));
+            shard.set(&[key], put, 2 * (ENTRY_OVERHEAD_BYTES + 20));
+            let stored = || shard.entries.iter().map(|entry| &entry.stored[..]);
+            assert_eq!(shard.bytes, stored().map(entry_bytes).sum::<usize>());
+            stored().map(<[u8]>::len).collect::<Vec<_>>()
+        };
+        assert_eq!(set(b'a', Some(11)), [11]);
+        assert_eq!(set(b'b', Some(12)), [11, 12]);
+        assert_eq!(set(b'a', Some(13)), [13, 12]);
+        assert_eq!(set(b'c', Some(14)), [14, 12]);
+        assert_eq!(set(b'd', Some(1000)), [14, 12]);
+        assert_eq!(set(b'b', None), [14]);
+        assert!(set(b'c', Some(1000)).is_empty());
+    }
+
+    #[test]
+    fn a_reader_sees_no_later_put_and_cannot_bring_back_an_old_one() {
+        let commits: [fn(&KeyCache); 3] = [
+            |cache| cache.update(b"a", 3, Some((Revision::new(3, 0), &record(b'a', 9)))),
+            |cache| cache.update(b"a", 3, None),
+            |cache| cache.clear(3),
+        ];
+        for commit in commits {
+            let (cache, old) = (KeyCache::new(1 << 20), record(b'a', 5));
+            cache.offer(b"a", 2, AT, &old);
+            assert_eq!(cache.get(b"a", 2), Some((AT, old.clone().into())));
+            commit(&cache);
+            cache.offer(b"a", 2, AT, &old);
+            assert_eq!(cache.get(b"a", 2), None);
+        }
+    }
+}

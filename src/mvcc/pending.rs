@@ -1,0 +1,228 @@
+//! Everything that was staged since the last commit.
+//!
+//! RocksDB takes whole batches, so until the commit later commands find changed keys
+//! here. A key that several commands of one batch change is written once.
+
+use super::counts::CountIndex;
+use super::events::{Event, RevisionEvents};
+use super::key_cache::KeyCache;
+use super::key_state::KeyState;
+use super::revision::Revision;
+use super::sweep::{ChangedKeys, Sweep};
+use super::values::Values;
+use crate::storage::{Batch, Column, Generation, MetaRows, keys};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Pending {
+    /// The latest state of each changed key, except for swept ones.
+    keys: BTreeMap<Bytes, KeyState>,
+    /// The entries of `keys` that the running command has replaced, in order.
+    undo: Vec<(Bytes, Option<KeyState>)>,
+    /// New rows of `Log`, in order.
+    log: Vec<(Revision, Bytes)>,
+    /// New rows of `Values`, in order.
+    values: Vec<(Revision, Bytes)>,
+    /// Each change that replaced a large value, and the revision of that value.
+    superseded: Vec<(Revision, Revision)>,
+    sweeps: Vec<Sweep>,
+    /// One for each finished command that changed a key.
+    revisions: Vec<RevisionEvents>,
+    /// Ranges of `Meta` that are deleted before the rows in `meta` are written.
+    deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
+    meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    bytes: usize,
+}
+
+/// The start of a command, to which it can be rolled back.
+pub(super) struct Mark {
+    log: usize,
+    values: usize,
+    superseded: usize,
+    sweeps: usize,
+    bytes: usize,
+}
+
+impl Pending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.revisions.is_empty() && self.meta.is_empty() && self.deleted_meta.is_empty()
+    }
+
+    /// The approximate size of the batch.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn new_revisions(&self) -> i64 {
+        self.revisions.len() as i64
+    }
+
+    pub(super) fn keys(&self) -> &BTreeMap<Bytes, KeyState> {
+        &self.keys
+    }
+
+    pub(super) fn has_sweeps(&self) -> bool {
+        !self.sweeps.is_empty()
+    }
+
+    /// The sweep that deletes a committed key, if there is one.
+    pub(super) fn sweep_of(&self, key: &[u8]) -> Option<&Sweep> {
+        self.sweeps.iter().find(|sweep| sweep.contains(key))
+    }
+
+    /// Staged and committed large values.
+    pub(super) fn values<'a>(&'a self, generation: &'a Generation) -> Values<'a> {
+        Values {
+            columns: generation.columns(),
+            staged: &self.values,
+        }
+    }
+
+    /// Adds a log row and the state in which it leaves its key.
+    pub(super) fn add_change(&mut self, at: Revision, row: Bytes, key: Bytes, state: KeyState) {
+        // The batch has the record twice: in `Log` and in `Current`.
+        self.bytes += 2 * (row.len() + key.len());
+        self.log.push((at, row));
+        let replaced = self.keys.insert(key.clone(), state);
+        self.undo.push((key, replaced));
+    }
+
+    pub(super) fn add_large_value(&mut self, at: Revision, record: Bytes) {
+        self.bytes += record.len();
+        self.values.push((at, record));
+    }
+
+    pub(super) fn supersede_large_value(&mut self, by: Revision, put_at: Revision) {
+        self.superseded.push((by, put_at));
+    }
+
+    pub(super) fn add_sweep(&mut self, sweep: Sweep) {
+        self.sweeps.push(sweep);
+    }
+
+    pub(super) fn mark(&self) -> Mark {
+        debug_assert!(self.undo.is_empty());
+        Mark {
+            log: self.log.len(),
+            values: self.values.len(),
+            superseded: self.superseded.len(),
+            sweeps: self.sweeps.len(),
+            bytes: self.bytes,
+        }
+    }
+
+    /// Keeps the changes since `mark` as one revision.
+    pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Vec<Event>) {
+        let sweeps = &self.sweeps[mark.sweeps..];
+        let others = self.undo.drain(..).map(|(key, _)| key);
+        let in_log = (!sweeps.is_empty()).then(|| ChangedKeys::new(sweeps, others.collect()));
+        self.revisions.push(RevisionEvents {
+            revision,
+            events,
+            in_log,
+        });
+    }
+
+    /// Discards the changes since `mark`.
+    pub(super) fn roll_back(&mut self, mark: &Mark) {
+        while let Some((key, replaced)) = self.undo.pop() {
+            match replaced {
+                Some(state) => self.keys.insert(key, state),
+                None => self.keys.remove(&key),
+            };
+        }
+        self.log.truncate(mark.log);
+        self.values.truncate(mark.values);
+        self.superseded.truncate(mark.superseded);
+        self.sweeps.truncate(mark.sweeps);
+        self.bytes = mark.bytes;
+    }
+
+    /// All staged rows. Each column's are in key order, which the memtable inserts fastest.
+    pub(super) fn to_batch(&self) -> Batch {
+        let copied_bytes = self.keys.iter().map(|(key, state)| {
+            key.len() + state.stored().map_or(0, Bytes::len) + 2 * keys::REVISION_LEN
+        });
+        // A little more for the revision and the applied index.
+        let operations = self.log.len() + self.keys.len() + 2;
+        let mut batch = Batch::with_capacity(operations, copied_bytes.sum::<usize>() + 32);
+        for (column, rows) in [(Column::Log, &self.log), (Column::Values, &self.values)] {
+            for (at, row) in rows {
+                batch.put_shared(column, &at.to_bytes(), row.clone());
+            }
+        }
+        for (by, put_at) in &self.superseded {
+            let row_key = keys::superseded_value(by.main, by.sub);
+            batch.put(Column::Deleted, &row_key, &put_at.to_bytes());
+        }
+        if let Some(RevisionEvents { revision, .. }) = self.revisions.last() {
+            batch.put(Column::Current, keys::REVISION, &revision.to_be_bytes());
+        }
+        // Sweeps come first, because a later command may have put a swept key again.
+        for sweep in &self.sweeps {
+            sweep.write(&mut batch);
+        }
+        for (key, state) in &self.keys {
+            state.write(key, &mut batch);
+        }
+        for (from, to) in &self.deleted_meta {
+            batch.delete_range(Column::Meta, from, to);
+        }
+        for (key, value) in &self.meta {
+            match value {
+                Some(value) => batch.put(Column::Meta, key, value),
+                None => batch.delete(Column::Meta, key),
+            }
+        }
+        batch
+    }
+
+    /// Prepares the cache for the commit of `revision`.
+    pub(super) fn update_cache(&self, cache: &KeyCache, revision: i64) {
+        if self.has_sweeps() {
+            cache.clear(revision);
+        }
+        for (key, state) in &self.keys {
+            cache.update(key, revision, state.last_put());
+        }
+    }
+
+    /// Whether any key is created or deleted.
+    pub(super) fn changes_counts(&self) -> bool {
+        self.has_sweeps() || self.keys.values().any(|state| state.growth() != 0)
+    }
+
+    pub(super) fn update_counts(&self, counts: &mut CountIndex) {
+        for (key, state) in self.keys.iter().filter(|(_, state)| state.growth() != 0) {
+            counts.adjust(key, state.growth());
+        }
+        for sweep in &self.sweeps {
+            counts.grow(&sweep.growth);
+            counts.note_log_bytes(sweep.log_bytes);
+        }
+        counts.note_log_bytes(self.log.iter().map(|(_, row)| row.len()).sum());
+    }
+
+    pub(super) fn into_events(self) -> Vec<RevisionEvents> {
+        self.revisions
+    }
+}
+
+impl MetaRows for Pending {
+    fn put_meta(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes += key.len() + value.len();
+        self.meta.insert(key.to_vec(), Some(value.to_vec()));
+    }
+
+    fn delete_meta(&mut self, key: &[u8]) {
+        self.bytes += key.len();
+        self.meta.insert(key.to_vec(), None);
+    }
+
+    fn delete_meta_range(&mut self, from: &[u8], to: &[u8]) {
+        self.meta.retain(|key, _| &key[..] < from || to <= &key[..]);
+        self.bytes += from.len() + to.len();
+        self.deleted_meta.push((from.to_vec(), to.to_vec()));
+    }
+}

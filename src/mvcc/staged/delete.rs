@@ -1,0 +1,147 @@
+//! Deletes a range or a set of keys.
+//!
+//! The first [`SWEEP_AFTER`] changes of a command are staged in memory. Further deletions
+//! go to a [sweep](crate::mvcc::sweep).
+
+use super::{Previous, Staged};
+use crate::mvcc::buffer::Buffer;
+use crate::mvcc::key_state::KeyState;
+use crate::mvcc::sweep::{SWEEP_AFTER, SweepBuilder, SweptKeys};
+use crate::mvcc::{KeyRange, record};
+use crate::storage::{Column, StorageError, keys};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// Keys that a deletion reads before it changes them: about 100 KB.
+const CHUNK_KEYS: usize = if cfg!(test) { 3 } else { 1024 };
+
+impl Staged<'_> {
+    /// Deletes the live keys of a range in one revision (DEL-3, DEL-7). Visits the pairs
+    /// in key order and returns their number.
+    pub fn delete_range(
+        &mut self,
+        key: &[u8],
+        range_end: &[u8],
+        mut visit: impl FnMut(Previous),
+    ) -> Result<i64, StorageError> {
+        let (range, first_sub) = (KeyRange::new(key, range_end), self.next.sub);
+        if range.is_single() {
+            let state = self.state(key)?;
+            self.delete(Bytes::copy_from_slice(key), &state, None, &mut visit)?;
+        } else if !range.is_empty() {
+            let mut from = key.to_vec();
+            let (mut sweep, mut last) = (None, Bytes::new());
+            while let Some(chunk) = self.next_chunk(&range, &mut from)? {
+                if sweep.is_none() && self.must_sweep() {
+                    let first = Bytes::copy_from_slice(&chunk[0].0);
+                    sweep = Some((SweepBuilder::new(&self.shared.engine), first));
+                }
+                last = Bytes::copy_from_slice(&chunk[chunk.len() - 1].0);
+                for (key, state) in chunk {
+                    let sweep = sweep.as_mut().map(|(sweep, _)| sweep);
+                    self.delete(key, &state, sweep, &mut visit)?;
+                }
+            }
+            if let Some((sweep, first)) = sweep {
+                self.end_sweep(sweep, SweptKeys::Range { first, last })?;
+            }
+        }
+        Ok(i64::from(self.next.sub - first_sub))
+    }
+
+    /// Deletes the live keys among `doomed`, in key order and in one revision.
+    pub fn delete_keys(&mut self, mut doomed: BTreeSet<Bytes>) -> Result<(), StorageError> {
+        while !self.must_sweep()
+            && let Some(key) = doomed.pop_first()
+        {
+            let state = self.state(&key)?;
+            self.delete(key, &state, None, drop)?;
+        }
+        let (Some(first), Some(last)) = (doomed.first().cloned(), doomed.last().cloned()) else {
+            return Ok(());
+        };
+        // The keys of a lease are usually neighbours. Scan their range, and switch to
+        // look-ups once the scan has passed more other keys than doomed ones.
+        let mut sweep = SweepBuilder::new(&self.shared.engine);
+        let (mut from, end) = (first.to_vec(), keys::successor(&last));
+        let (mut deleted, mut others) = (0_u64, 0);
+        while others <= deleted
+            && let Some(chunk) = self.next_chunk(&KeyRange::new(&first, &end), &mut from)?
+        {
+            for (key, state) in chunk {
+                if doomed.contains(&key) {
+                    deleted += 1;
+                    self.delete(key, &state, Some(&mut sweep), drop)?;
+                } else {
+                    others += 1;
+                }
+            }
+        }
+        if others == 0 {
+            return self.end_sweep(sweep, SweptKeys::Range { first, last });
+        }
+        for key in doomed.range(Bytes::from(from)..) {
+            self.delete(key.clone(), &self.state(key)?, Some(&mut sweep), drop)?;
+        }
+        self.end_sweep(sweep, SweptKeys::Set(doomed))
+    }
+
+    fn must_sweep(&self) -> bool {
+        self.next.sub as usize >= SWEEP_AFTER
+    }
+
+    /// Reads the next live keys of a range and moves `from` past them.
+    fn next_chunk(
+        &self,
+        range: &KeyRange<'_>,
+        from: &mut Vec<u8>,
+    ) -> Result<Option<Vec<(Bytes, KeyState)>>, StorageError> {
+        let (mut buffer, mut chunk) = (Buffer::default(), Vec::new());
+        let mut source = self.source(range);
+        source.start(from, None);
+        while chunk.len() < CHUNK_KEYS
+            && let Some(row) = source.next_row()?
+        {
+            let state = match self.pending.keys().get(row.key) {
+                Some(state) => state.clone(),
+                None => KeyState::live(row.key, row.sub, buffer.copy(row.stored))?,
+            };
+            chunk.push((buffer.copy(row.key), state));
+        }
+        let Some((last, _)) = chunk.last() else {
+            return Ok(None);
+        };
+        *from = keys::successor(last);
+        Ok(Some(chunk))
+    }
+
+    /// Deletes a key if it is live. A key with staged changes is never swept.
+    fn delete(
+        &mut self,
+        key: Bytes,
+        state: &KeyState,
+        sweep: Option<&mut SweepBuilder>,
+        visit: impl FnOnce(Previous),
+    ) -> Result<(), StorageError> {
+        let Some(stored) = state.stored().cloned() else {
+            return Ok(());
+        };
+        let lease = record::parse_in(Column::Current, &key, &stored)?.lease;
+        match sweep {
+            Some(sweep) if !self.pending.keys().contains_key(&key) => {
+                self.events = None;
+                sweep.delete(&self.committed.counts, &key, state, self.take_revision())?;
+            }
+            _ => self.change(state, &record::tombstone(key.clone(), self.next.main))?,
+        }
+        visit(Previous { key, lease, stored });
+        Ok(())
+    }
+
+    fn end_sweep(&mut self, sweep: SweepBuilder, keys: SweptKeys) -> Result<(), StorageError> {
+        if let Some(sweep) = sweep.finish(keys)? {
+            self.pending.add_sweep(sweep);
+        }
+        Ok(())
+    }
+}
