@@ -9,7 +9,7 @@ use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, Kind, head};
 use std::io::{self, Seek, SeekFrom, Write};
 
-/// What bbolt takes on nearly all machines; it reads others.
+/// bbolt's page size on nearly all machines. It can read any other.
 const PAGE_SIZE: usize = 4096;
 
 static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
@@ -53,9 +53,9 @@ impl Layout {
 /// is unusable.
 pub struct Writer<F> {
     pages: Pages<F>,
-    /// Name and root page of the buckets that are done.
+    /// Name and root page of each finished bucket.
     buckets: Vec<(Vec<u8>, u64)>,
-    /// The one that is being written.
+    /// The bucket that is being written.
     open: Option<(Vec<u8>, Tree)>,
 }
 
@@ -111,11 +111,8 @@ impl<F: Write> Writer<F> {
         Ok(())
     }
 
-    /// Adds a pair to the bucket begun last.
-    ///
-    /// # Errors
-    /// Also when bbolt could not hold the pair, or when the key is not greater
-    /// than the one before.
+    /// Adds a pair to the open bucket. Fails if the pair is too large for bbolt or the key
+    /// is not greater than the previous one.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let (_, tree) = self.open.as_mut().expect("a pair belongs to a bucket");
         tree.put(&mut self.pages, 0, key, value)
@@ -148,7 +145,7 @@ impl<F: Write> Writer<F> {
 /// The pages of the file, in order.
 struct Pages<F> {
     file: F,
-    /// The id of the next one.
+    /// The id of the next page.
     next: u64,
 }
 

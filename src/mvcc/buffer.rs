@@ -2,9 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Hands out copies that share a few allocations: one that just fits the first
-/// copy, which often is the only one, then chunks that grow from 4 KiB to
-/// 1 MiB, so that a large answer is never moved.
+/// Hands out copies that share a few allocations. The first allocation fits exactly,
+/// because there is often only one copy. Later ones grow from 4 KiB to 1 MiB.
 #[derive(Default)]
 pub(super) struct Buffer {
     chunk: BytesMut,

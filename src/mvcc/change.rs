@@ -4,7 +4,7 @@
 use super::log_row::take_field;
 use super::record;
 
-/// What a command did to one key, as etcd stores it.
+/// A put or deletion of one key, as etcd stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
     /// The number of the command.
@@ -12,7 +12,7 @@ pub struct Change<'a> {
     /// The position among the changes of the command.
     pub sub: u32,
     pub is_tombstone: bool,
-    /// The encoded `mvccpb.KeyValue`; of a tombstone with its key alone.
+    /// The encoded `mvccpb.KeyValue`. For a tombstone it contains only the key.
     pub record: &'a [u8],
 }
 
@@ -28,18 +28,18 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The key that was changed. `None` if the record is not sound.
+    /// The key that was changed. `None` if the record is malformed.
     pub fn user_key(&self) -> Option<&'a [u8]> {
         record::key_of(self.record)
     }
 
-    /// The key under which etcd's database has it.
+    /// The key of this change in etcd's database.
     pub fn key(&self) -> ChangeKey {
         ChangeKey::new(self.main, self.sub, self.is_tombstone)
     }
 }
 
-/// A change in etcd's database, looked through and found sound.
+/// A change from etcd's database that has been parsed and validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundChange<'a> {
     pub change: Change<'a>,
@@ -49,14 +49,13 @@ pub struct FoundChange<'a> {
     pub lease: i64,
     /// 0 for a tombstone, like `version`.
     pub(super) create_revision: i64,
-    /// How often the key was put since it exists.
+    /// The number of puts since the key was created.
     pub version: i64,
     pub value: &'a [u8],
 }
 
 impl<'a> FoundChange<'a> {
-    /// Reads a change and believes nothing: it may be anybody's file. The error says
-    /// what is wrong.
+    /// Parses and validates a change from an untrusted file.
     pub fn parse(key: &[u8], record: &'a [u8]) -> Result<FoundChange<'a>, &'static str> {
         let change = Change::parse_again(key, record)?;
         if change.is_tombstone {
@@ -87,8 +86,8 @@ impl<'a> FoundChange<'a> {
         })
     }
 
-    /// Whether this can have become of a key after `earlier`: none is created that
-    /// exists.
+    /// Whether this change can follow `earlier` on the same key. A key that exists cannot
+    /// be created.
     pub fn can_follow(&self, earlier: &Change<'_>) -> bool {
         let is_created = self.create_revision == self.change.main;
         let existed = !earlier.is_tombstone && earlier.main < self.change.main;
@@ -119,7 +118,7 @@ impl ChangeKey {
         }
     }
 
-    /// Main, sub, and whether it is of a tombstone.
+    /// Returns main, sub, and whether the change is a tombstone.
     pub fn parse(key: &[u8]) -> Result<(i64, u32, bool), &'static str> {
         const NO_KEY: &str = "a key is not a revision";
         let is_tombstone = match key.get(17..) {

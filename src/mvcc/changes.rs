@@ -6,8 +6,7 @@
 //! has not changed since, and otherwise in the log row that replaced them. One pass over
 //! each finds them all, and a [`Sorter`] orders them.
 //!
-//! [`hash`](super::hash) and the snapshots that leave as a file are made from the
-//! same passes, so that equal hashes say something about the file.
+//! HashKV and snapshot files use the same passes, so equal hashes also verify the file.
 
 use super::change::{Change, ChangeKey};
 use super::log_row::{LogRow, Predecessor};
@@ -24,9 +23,8 @@ use std::sync::OnceLock;
 /// A flag in the summary of a sorted row. The other bits are the length of its record.
 const IS_TOMBSTONE: u64 = 1 << 63;
 
-/// All changes of a store as of one moment, for as long as it lives, whatever is
-/// written and compacted meanwhile. Disk space that compactions free is given
-/// back only when it is dropped.
+/// All changes of a store at one moment. Later writes and compactions do not affect it, and
+/// compactions free no disk space until it is dropped.
 pub struct Changes {
     snapshot: Snapshot,
     revision: i64,
@@ -64,10 +62,7 @@ impl Changes {
         &self.snapshot
     }
 
-    /// Visits every change. Stops at the first error, the visitor's or its own.
-    ///
-    /// # Errors
-    /// A row that cannot be ours, or a failure of the disk.
+    /// Visits every change. Stops at the first error of the visitor or the storage.
     pub fn visit<E: From<StorageError>>(
         &self,
         visit: impl FnMut(Change<'_>) -> Result<(), E>,

@@ -1,6 +1,5 @@
-//! Whether a state is what it should be: every row of the key space, and what rows say
-//! of one another (ARCHITECTURE.md, "On disk"). Reading them all has RocksDB compare
-//! every block with its checksum.
+//! Checks every row of the key space and the references between rows (ARCHITECTURE.md, "On
+//! disk"). Reading all rows also makes RocksDB verify every block's checksum.
 
 use super::log_row::{LogRow, Predecessor};
 use super::record::{self, current_row};
@@ -11,21 +10,21 @@ use crate::storage::{Bounds, Column, Generation, Lookup as _, StorageError, keys
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Beyond this many a state is beyond help, and so is a reader of the list.
+/// A longer list would not help the operator.
 const MAX_PROBLEMS: usize = 100;
 
-/// What was found.
+/// The result of [`Store::check`].
 #[derive(Debug, Default)]
 pub struct Checked {
     pub rows: u64,
     /// At most 100.
     pub problems: Vec<StorageError>,
-    /// How many live keys name a lease, by its id.
+    /// The number of live keys for each lease id.
     pub keys_of_leases: HashMap<i64, usize>,
 }
 
 impl Store {
-    /// Reads everything and compares it. Nobody may write meanwhile.
+    /// Checks the whole state. There must be no concurrent writes.
     pub fn check(&self) -> Checked {
         let committed = self.shared().load();
         let mut check = Check {
@@ -60,7 +59,7 @@ struct Check {
 }
 
 impl Check {
-    /// Checks each row of a column; ends where one cannot be read.
+    /// Checks each row of a column. Stops at a row that cannot be read.
     fn column(
         &mut self,
         column: Column,
@@ -121,7 +120,7 @@ impl Check {
 
     fn log(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let at = Revision::from_log_key(key)?;
-        // Left of a large deletion that a crash has interrupted: nobody reads it.
+        // A crash has interrupted a sweep. Readers ignore its rows.
         if at.main > self.revision {
             return Ok(());
         }
@@ -199,7 +198,7 @@ impl Check {
         Ok(())
     }
 
-    /// Looks for the record that is stored as `stored`.
+    /// Checks that a stub has its record.
     fn whole(&self, stored: &[u8]) -> Result<(), StorageError> {
         Values::of(self.generation.columns()).whole(stored)?;
         Ok(())

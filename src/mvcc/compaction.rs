@@ -1,24 +1,18 @@
-//! Removing what a compaction has made unreadable.
+//! Removes the rows that a compaction has made unreadable.
 //!
-//! A compaction to R takes effect when its revision is committed
-//! ([`Writer::compact`]): reads below R are refused from then on. What it
-//! removes is removed afterwards, in steps that each take a bounded time, and
-//! after a restart from wherever it stopped:
+//! A compaction to R takes effect when it is committed: reads below R are refused. Its rows
+//! are removed afterwards in short steps, which resume after a restart:
 //!
-//! 1. The `Deleted` rows of deletions at or before R go: no revision that can
-//!    still be read shows those keys. They are found by revision, so a step
-//!    costs what it removes and not what there is.
-//! 2. The large values go that were superseded at or before R. They too are found
-//!    by the revision of the change that did it. One that was put at R itself
-//!    stays until the next compaction: a watch from R must see it.
-//! 3. The log below R goes by whole files, with the next flush. Rows that share
-//!    a file with later ones stay until a further compaction or until the store
-//!    is defragmented: nobody reads them. R's own rows stay in any case, because
-//!    a watch may start at R and must see its deletions (CMP-4).
+//! 1. The `Deleted` rows of deletions at or before R. They are indexed by revision, so a
+//!    step reads only the rows that it removes.
+//! 2. The large values that were replaced at or before R, indexed in the same way. A value
+//!    put at R itself stays until the next compaction, because a watch from R needs it.
+//! 3. The log files that are entirely below R, after the next flush. Rows that share a file
+//!    with later ones stay until another compaction or a defragmentation. R's own rows
+//!    always stay, because a watch from R must see its deletions (CMP-4).
 //!
-//! `Current` is left alone: live keys carry no history. Later log rows carry
-//! what they replaced, so none of them points at a row that goes, except to
-//! tombstones, which are not looked up below R.
+//! `Current` has no history and is not touched. A later log row contains the record that it
+//! replaced, so it needs no removed row.
 
 use super::meta;
 use super::revision::{NEVER_COMPACTED, Revision};
@@ -26,14 +20,14 @@ use super::shared::Shared;
 use crate::metrics;
 use crate::storage::{Batch, Bounds, Column, Generation, StorageError, keys};
 
-/// How far the removal is.
+/// The progress of the removal.
 pub(super) struct Compaction {
     scheduled_revision: i64,
     finished_revision: i64,
     /// The rows of deletions before this one are done. It never moves back: RocksDB
     /// would have to step over everything that was removed.
     next_deletion: Vec<u8>,
-    /// The same of superseded values.
+    /// The same cursor for superseded values.
     next_value: Vec<u8>,
     /// The first row before `next_value` that has to wait for the next compaction.
     first_kept_value: Option<Vec<u8>>,
@@ -54,7 +48,7 @@ impl Compaction {
                 problem,
             ));
         }
-        // The process may have ended between the last removal and its files.
+        // The process may have stopped before the last removal had dropped its files.
         drop_files(generation, finished_revision);
         Ok(Compaction {
             scheduled_revision,
@@ -74,7 +68,7 @@ impl Compaction {
         self.finished_revision
     }
 
-    /// A compaction was committed. One that is still going on just goes further.
+    /// Sets the target revision. A running removal continues to the new target.
     pub(super) fn schedule(&mut self, revision: i64) {
         self.scheduled_revision = revision;
     }
@@ -169,7 +163,7 @@ impl Compaction {
     }
 }
 
-/// Lets the files of the log below `revision` go once that is safe.
+/// Drops the log files below `revision` after the next flush.
 fn drop_files(generation: &Generation, revision: i64) {
     if revision > 0 {
         generation.drop_files_after_flush(

@@ -1,20 +1,15 @@
-//! How many keys live where: exact counts without reading the keys.
+//! The count index: exact counts of key ranges without reading the keys.
 //!
-//! The live keys, in order, are cut into blocks of about 64; the index holds
-//! the first possible key of each block (its *fence*) and the number of keys in
-//! it. A count of a range is the sum over the blocks that lie wholly within it
-//! plus its two edges, which the caller reads: at most two blocks. An overwrite
-//! touches nothing here, a create or delete one number.
+//! The live keys are divided into blocks of about 64. The index holds each block's lowest
+//! possible key (its *fence*) and its number of keys. To count a range, a reader sums the
+//! blocks inside it and reads the two partial blocks at its edges. A creation or deletion
+//! changes one number, an overwrite none.
 //!
-//! The index belongs to the apply thread ([`CountIndex`]); readers get an
-//! immutable [`Counts`] with every commit. The two share structure: a commit
-//! copies the groups it touches (some hundred bytes each) and the list of
-//! groups, never the fences. So a reader has counts of one exact revision and
-//! no lock is shared.
+//! The apply thread owns the [`CountIndex`], and every commit publishes an immutable
+//! [`Counts`]. The two share memory: a commit copies only the list of groups and the groups
+//! that it changes, without their fences. Readers need no lock.
 //!
-//! It is not derived from scratch at a start: a checkpoint of it lies in `Meta`, a
-//! row for each group, of which those are written that have changed since the last
-//! time; the creates and deletes of the log since then are applied to it.
+//! The index is saved in `Meta` from time to time. A start loads it and replays the log.
 
 mod index;
 mod saved;
@@ -29,28 +24,25 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A block is split when it has more keys than the maximum, and merged with a
-/// neighbour when it has fewer than the minimum and both fit the target.
-/// Smaller blocks make cheaper edges and a larger index: at 64 a million keys
-/// take 1.5 MB, and an edge costs some 10 us.
-/// Tests make do with a few keys.
+/// A block above the maximum is split. A block below the minimum is merged with a neighbour
+/// if both together fit the target. Smaller blocks mean cheaper edges and a larger index:
+/// at 64, a million keys take 1.5 MB and an edge about 10 us.
 const TARGET_BLOCK_KEYS: u32 = if cfg!(test) { 4 } else { 64 };
 const MAX_BLOCK_KEYS: u32 = TARGET_BLOCK_KEYS * 3 / 2;
 const MIN_BLOCK_KEYS: u32 = TARGET_BLOCK_KEYS / 4;
 
-/// Blocks in a group: what a commit copies when it touches one of them.
+/// A commit that changes a block copies its whole group.
 const MAX_GROUP_BLOCKS: usize = if cfg!(test) { 3 } else { 128 };
 
 /// The counts of one revision; cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Counts {
     revision: i64,
-    /// Never empty; the first fence of the first group is the empty key, so
-    /// every key lies in a block.
+    /// Never empty. The first fence is the empty key, so every key belongs to a block.
     groups: Arc<Vec<Arc<Group>>>,
 }
 
-/// Neighbouring blocks. Fences ascend strictly, also over groups.
+/// Neighbouring blocks. Fences ascend strictly, also across groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
     /// Shared by all versions of the group until a block is split or merged.
@@ -60,7 +52,7 @@ struct Group {
     total: i64,
 }
 
-/// The part of a range that needs no reading.
+/// The part of a range that the index can count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WholeBlocks {
     /// First key of the part; everything before it in the range is an edge.
@@ -88,7 +80,7 @@ impl Group {
         }
     }
 
-    /// Groups of a sensible size from any number of neighbouring blocks.
+    /// Divides neighbouring blocks into groups of equal size.
     fn many(fences: &[Bytes], block_keys: &[u32]) -> Vec<Arc<Group>> {
         let parts = fences.len().div_ceil(MAX_GROUP_BLOCKS).max(1);
         let len = fences.len().div_ceil(parts).max(1);
@@ -101,7 +93,6 @@ impl Group {
 }
 
 impl Counts {
-    /// Of a store without keys.
     #[cfg(test)]
     pub(super) fn empty(revision: i64) -> Counts {
         Counts::from_blocks(revision, &[Bytes::new()], &[0])
@@ -118,7 +109,7 @@ impl Counts {
         self.revision
     }
 
-    /// All keys. One addition per group: some 200 at a million keys.
+    /// The number of all keys. Takes about 200 additions for a million keys.
     pub(super) fn total(&self) -> i64 {
         self.groups.iter().map(|group| group.total).sum()
     }
@@ -149,7 +140,7 @@ impl Counts {
         })
     }
 
-    /// The block that `key` belongs to, whether or not it is there.
+    /// The block that `key` belongs to, whether or not the key exists.
     fn position(&self, key: &[u8]) -> Position {
         let group = self.groups.partition_point(|group| group.fences[0] <= key) - 1;
         let block = self.groups[group]
@@ -196,9 +187,8 @@ impl Counts {
         head + between + tail
     }
 
-    /// The counts of another revision, in the same blocks: these, corrected by
-    /// the creates and deletes between the two, . `None` when
-    /// the log does not have them all: a compaction may be dropping its files.
+    /// Derives the counts of another revision from the creations and deletions between the
+    /// two. Returns `None` if a compaction has dropped a part of that log.
     pub(super) fn as_of(
         &self,
         revision: i64,
@@ -211,8 +201,8 @@ impl Counts {
         }
         let (older, newer) = (self.revision.min(revision), self.revision.max(revision));
         let sign = if newer == revision { 1 } else { -1 };
-        // Summed up before they are applied: backwards, a key that came and went
-        // again would leave its block with less than nothing.
+        // Sum first: going backwards, a key that was created and deleted would make its
+        // block's count negative for a moment.
         let mut growth = BTreeMap::<Position, i64>::new();
         let log = |bounds| columns.rows(Column::Log, bounds);
         let is_whole = life_changes(older, newer, log, |change| {
@@ -231,7 +221,7 @@ impl Counts {
         Ok(Some(counts))
     }
 
-    /// Applies growth that was noted for these very blocks.
+    /// `growth` must have been collected for the same blocks.
     fn grow(&mut self, growth: &BlockGrowth) -> Option<()> {
         for &(at, delta) in &growth.blocks {
             self.adjust(at, delta)?;
@@ -239,8 +229,8 @@ impl Counts {
         Some(())
     }
 
-    /// Returns how many keys the block has then. `None`, and nothing is changed,
-    /// when more keys would go than it has.
+    /// Returns the block's new count. If that would be negative, changes nothing and
+    /// returns `None`.
     fn adjust(&mut self, at: Position, delta: i64) -> Option<u32> {
         let group = Arc::make_mut(&mut Arc::make_mut(&mut self.groups)[at.group]);
         let block_keys = &mut group.block_keys[at.block];
@@ -250,8 +240,8 @@ impl Counts {
     }
 }
 
-/// Keys that come or go, summed up by block: for many of them in key order. Good
-/// for the counts it was made with and until the next [`CountIndex::advance`].
+/// Creations and deletions in key order, summed by block. Valid only for the counts that it
+/// was collected with, and until the next [`CountIndex::advance`].
 #[derive(Debug, Default)]
 pub(super) struct BlockGrowth {
     blocks: Vec<(Position, i64)>,
@@ -267,16 +257,16 @@ impl BlockGrowth {
     }
 }
 
-/// What a row of the log did to a key's life.
+/// The effect of one log row on the number of keys.
 struct LifeChange<'r> {
     key: &'r [u8],
-    /// By how much the number of keys changed.
+    /// 1 for a creation, -1 for a deletion, 0 for an overwrite.
     delta: i64,
     row_bytes: usize,
 }
 
-/// Visits the changes after revision `older` up to `newer`, in their order.
-/// False when the log does not have them all.
+/// Visits the changes after revision `older` up to `newer`, in order. Returns false if some
+/// are missing from the log.
 fn life_changes<'l>(
     older: i64,
     newer: i64,

@@ -1,4 +1,4 @@
-//! The present as a source: one iterator over `Current`, nothing else.
+//! The current revision as a [`Source`]: one iterator over `Current`.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
@@ -10,11 +10,10 @@ use crate::storage::{Column, Columns, Rows, StorageError, keys};
 
 pub(super) struct CurrentSource<'a> {
     rows: Rows<'a>,
-    /// Of the state the iterator sees.
     revision: i64,
-    /// Where to stop short of the end of the iterator.
+    /// The end given to the last seek.
     end: Option<Vec<u8>>,
-    /// `next` has returned the row it is at.
+    /// `next` has already returned the iterator's row.
     is_on_row: bool,
     counts: &'a Counts,
     columns: Columns<'a>,
@@ -39,7 +38,7 @@ impl<'a> CurrentSource<'a> {
         }
     }
 
-    /// Moves to the first key `>= start`; [`CurrentSource::peek`] shows it.
+    /// Moves to the first key `>= start`.
     pub(super) fn start(&mut self, start: &[u8], end: Option<&[u8]>) {
         debug_assert_ne!(start, keys::REVISION, "no range begins with the empty key");
         self.rows.seek(start);
@@ -52,7 +51,7 @@ impl<'a> CurrentSource<'a> {
         self.rows.seek(key);
     }
 
-    /// The row it is at; `None` past the end.
+    /// The key at the iterator's position, or `None` past the end.
     pub(super) fn peek(&self) -> Result<Option<LiveKey<'_>>, StorageError> {
         match self.rows.row()? {
             Some((key, value)) if self.end.as_deref().is_none_or(|end| key < end) => {
@@ -63,7 +62,7 @@ impl<'a> CurrentSource<'a> {
         }
     }
 
-    /// Moves on; only from a row.
+    /// Moves to the next key. Must not be called past the end.
     pub(super) fn step(&mut self) {
         self.rows.step();
     }

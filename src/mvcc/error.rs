@@ -1,4 +1,4 @@
-//! Why the key space does not answer.
+//! Errors of reads and compactions.
 
 use crate::storage::StorageError;
 use thiserror::Error;

@@ -1,4 +1,4 @@
-//! What watchers are sent: made once by the writer, or read from the log.
+//! Events for watchers, and how they are read from the log.
 
 use super::ReadError;
 use super::buffer::Buffer;
@@ -40,8 +40,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// The event for a watcher that asked for `prev_kv`, where there is one
-    /// (WAT-19).
+    /// The event including its `prev_kv`, if it has one (WAT-19).
     pub fn with_prev(&self) -> Bytes {
         self.encoded.clone()
     }
@@ -62,18 +61,18 @@ pub struct RevisionEvents {
 }
 
 impl RevisionEvents {
-    /// Is there an event that cannot be given to somebody who wants `prev_kv`?
+    /// Whether any event's `prev_kv` was left out.
     pub fn lacks_prev(&self) -> bool {
         self.events.iter().any(|event| event.lacks_prev)
     }
 }
 
-/// Which events are read from the log.
+/// Selects the events to read from the log.
 #[derive(Clone, Copy)]
 pub struct EventsRequest<'a> {
     pub from_revision: i64,
-    /// The page ends with the revision that reaches one of the two. Events that
-    /// are not wanted count too.
+    /// The page ends with the revision that reaches either limit. Unwanted events count
+    /// too.
     pub max_revisions: usize,
     pub max_bytes: usize,
     /// Whether the events include previous values.
@@ -84,7 +83,7 @@ pub struct EventsRequest<'a> {
 
 #[cfg(test)]
 impl EventsRequest<'static> {
-    /// For everything there is to know.
+    /// Requests the events of all keys, with previous values.
     pub(crate) fn all(from_revision: i64, max_revisions: usize, max_bytes: usize) -> Self {
         EventsRequest {
             from_revision,
@@ -102,14 +101,13 @@ pub struct EventsPage {
     pub revisions: Vec<RevisionEvents>,
     /// Where the next page begins.
     pub next_revision: i64,
-    /// The store's revision; the page was the last when `next_revision` is
-    /// beyond.
+    /// The store's revision. This is the last page if `next_revision` is greater.
     pub store_revision: i64,
 }
 
 /// Reads a page of the log.
 pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-    // One state for all of the page, whatever takes its place meanwhile.
+    // The whole page comes from one generation, even if another is installed meanwhile.
     let committed = shared.load();
     let store_revision = committed.revision;
     let from_revision = request.from_revision;
@@ -117,8 +115,7 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
         return Err(ReadError::Compacted);
     }
     let mut page = PageBuilder::new(shared, &committed, request);
-    // Not beyond what is published, although the engine may show it already:
-    // those revisions reach the hub from the writer.
+    // The engine may already have later revisions, but the writer sends those to the hub.
     let end = keys::log(store_revision.max(0) + 1, 0);
     let mut rows = committed.generation.rows(Column::Log, Bounds::until(end));
     rows.seek(&keys::log(page.first_revision, 0));
@@ -145,8 +142,8 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
             Revision::new(next_revision, 0),
         ));
     }
-    // Rows may have been dropped while they were read, which a compaction
-    // announces before.
+    // Rows may have been dropped during the read. A compaction publishes its revision
+    // first.
     let compacted_revision = shared.load().compacted_revision;
     if from_revision < compacted_revision {
         return Err(ReadError::Compacted);
@@ -165,8 +162,7 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
     })
 }
 
-/// A revision before the compacted one cannot be read any more, and so is not
-/// given as `prev_kv` either (WAT-19).
+/// Events of the compacted revision have no `prev_kv` (WAT-19).
 fn drop_prev(revision: &mut RevisionEvents) {
     for event in &mut revision.events {
         event.encoded.truncate(event.without_prev_len);
@@ -182,17 +178,17 @@ fn missing(shared: &Shared, from_revision: i64, at: Revision) -> ReadError {
     }
 }
 
-/// Revisions being read, row by row.
+/// Builds an [`EventsPage`] row by row.
 struct PageBuilder<'a> {
     shared: &'a Shared,
     committed: &'a Committed,
     request: &'a EventsRequest<'a>,
     first_revision: i64,
-    /// Of this one changes may be missing: a store that came from a file has only
-    /// what the compaction had left there.
+    /// Changes of this revision may be missing: a restored store has only those that the
+    /// compaction kept.
     compacted_revision: i64,
     revisions: Vec<RevisionEvents>,
-    /// Rows read of the last revision.
+    /// The number of rows read for the last revision.
     rows: usize,
     byte_len: usize,
     buffer: Buffer,
@@ -220,7 +216,7 @@ impl<'a> PageBuilder<'a> {
             .map_or(self.first_revision, |last| last.revision + 1)
     }
 
-    /// Adds the next revision without any change if it is one that may be lost.
+    /// Adds an empty revision if the compacted one comes next.
     fn push_lost(&mut self) {
         let revision = self.next_revision();
         if revision == self.compacted_revision {
@@ -238,7 +234,7 @@ impl<'a> PageBuilder<'a> {
                 || self.byte_len >= self.request.max_bytes)
     }
 
-    /// Adds a row; false when it does not follow the one before.
+    /// Adds a row. Returns false if rows before it are missing.
     fn push(&mut self, at: Revision, value: &[u8]) -> Result<bool, ReadError> {
         if at.main > self.next_revision() {
             self.push_lost();

@@ -1,9 +1,8 @@
 //! Hashes over the store.
 //!
-//! HashKV is a checksum over the [changes](super::changes) etcd's database would
-//! hold, in revision order (MNT-20, MNT-21), but for those that etcd leaves out:
-//! what was put up to the compacted revision and replaced since, and deletions at
-//! the compacted revision itself.
+//! HashKV is a checksum over the [changes](super::changes) that etcd's database would hold,
+//! in revision order (MNT-20, MNT-21). Like etcd, it leaves out deletions at the compacted
+//! revision, and puts up to that revision that were replaced later.
 //!
 //! Puts up to the compacted revision have to be sorted first. CRCs can be concatenated,
 //! so only the CRC and the length of each are sorted, not its record.
@@ -28,7 +27,7 @@ pub struct HashKv {
     pub revision: i64,
 }
 
-/// What the checksum begins with: the name of etcd's bucket.
+/// The checksum starts with the name of etcd's bucket.
 const SEED: &[u8] = b"key";
 
 pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadError> {
@@ -47,8 +46,7 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
     let mut hash = crc32c::crc32c(SEED);
     // A negative revision comes before every change, as in etcd.
     if hash_revision > 0 {
-        // MNT-21: with no key live, the exclusion of what later changes
-        // replaced is skipped, and the keys live at the compaction count.
+        // MNT-21: if no key is live, etcd also hashes the puts that were replaced later.
         if compacted_revision > 0 && !append_survivors(&mut hash, &changes, hash_revision)? {
             append_survivors(&mut hash, &changes, compacted_revision)?;
         }
@@ -119,7 +117,7 @@ fn append_crc(hash: u32, crc: u32, len: usize) -> u32 {
     !shifted ^ crc
 }
 
-/// A hash over the keys and records of the present, with its revision.
+/// A hash over the store's revision and its current keys and records.
 pub(super) fn hash(shared: &Shared) -> Result<u32, ReadError> {
     let snapshot = shared.load().generation.snapshot();
     let mut rows = snapshot.rows(Column::Current, Bounds::default().bulk());

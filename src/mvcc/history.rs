@@ -1,10 +1,9 @@
-//! An older revision as a source.
+//! An old revision as a [`Source`].
 //!
-//! The keys that were live at revision R are among those that are live now
-//! (`Current`) and those deleted since (`Deleted`). Both are read in key order;
-//! a key whose last change is after R is followed back through the log, from
-//! change to predecessor, until a change at or before R says what it was then.
-//! [`Shortcuts`] keep that walk short for keys with many versions.
+//! A key that was live at revision R is either still in `Current` or in `Deleted`. Both are
+//! read in key order. If a key has changed after R, its predecessors in the log lead back
+//! to its last change at or before R. [`Shortcuts`] keep that walk short for keys with many
+//! versions.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
@@ -30,7 +29,7 @@ pub(super) struct HistorySource<'a> {
     revision: i64,
     live: Rows<'a>,
     deleted: Rows<'a>,
-    /// Where to stop short of the end of the iterators.
+    /// The end given to the last seek.
     end: Option<Vec<u8>>,
     counts: &'a Counts,
     shortcuts: Shortcuts<'a>,
@@ -69,8 +68,8 @@ impl<'a> HistorySource<'a> {
         }
     }
 
-    /// Looks at the smaller of the two next keys and steps over it. True when
-    /// it was live at the revision; `key` and `stored` then hold it.
+    /// Steps over the next live or deleted key; `None` at the end. If the key was live at
+    /// the revision, returns its sub-revision and fills `key` and `stored`.
     fn advance(&mut self) -> Result<Option<Option<u32>>, ReadError> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
@@ -89,7 +88,7 @@ impl<'a> HistorySource<'a> {
         let sub = match (live, deleted) {
             (None, None) => return Ok(None),
             (Some((live, _)), Some((deleted, _))) if live == deleted => {
-                // A deletion that is being written, see `sweep`: the key is live.
+                // An uncommitted sweep wrote this deletion, so the key is still live.
                 self.deleted.step();
                 return self.advance();
             }
@@ -168,12 +167,11 @@ impl<'a> Source<'a> for HistorySource<'a> {
         };
         let distance = nearest.revision().abs_diff(self.revision);
         if distance > whole.keys.unsigned_abs() {
-            // To read the keys is less work.
+            // Reading the keys is cheaper than reading the log.
             return Ok(None);
         }
         let counts = nearest.as_of(self.revision, self.snapshot.columns())?;
-        // Files of the log may have been dropped while it was read, taking a
-        // part of a revision unnoticed.
+        // A compaction may have dropped a file with part of a revision during the read.
         let is_reliable = compacted_revision() <= nearest.revision().min(self.revision);
         let Some(counts) = counts.filter(|_| is_reliable) else {
             return Ok(None);
@@ -186,7 +184,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
     }
 }
 
-/// The way back from a key's last change to what it was at `target`.
+/// The walk from a key's last change back to its state at `target`.
 struct Walk<'a, 's> {
     snapshot: &'a Snapshot,
     shared: &'a Shared,
@@ -195,9 +193,8 @@ struct Walk<'a, 's> {
 }
 
 impl Walk<'_, '_> {
-    /// Follows predecessors from `version`, made by the change `at`. When the
-    /// key was live at the target, copies what is stored of it to `out` and returns its
-    /// sub-revision.
+    /// Starts at the change `at`, which put `last` or deleted the key. If the key was live
+    /// at the target, copies its record or stub to `out` and returns its sub-revision.
     fn back(
         &mut self,
         key: &[u8],
@@ -240,8 +237,8 @@ impl Walk<'_, '_> {
         }
     }
 
-    /// Rows are only ever missing because a compaction dropped their file,
-    /// which it announces before.
+    /// A compaction publishes its revision before it drops files. Any other missing row is
+    /// corruption.
     fn missing(&self, at: Revision) -> ReadError {
         if self.shared.load().compacted_revision > self.target {
             ReadError::Compacted

@@ -1,8 +1,4 @@
-//! Changes of the commands since the last commit, on top of the engine.
-//!
-//! RocksDB takes whole batches, so until the commit the keys that were changed
-//! are found here. A key changed by several commands of one batch is written
-//! once.
+//! One key as the writer sees it: its last change, and its rows in the engine.
 
 use super::log_row::Predecessor;
 use super::record::{self, current_row};
@@ -10,12 +6,11 @@ use super::revision::Revision;
 use crate::storage::{Batch, Column, Generation, StorageError, keys};
 use bytes::Bytes;
 
-/// A key as the next change finds it.
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
     latest: Latest,
-    /// What is stored of the record before the revision that made `latest`: what a watcher gets
-    /// as `prev_kv` of further changes in the same revision (WAT-19).
+    /// The record or stub before the revision of `latest`. It is the `prev_kv` of further
+    /// changes in that revision (WAT-19).
     before: Option<Bytes>,
     rows: EngineRows,
 }
@@ -30,7 +25,7 @@ pub(super) enum Latest {
     Deleted {
         at: Revision,
     },
-    /// Never there, or its deletion is compacted.
+    /// The key never existed, or its deletion is compacted.
     Unknown,
 }
 
@@ -42,7 +37,7 @@ struct EngineRows {
 }
 
 impl KeyState {
-    /// The key as the engine has it.
+    /// Reads the committed state of a key.
     pub(super) fn load(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
         if let Some(value) = generation.get_pinned(Column::Current, key)? {
             let (at, stored) = current_row::parse_put(key, &value)?;
@@ -59,13 +54,13 @@ impl KeyState {
         })
     }
 
-    /// A key as its row in `Current` shows it.
+    /// The state of a key from its row in `Current`.
     pub(super) fn live(key: &[u8], sub: u32, stored: Bytes) -> Result<KeyState, StorageError> {
         let main = record::parse_in(Column::Current, key, &stored)?.mod_revision;
         Ok(KeyState::stored_at(Revision::new(main, sub), stored))
     }
 
-    /// A live key that no staged change concerns.
+    /// A live key without staged changes.
     pub(super) fn stored_at(at: Revision, stored: Bytes) -> KeyState {
         KeyState {
             latest: Latest::Live { at, stored },
@@ -77,7 +72,7 @@ impl KeyState {
         }
     }
 
-    /// What is stored of the record, when the key is live.
+    /// The record or stub, if the key is live.
     pub(super) fn stored(&self) -> Option<&Bytes> {
         match &self.latest {
             Latest::Live { stored, .. } => Some(stored),
@@ -99,8 +94,8 @@ impl KeyState {
         record::is_stub(stored).then_some(at)
     }
 
-    /// A key that was deleted by a [sweep](super::sweep) of the present batch,
-    /// whose row in `Current` is still there.
+    /// Reads a key that an uncommitted [sweep](super::sweep) has deleted. Its row in
+    /// `Current` still exists.
     pub(super) fn swept(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
         let state = KeyState::load(generation, key)?;
         let Some(before) = state.stored() else {
@@ -120,7 +115,7 @@ impl KeyState {
         })
     }
 
-    /// What the log row of the next change, in revision `main`, points to.
+    /// The predecessor for the key's next log row, in revision `main`.
     pub(super) fn predecessor(&self, main: i64) -> Predecessor<'_> {
         match &self.latest {
             Latest::Live { at, .. } if at.main == main => Predecessor::Put(*at),
@@ -133,8 +128,7 @@ impl KeyState {
         }
     }
 
-    /// What is stored of the record before revision `main`, which may have
-    /// changed it already.
+    /// The record or stub before revision `main`, which may have changed the key already.
     pub(super) fn stored_before(&self, main: i64) -> Option<&Bytes> {
         match &self.latest {
             Latest::Live { at, .. } | Latest::Deleted { at } if at.main == main => {
@@ -153,7 +147,7 @@ impl KeyState {
         }
     }
 
-    /// By how much the batch changes the number of keys here.
+    /// 1 if the batch creates the key, -1 if it deletes it, otherwise 0.
     pub(super) fn growth(&self) -> i64 {
         i64::from(self.stored().is_some()) - i64::from(self.rows.is_live)
     }
@@ -181,7 +175,7 @@ impl KeyState {
                     key,
                 );
             }
-            Latest::Unknown => unreachable!("a key in the overlay was changed"),
+            Latest::Unknown => unreachable!("a staged key was changed"),
         }
     }
 }

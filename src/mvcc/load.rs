@@ -1,9 +1,7 @@
-//! Filling an empty store with the changes of another one.
+//! Fills an empty store with the changes of another one.
 //!
-//! Commands are not run again: the rows that they would have left are made from
-//! the changes themselves, in the order of the columns and past RocksDB's
-//! memtables. Who calls finds out what each key was before; that takes an index
-//! over all keys, which a store has no use for.
+//! No commands are run. The rows are built directly from the changes and bypass RocksDB's
+//! memtables. The caller supplies each key's previous change.
 
 use super::change::{Change, FoundChange};
 use super::log_row::{self, Kv, Predecessor};
@@ -14,7 +12,7 @@ use crate::storage::{Batch, Bulk, Column, Engine, StorageError, keys};
 use bytes::Bytes;
 use std::borrow::Cow;
 
-/// Those that are filled in the order of revisions.
+/// The columns that are filled in revision order.
 const ORDERED: &[Column] = &[Column::Log, Column::Values];
 
 /// Makes the key space of an empty engine.
@@ -24,7 +22,7 @@ pub struct Loader<'e> {
     rows: Bulk<'e>,
 }
 
-/// What a key was before a change.
+/// The state of a key before a change.
 #[derive(Clone, Copy, Debug)]
 pub struct Earlier<'a> {
     /// Its last change.
@@ -43,8 +41,8 @@ impl<'e> Loader<'e> {
         }
     }
 
-    /// Adds a change to the history, in the order of revisions. Those before the
-    /// compacted revision have none.
+    /// Adds a change to the history, in revision order. Changes before the compacted
+    /// revision get no log row.
     pub fn log(
         &mut self,
         found: &FoundChange<'_>,
@@ -69,7 +67,7 @@ impl<'e> Loader<'e> {
             let parts = [&put_at.to_bytes()[..]];
             self.rows.put(Column::Deleted, &row_key, &parts)?;
         }
-        // Its large values wait for the next compaction, which finds them by the rows above.
+        // The next compaction finds superseded large values through the rows written above.
         if change.main < self.compacted_revision {
             return Ok(());
         }
@@ -101,8 +99,8 @@ impl<'e> Loader<'e> {
         } else {
             Kv::Encoded(&stored, found.version)
         };
-        // WAT-19: a key created in this revision has no prev_kv, whatever the
-        // revision deleted before.
+        // WAT-19: a key created in this revision has no prev_kv, even if the revision
+        // deleted it first.
         let is_created = found.create_revision == at.main;
         let prev = before.filter(|_| !is_created);
         self.rows.put_with(Column::Log, &at.to_bytes(), |row| {
@@ -110,7 +108,7 @@ impl<'e> Loader<'e> {
         })
     }
 
-    /// Says what the last change of a key was, in any order.
+    /// Records the last change of a key. Keys may come in any order.
     pub fn last(&mut self, found: &FoundChange<'_>) -> Result<(), StorageError> {
         let (change, key) = (found.change, found.user_key);
         if !change.is_tombstone {
@@ -128,10 +126,10 @@ impl<'e> Loader<'e> {
         self.rows.put(Column::Deleted, &by_revision, &[key])
     }
 
-    /// What a put's rows hold: its record, or the stub of it.
+    /// The record of a put, or its stub if the value is large.
     fn stored<'c>(&self, change: Change<'c>) -> Result<Cow<'c, [u8]>, StorageError> {
         let large_bytes = self.engine.large_value_bytes();
-        // Most records are shorter than that with all that is in them.
+        // A short record cannot have a large value, so it need not be parsed.
         if change.is_tombstone || change.record.len() < large_bytes {
             return Ok(Cow::Borrowed(change.record));
         }
@@ -145,7 +143,7 @@ impl<'e> Loader<'e> {
         Ok(Cow::Owned(stub))
     }
 
-    /// Ends the key space at `revision`. What was loaded is durable then.
+    /// Sets the store's revision and makes all loaded rows durable.
     pub fn finish(self, revision: i64) -> Result<(), StorageError> {
         assert!(revision >= self.compacted_revision.max(FIRST_MAIN));
         self.rows.finish()?;

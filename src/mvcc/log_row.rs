@@ -1,9 +1,8 @@
-//! Rows of the log: what changed at a revision, and what it replaced.
+//! The format of a log row: one change and its predecessor.
 //!
-//! A row holds the change as the encoded `mvccpb.Event` a watcher is sent, so
-//! that catching up copies bytes (but for large values, of which it holds the
-//! [stubs](super::record)), and a pointer to what the key was before, so
-//! that a read at an older revision can walk back from the present.
+//! The change is stored as an encoded `mvccpb.Event`, so a watcher catches up by copying
+//! bytes. Large values are replaced by [stubs](super::record). The predecessor lets a read
+//! walk back to an old revision.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -12,12 +11,10 @@
 //! | 0, 4 or 12 | none; inline: its sub (u32); elsewhere: its revision |
 //! | rest | the event: type, `kv`, and last `prev_kv` where there is one |
 //!
-//! *Inline* means that the predecessor is the event's `prev_kv`: no second row
-//! is needed, neither by a read nor by a watch, and so rows below the compacted
-//! revision are never needed at all. The predecessor differs from `prev_kv`
-//! only when a transaction changes a key twice (TXN-23, TXN-24): `prev_kv` is
-//! the pair before the transaction (WAT-19), the predecessor is the earlier
-//! change, which stands in another row of the same revision.
+//! An *inline* predecessor is the event's `prev_kv`. Reads and watches then need no second
+//! row, so rows below the compacted revision can be dropped. The two differ only if a
+//! transaction changes a key twice (TXN-23, TXN-24): `prev_kv` is the pair before the
+//! transaction (WAT-19), and the predecessor is another row of the same revision.
 
 use super::record::{self, Fields};
 use super::revision::Revision;
@@ -28,10 +25,10 @@ use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use std::ops::Range;
 
-/// What a key was before a change.
+/// The previous change of the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Predecessor<'a> {
-    /// Nothing that is still known.
+    /// The key is new, or its deletion is compacted.
     None,
     /// Deleted at this revision.
     Tombstone(Revision),
@@ -41,14 +38,14 @@ pub(super) enum Predecessor<'a> {
     Inline { sub: u32, stored: &'a [u8] },
 }
 
-/// A parsed row; all slices lie within it.
+/// A parsed row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogRow<'a> {
     pub(super) predecessor: Predecessor<'a>,
-    /// With stubs where records have large values, see [`LogRow::is_whole`].
+    /// May contain stubs; see [`LogRow::is_whole`].
     pub(super) event: &'a [u8],
     pub(super) without_prev_len: usize,
-    /// The event's `kv`, and what can be read from it.
+    /// The event's `kv`: a record or stub.
     pub(super) stored: &'a [u8],
     pub(super) fields: Fields<'a>,
     /// The event's `prev_kv`.
@@ -65,8 +62,8 @@ const KIND_MASK: u8 = 3;
 const IS_TOMBSTONE: u8 = 1 << 2;
 const IS_CREATE: u8 = 1 << 3;
 
-/// Bytes of a row that are neither the record nor the one before, at most: flags,
-/// length, predecessor, type, and the heads of two fields.
+/// The most bytes in a row besides its two records: flags, length, predecessor, type and
+/// two field headers.
 const MAX_FRAME_LEN: usize = 1 + 4 + super::revision::ENCODED_LEN + 2 + 2 * 11;
 
 /// Field `type` with value DELETE; a put leaves the field out.
@@ -100,7 +97,7 @@ pub(super) fn encode(
     prev: Option<&[u8]>,
 ) -> (usize, Range<usize>) {
     if let Predecessor::Inline { stored, .. } = predecessor {
-        // Mostly they are one slice, whose bytes need not be compared.
+        // They are usually the same slice, which saves comparing the bytes.
         let is_prev = |prev: &[u8]| std::ptr::eq(stored, prev) || stored == prev;
         assert!(
             prev.is_some_and(is_prev),
@@ -176,7 +173,7 @@ impl<'a> LogRow<'a> {
         Ok(parsed)
     }
 
-    /// Is the event as a watcher gets it, with no stub in it?
+    /// Whether the event contains no stub, so that it can be sent unchanged.
     pub(super) fn is_whole(&self) -> bool {
         !record::is_stub(self.stored) && !self.prev.is_some_and(record::is_stub)
     }

@@ -9,7 +9,7 @@ pub(super) const COMPACT_SCHEDULED: &[u8] = b"compact/scheduled";
 /// The compaction whose removal is done (i64).
 pub(super) const COMPACT_FINISHED: &[u8] = b"compact/finished";
 
-/// A row that holds a revision.
+/// Reads a row that holds a revision.
 pub(super) fn read_revision(state: &impl Lookup, name: &[u8]) -> Result<Option<i64>, StorageError> {
     state
         .get(Column::Meta, name)?
@@ -24,13 +24,13 @@ fn parse_revision(name: &[u8], value: &[u8]) -> Result<i64, StorageError> {
     Ok(i64::from_be_bytes(value))
 }
 
-/// Makes a new store count as what the log's first entries have left behind.
+/// Records the index and term of the last applied entry.
 pub fn put_applied(batch: &mut Batch, index: u64, term: u64) {
     let applied = u128::from(index) << 64 | u128::from(term);
     batch.put(Column::Meta, APPLIED, &applied.to_be_bytes());
 }
 
-/// (0, 0) on a new store.
+/// The index and term of the last applied entry; zeros on a new store.
 pub(crate) fn applied_in(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
     let Some(value) = state.get(Column::Meta, APPLIED)? else {
         return Ok((0, 0));

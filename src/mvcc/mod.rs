@@ -1,11 +1,9 @@
 //! The key space with all its revisions.
 //!
-//! It owns what a revision is, how keys and their history are laid out in the
-//! columns of [`storage`](crate::storage), and every way to read them: the
-//! present, an older revision, the events since a revision, counts and hashes.
-//! One [`Writer`] changes it, on the apply thread; any number of [`Store`]
-//! handles read it, with no lock between them. It leaves to others who may
-//! write, in which order, and what leases mean.
+//! This module lays out keys and their history in the columns of
+//! [`storage`](crate::storage). It serves current and old revisions, events, counts and
+//! hashes. One [`Writer`] changes it on the apply thread, and any number of [`Store`]
+//! handles read it without waiting for a commit. It knows nothing of permissions or leases.
 //!
 //! # One key's life
 //!
@@ -13,45 +11,31 @@
 //! command      put a=x    put a=y    delete a   put a=z    compact 4
 //! revision     2          3          4          5          (none)
 //!
-//! Current  a   x @2       y @3       -          z @5       z @5
-//! Deleted  a   -          -          @4         -          -
-//! Log      2   x          x          x          x          -
-//!          3              y, was x   y, was x   y, was x   -
-//!          4                         del, was y del, was y del, was y
-//!          5                                    z, was gone@4   z, was gone@4
-//! version      1          2          -          1          1
-//! created      2          2          -          5          5
-//! ```
+//! Each column shows the state after the command above it. A put replaces the key's row in
+//! `Current` and adds a row to `Log` with the new and the old record. A deletion moves the
+//! key from `Current` to `Deleted`, and the next put moves it back.
 //!
-//! Each column of this picture is the state after the command above it. A put
-//! replaces the key's row in `Current` and adds a row to `Log` that holds both
-//! the change and what it replaced. A delete moves the key from `Current` to
-//! `Deleted`, which says where its history ends; the next put moves it back.
+//! - **The current state** is read from `Current` alone. Its row with the empty key holds
+//!   the store's revision.
+//! - **Revision 3, read at 5**: `Current` shows that `a` last changed at 5. Row 5 points to
+//!   the deletion at 4. Row 4 contains `y`, put at 3, which is the answer. For a key that
+//!   does not exist any more, the walk starts in `Deleted`.
+//! - **The events from 3 on** are rows 3 to 5 of `Log`, ready to send.
+//! - **After compact 4**, reads below 4 are refused and those rows are dropped. Row 4 stays
+//!   for a watch from 4. Nothing is rewritten.
 //!
-//! - **The present** is `Current`, and nothing else is read for it.
-//! - **Revision 3, seen from 5**: `Current` says `a` was last changed at 5,
-//!   after 3. LiveKey 5 says it was gone at 4, also after 3. LiveKey 4 says it was `y`,
-//!   put at 3: the answer. A key that is gone now is found through `Deleted`.
-//! - **The events from 3 on** are the rows 3 to 5 of `Log`, ready to send.
-//! - **After compact 4**, revisions below 4 are refused. The rows below 4 go,
-//!   nothing points to them; row 4 stays for a watch from 4, without its
-//!   `prev_kv`. `Deleted` rows at or before 4 would go too (here the key is back
-//!   already). Nothing is rewritten.
+//! # Files
 //!
-//! The row of `Current` under the empty key, which no user key is, holds the
-//! store's revision and is written in every batch that changes it. So a single
-//! iterator over `Current` sees a revision and the keys that belong to it.
-//!
-//! # Reading order
-//!
-//! `store` and `view` (the entry points), `range` (which keys), `select` (which of them
-//! are returned), the sources they are read from (`current`, `history` with its
-//! `shortcuts`, `staged`), `counts`, `writer` and `overlay`, `compaction`, `events`,
-//! `changes`, `hash`, `load`.
-//!
-//! The byte formats are in `record`, `log_row` and `change`; `values` is about
-//! records that are too large to be copied, `unread` about answers that are too large
-//! to be read at once, `sweep` about deletions that are too many to be kept.
+//! | job | in reading order |
+//! |---|---|
+//! | get | `store`, `key_cache`, `select` |
+//! | list | `view`, `select`, `source`, then `current` or `history` with `shortcuts` |
+//! | count | `counts`; at old revisions `past_counts` and `counted_ranges` |
+//! | write | `staged` (one command), `pending` (one batch), `writer` (the commit), `shared` |
+//! | large values and deletions | `values`, `unread`, `sweep` |
+//! | watch, compact | `events`, `compaction` |
+//! | the whole store | `changes`, `hash`, `load`, `check` |
+//! | byte formats | `record`, `log_row`, `meta`, and etcd's in `change` |
 
 mod buffer;
 mod change;

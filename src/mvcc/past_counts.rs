@@ -1,16 +1,14 @@
-//! The counts of a few revisions that are past.
+//! Caches the counts of a few old revisions.
 //!
-//! A list in pages asks with every page how many keys are left, at the revision
-//! of the first one. The counts of that revision follow from those of any other
-//! and what the log says of the time between, which takes about half a
-//! microsecond a change. So what was found is kept, for the pages to come and
-//! for other lists that began at about the same time.
+//! Every page of a list reports how many keys are left at the revision of the first page.
+//! Deriving those counts takes about half a microsecond for each later change. The result
+//! is kept for the next pages, and for lists at nearby revisions.
 
 use super::counts::Counts;
 use parking_lot::Mutex;
 
-/// Shared by all readers, and held only to look something up. The counts of a
-/// revision are the same whoever finds them, and whichever state they are from.
+/// Shared by all readers. The counts of a revision never change, even if another state is
+/// installed.
 #[derive(Default)]
 pub(super) struct PastCounts {
     /// Oldest first.
@@ -18,13 +16,12 @@ pub(super) struct PastCounts {
 }
 
 impl PastCounts {
-    /// They share most of their memory: one for itself holds a few kilobytes,
-    /// for each block of keys that has changed a handful of bytes, and at worst,
-    /// when all blocks have been cut anew since, a whole index.
+    /// Counts share most of their memory. Each needs a few kilobytes of its own, or a whole
+    /// index if all blocks have changed since.
     const MAX_KEPT: usize = 8;
 
-    /// Of those kept and the `current` ones the counts with the least to correct
-    /// for `revision`. Those that were compacted cannot be corrected any more.
+    /// The kept or `current` counts that are closest to `revision`. Drops compacted ones,
+    /// because the log that would correct them is gone.
     pub(super) fn nearest(
         &self,
         revision: i64,
@@ -66,7 +63,7 @@ mod tests {
         for revision in [10, 20, 30, 40, 50, 60, 70, 80, 30, 90] {
             past.keep(Counts::empty(revision));
         }
-        // One of 30 went for the other, 10 for 90.
+        // The second 30 replaced the first, and 90 evicted 10.
         assert_eq!(nearest(10, -1), 20);
         assert_eq!(nearest(33, -1), 30);
         assert_eq!(nearest(96, -1), 100);

@@ -1,14 +1,12 @@
-//! Ranges of keys: what `key` and `range_end` of a request mean (RNG-2 to
-//! RNG-7). The one place for these rules; txn compares, watchers and
-//! permissions use them too.
+//! Key ranges: the meaning of `key` and `range_end` in a request (RNG-2 to RNG-7).
 
 use crate::storage::{Bounds, keys};
 use std::borrow::Cow;
 
-/// The `range_end` that stands for "no end" (RNG-3).
+/// The `range_end` that means "no end" (RNG-3).
 const OPEN_END: &[u8] = b"\0";
 
-/// A set of keys that follow one another.
+/// A contiguous set of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRange<'a> {
     pub start: &'a [u8],
@@ -26,7 +24,6 @@ pub enum RangeEnd<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// The range a request names.
     pub fn new(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
         let end = match range_end {
             [] => RangeEnd::Single,
@@ -36,7 +33,6 @@ impl<'a> KeyRange<'a> {
         KeyRange { start: key, end }
     }
 
-    /// Every key there can be.
     pub fn all() -> KeyRange<'static> {
         KeyRange {
             start: b"\0",
@@ -52,7 +48,7 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// True when no key can lie within (RNG-6).
+    /// Whether the range can contain no key (RNG-6).
     pub fn is_empty(&self) -> bool {
         matches!(self.end, RangeEnd::Before(end) if end <= self.start)
     }

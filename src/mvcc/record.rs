@@ -1,16 +1,13 @@
-//! Records: a key's state after one change, in the form that is stored, sent
-//! and hashed alike: the protobuf encoding of `mvccpb.KeyValue` with defaults
-//! left out and fields in number order.
+//! Records: the state of a key after one change, encoded as `mvccpb.KeyValue` with fields
+//! in number order and defaults left out.
 //!
-//! Because the form is fixed, a list can copy records without looking inside,
-//! `keys_only` is a prefix of a record, and HashKV can feed stored bytes. What
-//! does look inside reads the fields in place.
+//! The same bytes are stored, sent and hashed. So a list copies records without parsing
+//! them, and `keys_only` returns a prefix of each.
 //!
 //! # Stubs
 //!
-//! A record whose value is large is stored once, in `Values`, under the revision
-//! of its put. Every other row holds its *stub* in its place, from which all but
-//! the value can be read:
+//! A record with a large value is stored once, in `Values`, under the revision of its put.
+//! All other rows hold a *stub*, which has every field except the value:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -19,8 +16,8 @@
 //! | 4 | length of the whole record (u32, big-endian) |
 //! | rest | the record without its value |
 //!
-//! *Stored* is what a row holds, be it a record or a stub.
-//! [`Values::whole`](super::values::Values::whole) makes a record of it.
+//! Throughout `mvcc`, `stored` names bytes that are either a record or a stub.
+//! [`Values`](super::values::Values) turns stubs into whole records.
 
 use super::revision::Revision;
 use crate::proto::mvccpb::KeyValue;
@@ -28,20 +25,19 @@ use crate::storage::{Column, Columns, StorageError, keys};
 use bytes::{BufMut, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// What a stub begins with.
+/// The first byte of a stub.
 const STUB_MARK: u8 = 0;
 const STUB_HEAD_LEN: usize = 9;
 
-/// A record's fields, where they stand.
+/// A record or stub, parsed in place.
 ///
 /// Invariant of a stored record: the key is not empty, and either
 /// `1 <= version` and `create_revision <= mod_revision` (a put), or all of
 /// version, create revision, value and lease are absent (a tombstone).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fields<'a> {
-    /// The record; of a stub, that without the value.
+    /// For a stub, the record without its value.
     pub(super) record: &'a [u8],
-    /// Of a stub.
     pub(super) stub: Option<StubHead>,
     pub(super) key: &'a [u8],
     pub(super) create_revision: i64,
@@ -57,15 +53,14 @@ pub(super) struct Fields<'a> {
     pub(super) after_key: usize,
 }
 
-/// What a stub knows of the record that it stands for.
+/// The fields that only a stub has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StubHead {
-    /// With the main revision of its put, the row of `Values`.
+    /// The sub-revision of the put.
     pub(super) sub: u32,
     pub(super) whole_len: usize,
 }
 
-/// Does a value that was stored for a record leave out the value?
 pub(super) fn is_stub(stored: &[u8]) -> bool {
     stored.first() == Some(&STUB_MARK)
 }
@@ -78,7 +73,7 @@ const VERSION_FIELD: u8 = 0x20;
 const VALUE_FIELD: u8 = 0x2a;
 const LEASE_FIELD: u8 = 0x30;
 
-/// The key that a record or its stub begins with: all that can be said without reading it.
+/// The key of a record or stub. The other fields are not checked.
 pub(super) fn key_of(stored: &[u8]) -> Option<&[u8]> {
     let mut record = if is_stub(stored) {
         stored.get(STUB_HEAD_LEN..)?
@@ -89,7 +84,7 @@ pub(super) fn key_of(stored: &[u8]) -> Option<&[u8]> {
     (!key.is_empty()).then_some(key)
 }
 
-/// The stub of a sound record whose put had this sub-revision.
+/// Appends the stub of a valid record that was put at sub-revision `sub`.
 pub(super) fn encode_stub(record: &[u8], sub: u32, out: &mut Vec<u8>) {
     let fields = Fields::parse(record).expect("only sound records have stubs");
     out.put_u8(STUB_MARK);
@@ -99,7 +94,7 @@ pub(super) fn encode_stub(record: &[u8], sub: u32, out: &mut Vec<u8>) {
     out.put_slice(&record[fields.after_value..]);
 }
 
-/// The length of the record that is stored as `stored`.
+/// The length of the whole record for a record or stub.
 pub(super) fn whole_len(stored: &[u8]) -> usize {
     match split_stub(stored) {
         Some((stub, _)) if is_stub(stored) => stub.whole_len,
@@ -118,8 +113,7 @@ fn split_stub(stored: &[u8]) -> Option<(StubHead, &[u8])> {
 }
 
 impl<'a> Fields<'a> {
-    /// Reads a record or a stub. The error says what is wrong; the caller knows
-    /// where it came from.
+    /// Parses and validates a record or stub.
     pub(super) fn parse(stored: &'a [u8]) -> Result<Fields<'a>, &'static str> {
         let (stub, record) = if is_stub(stored) {
             let (stub, record) = split_stub(stored).ok_or("a stub is too short")?;
@@ -163,7 +157,7 @@ impl<'a> Fields<'a> {
         Ok(fields)
     }
 
-    /// Of a stub: the row of `Values` that holds the record.
+    /// The row of `Values` that holds this stub's record.
     pub(super) fn put_at(&self) -> Revision {
         let sub = self.stub.map_or(0, |stub| stub.sub);
         Revision::new(self.mod_revision, sub)
@@ -173,7 +167,7 @@ impl<'a> Fields<'a> {
         self.version == 0
     }
 
-    /// Is this the first version of a life of its key? (WAT-20)
+    /// Whether this put created its key (WAT-20).
     pub(super) fn is_create(&self) -> bool {
         self.version == 1
     }
@@ -219,7 +213,7 @@ fn take_int64(rest: &mut &[u8], field: u8) -> Result<i64, &'static str> {
     Ok(value as i64)
 }
 
-/// Reads a record out of a row of `column`, whose key is named in the error.
+/// Like [`Fields::parse`], with an error that names the row.
 pub(super) fn parse_in<'a>(
     column: Column,
     row_key: &[u8],
@@ -250,14 +244,14 @@ pub(super) fn tombstone(key: Bytes, main: i64) -> KeyValue {
     }
 }
 
-/// How a row of `Current` is laid out: the sub-revision (u32, big-endian) of
-/// the key's last change, then its record or stub, whose key is the row's.
+/// The format of a row of `Current`: the sub-revision of the key's last put (u32,
+/// big-endian), then its record or stub.
 pub(super) mod current_row {
     use super::*;
 
     pub(in crate::mvcc) const SUB_LEN: usize = 4;
 
-    /// The sub-revision and what is stored of the record.
+    /// Returns the sub-revision and the record or stub.
     pub(in crate::mvcc) fn parse<'a>(
         user_key: &[u8],
         value: &'a [u8],
@@ -266,7 +260,7 @@ pub(super) mod current_row {
         let (sub, stored) = value
             .split_first_chunk::<SUB_LEN>()
             .ok_or_else(|| corrupt("the row is too short"))?;
-        // A list does not read its records any further than this.
+        // This is the only check that a plain list makes.
         if key_of(stored) != Some(user_key) {
             return Err(corrupt("the record is of another key"));
         }

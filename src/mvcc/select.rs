@@ -1,9 +1,7 @@
-//! Answering a range request: which keys, in which order, how much of them.
+//! Applies the filters, order, limit and `keys_only` of a range request (RNG-12 to RNG-24).
 //!
-//! The rules are RNG-12 to RNG-24. Three things cost nothing beyond what is
-//! returned: a plain list copies stored records without looking at them, a
-//! limited list stops at its limit (the count comes from the index), and all
-//! records of an answer share a few large buffers.
+//! A plain list copies records without parsing them. A list with a limit stops there and
+//! takes its count from the index. The records of a result share a few large buffers.
 
 use super::ReadError;
 use super::buffer::Buffer;
@@ -24,29 +22,26 @@ pub struct RangeResult {
     pub kvs: Vec<Bytes>,
     /// Keys were left out because of the limit.
     pub more: bool,
-    /// Reading was broken off: there are no records here, and none are counted.
+    /// The caller stopped the read. The result has no records and no count.
     pub is_cut: bool,
-    /// Keys in the range, whatever limit and filters.
+    /// The number of keys in the range, regardless of limit and filters.
     pub count: i64,
     /// The store's revision, for the header.
     pub revision: i64,
 }
 
-/// What was read of a range so far.
+/// The records that a read has collected so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Records that were found.
     pub records: usize,
-    /// What they come to.
+    /// Their total size, including large values.
     pub bytes: usize,
 }
 
-/// Asked before each record is read. Once it breaks off, the result has no records: nobody
-/// wants some without the rest. Its answer should not depend on being asked once: reading
-/// may have to begin again.
+/// Called before each record is collected. If it breaks, the result has no records.
 pub(super) type OnProgress<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
 
-/// Answers a request for one key from its record or stub, or `None` if it does not exist.
+/// Answers a request for one key. `stored` is `None` if the key does not exist.
 pub(super) fn select_one(
     stored: Option<Bytes>,
     values: Values<'_>,
@@ -109,7 +104,7 @@ pub(super) fn select<'s>(
     Ok(result)
 }
 
-/// What a request asks for, in the terms of reading in key order.
+/// How to answer a request from keys that are read in ascending order.
 struct Plan<'a> {
     request: &'a RangeRequest,
     /// `None`: no limit (RNG-17).
@@ -134,20 +129,20 @@ enum Content {
     Whole,
     /// Everything before the value: `keys_only` (RNG-20).
     BeforeValue,
-    /// `keys_only` sorted by value: needs the value until it is sorted, and
-    /// then leaves the lease in (RNG-20, RNG-21).
+    /// `keys_only` sorted by value. The value is dropped after the sort, but the lease
+    /// stays (RNG-20, RNG-21).
     WholeThenValueDropped,
 }
 
 /// Keys collected in key order.
 struct Selection {
-    /// As they are stored. At most one more than the limit when reading may stop there.
+    /// Records or stubs. At most one more than the limit if reading may stop there.
     kvs: Vec<Bytes>,
     /// Keys read, whether or not they passed the filters.
     seen: i64,
     /// The next key to count from, when reading stopped before the end.
     stopped_at: Option<Vec<u8>>,
-    /// Reading was broken off.
+    /// The caller stopped the read.
     is_cut: bool,
 }
 
@@ -168,8 +163,8 @@ impl<'a> Plan<'a> {
                 is_descending: order == SortOrder::Descend,
             }),
         };
-        // RNG-15: without an order, but with a target and no filter, the limit
-        // takes its keys first and only those are sorted.
+        // RNG-15: with a sort target but no order and no filter, the limit applies before
+        // the sort.
         let limit_first = order == SortOrder::None && !has_filters;
         let content = match (request.keys_only, target) {
             (false, _) => Content::Whole,
@@ -213,8 +208,8 @@ impl<'a> Plan<'a> {
             }
             let content = self.content_of(row.key, row.stored)?;
             if stop_at.is_some_and(|limit| selection.kvs.len() == limit) {
-                // The one too many proves `more`. It is returned only where a
-                // sort may move it in front.
+                // One extra record shows that there are more. A sort may move it into the
+                // result.
                 selection.stopped_at = Some(keys::successor(row.key));
                 selection.kvs.push(buffer.copy(content));
                 break;
@@ -262,7 +257,7 @@ impl<'a> Plan<'a> {
         Ok(&fields.record[..fields.before_value])
     }
 
-    /// Sorts, cuts, and drops what was only needed for sorting.
+    /// Sorts, applies the limit, and drops values that only the sort needed.
     fn finish(&self, mut kvs: Vec<Bytes>, values: Values<'_>) -> Result<Vec<Bytes>, ReadError> {
         if let Some(sort) = self.sort {
             if sort.target == SortTarget::Value {
@@ -287,7 +282,7 @@ impl<'a> Plan<'a> {
 }
 
 impl Sort {
-    /// Ties stay in key order (RNG-16), the order they come in.
+    /// Ties stay in key order (RNG-16).
     fn apply(self, kvs: Vec<Bytes>) -> Result<Vec<Bytes>, ReadError> {
         let mut keyed = Vec::with_capacity(kvs.len());
         for kv in kvs {
@@ -313,15 +308,14 @@ impl Sort {
     }
 }
 
-/// All keys of one sort are of one kind.
+/// One sort uses only one of the variants.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey {
     Number(i64),
     Bytes(Bytes),
 }
 
-/// An empty key (a record that has left its row) is replaced by the record's
-/// own in an error, which cannot occur: it was parsed or compared before.
+/// `key` is only used in the error. It is empty where the row is not known.
 fn fields<'r>(key: &[u8], record: &'r [u8]) -> Result<Fields<'r>, ReadError> {
     Ok(record::parse_in(Column::Current, key, record)?)
 }

@@ -1,4 +1,4 @@
-//! What the apply thread tells readers.
+//! The state that the writer shares with readers.
 
 use super::counted_ranges::CountedRanges;
 use super::counts::Counts;
@@ -10,27 +10,23 @@ use arc_swap::{ArcSwap, Guard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-/// One per store, shared by the writer and every reader. Readers and the writer
-/// take no lock of each other's: a commit replaces the published state as a
-/// whole, and so does the install of another member's state.
+/// One for each store. A commit or an install replaces [`Committed`] atomically.
 pub(super) struct Shared {
-    /// For its sizes, and for the writer. What is read is read from the
-    /// published generation.
+    /// For sizes and writes. Reads use the generation in [`Committed`].
     pub(super) engine: Arc<Engine>,
     committed: ArcSwap<Committed>,
     pub(super) past_counts: PastCounts,
     pub(super) counted_ranges: CountedRanges,
     finished_revision: AtomicI64,
-    /// Watchers that want previous values. While there are none, large ones are
-    /// not read for the events of their successors.
+    /// The number of watchers that want previous values. While it is 0, the writer does not
+    /// read large previous values for events.
     previous_wanted: Arc<AtomicUsize>,
 }
 
-/// The state as of the last commit. One load of it gives a reader what belongs
-/// together, also while another state takes this one's place.
+/// The state as of the last commit. Its fields belong together, even during an install.
 #[derive(Clone)]
 pub(super) struct Committed {
-    /// Shows the revision below, or a later one: a write comes first.
+    /// May be ahead of `revision`, because a commit writes before it publishes.
     pub(super) generation: Arc<Generation>,
     pub(super) revision: i64,
     pub(super) compacted_revision: i64,
@@ -55,7 +51,7 @@ impl Shared {
         self.committed.load()
     }
 
-    /// Only after the write that made it true: what is published can be read.
+    /// The state must already be written to the engine.
     pub(super) fn publish(&self, committed: Committed) {
         self.committed.store(Arc::new(committed));
     }
@@ -68,7 +64,7 @@ impl Shared {
         self.previous_wanted.load(Ordering::Relaxed) > 0
     }
 
-    /// Up to which revision a compaction has removed what it removes.
+    /// The last compaction whose rows have been removed.
     pub(super) fn finished_revision(&self) -> i64 {
         self.finished_revision.load(Ordering::Acquire)
     }

@@ -1,36 +1,33 @@
-//! What a range is answered from: a state of the key space that can be read in
-//! key order. Four implementations: the present ([`super::current`]), one key of
-//! it ([`super::single`]), an older revision ([`super::history`]), and the present
-//! with a command's own changes ([`super::staged`]).
+//! A source yields the live keys of one state in key order. There are three: the current
+//! revision ([`super::current`]), an old one ([`super::history`]), and the current one with
+//! staged changes ([`super::staged`]).
 
 use super::ReadError;
 use super::counts::WholeBlocks;
 use super::range::KeyRange;
 use super::values::Values;
 
-/// A live key as the source shows it.
 #[derive(Clone, Copy)]
 pub(super) struct LiveKey<'a> {
     pub(super) key: &'a [u8],
     /// The sub-revision of the key's last change.
     pub(super) sub: u32,
-    /// Its record, or the stub of it.
+    /// Its record or stub.
     pub(super) stored: &'a [u8],
 }
 
 pub(super) trait Source<'a>: Sized {
-    /// Starts over, with the keys from `start` on: below `end`, or to the end of
-    /// the range the source was made for.
+    /// Restarts at `start`. Stops before `end`, or else at the end of the source's range.
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError>;
 
     /// The next live key. The bytes stay valid until the next call.
     fn next(&mut self) -> Result<Option<LiveKey<'_>>, ReadError>;
 
-    /// Where the large values of its rows are.
+    /// Resolves the stubs that this source yields.
     fn values(&self) -> Values<'a>;
 
-    /// The number of keys in the largest part of the range that can be told
-    /// without reading it; `None` when reading is the cheaper or the only way.
+    /// The part of `range` that the count index covers. `None` if the keys must be read, or
+    /// if that is cheaper.
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError>;
 
     /// Like [`count`]; a source may know a cheaper way.
@@ -39,8 +36,8 @@ pub(super) trait Source<'a>: Sized {
     }
 }
 
-/// Counts the keys from the start of `range`, which has the same end as the
-/// source: whole blocks from the index, the edges by reading them.
+/// Counts whole blocks with the index and reads the edges. `range` must end where the
+/// source ends.
 pub(super) fn count<'a>(
     source: &mut impl Source<'a>,
     range: &KeyRange<'_>,

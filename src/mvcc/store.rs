@@ -1,4 +1,4 @@
-//! The key space for readers.
+//! The entry point for readers of the key space.
 
 use super::changes::Changes;
 use super::record::current_row;
@@ -15,9 +15,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// A handle for reading, cheap to clone and usable from any thread. Reads see
-/// whole commits only and wait for no write; those of the past share a lock
-/// among themselves, held for a moment.
+/// A handle for reading, cheap to clone and usable from any thread. Reads see only whole
+/// commits and never wait for one.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -65,30 +64,30 @@ impl Store {
         self.shared.load().counts.total()
     }
 
-    /// Bytes the state takes on disk and in memory.
+    /// The size of the state on disk and in memtables.
     pub fn total_bytes(&self) -> u64 {
         self.shared.engine.total_bytes()
     }
 
-    /// The part of [`Store::total_bytes`] that is not garbage: an estimate. What
-    /// was compacted is garbage at once, though its files go later.
+    /// An estimate of [`Store::total_bytes`] without garbage. Compacted rows count as
+    /// garbage even before their files are dropped.
     pub fn live_bytes(&self) -> u64 {
         let engine = &self.shared.engine;
         engine.live_bytes(self.compacted_revision().max(0))
     }
 
-    /// What the storage engine is doing.
+    /// RocksDB's statistics.
     pub fn engine_figures(&self) -> Figures {
         self.shared.engine.figures()
     }
 
-    /// Answers a range request. Sort order and target must be numbers of their
-    /// enums (RNG-13); everything else is answered as it stands.
+    /// Answers a range request. The caller must validate its sort order and target
+    /// (RNG-13).
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
         self.range_while(request, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// As [`Store::range`], but `on_progress` may break it off.
+    /// Like [`Store::range`], but `on_progress` can stop the read of a list.
     pub fn range_while(
         &self,
         request: &RangeRequest,
@@ -132,24 +131,24 @@ impl Store {
         }
     }
 
-    /// The state as of now, pinned for several reads.
+    /// Pins the current state for several reads.
     pub fn view(&self) -> Result<View, ReadError> {
         View::new(&self.shared)
     }
 
-    /// The events from a revision on, from the log: whole revisions, at least
-    /// one if there is one.
+    /// Reads a page of events from the log: whole revisions, and at least one if any
+    /// exists.
     pub fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
         events::read(&self.shared, request)
     }
 
-    /// The number of watchers that want previous values, for their keeper to
-    /// count. A matter of speed only: see [`Event::lacks_prev`](super::Event).
+    /// The number of watchers that want previous values, which the watch hub maintains. It
+    /// affects only speed; see [`Event::lacks_prev`](super::Event).
     pub fn previous_wanted(&self) -> Arc<AtomicUsize> {
         self.shared.previous_wanted()
     }
 
-    /// All that etcd's database would hold as of now, pinned until it is dropped.
+    /// Pins the changes that etcd's database would hold at this moment.
     pub fn changes(&self) -> Result<Changes, StorageError> {
         Changes::new(&self.shared)
     }
@@ -160,8 +159,8 @@ impl Store {
         hash::hash_kv(&self.shared, revision)
     }
 
-    /// A hash over the present state: the same number for the same state, and
-    /// comparable only with our own (MNT-18).
+    /// A hash over the current state. It is comparable between members, but not with etcd's
+    /// (MNT-18).
     pub fn hash(&self) -> Result<u32, ReadError> {
         hash::hash(&self.shared)
     }

@@ -1,17 +1,16 @@
-//! Deletions of very many keys, in little memory.
+//! Deletes very many keys in bounded memory.
 //!
-//! A command is one batch, and a batch lies in memory several times over. So when
-//! a command has deleted [`SWEEP_AFTER`] keys, what it deletes further is *swept*:
-//! the rows of `Log` and `Deleted` are written at once, in slices, ahead of the
-//! commit; the rows of `Current` go in the commit's own batch, a whole stretch by
-//! one deletion; and the watchers of these keys read the revision from the log.
+//! A command is committed as one batch, which is in memory several times. So after
+//! [`SWEEP_AFTER`] changes, further deletions form a *sweep*. Its rows of `Log` and
+//! `Deleted` are written in slices before the commit. The commit then deletes the rows of
+//! `Current`, with one range deletion if possible. Watchers read the revision from the log.
 //!
-//! Rows above the store's revision are nobody's: every reader stops there, and
-//! takes a key that is live and marked as deleted for live. If the command is
-//! given up they are erased, and after a crash the next start does that.
+//! Rows above the store's revision are uncommitted and ignored. A key in both `Current` and
+//! `Deleted` is live. Such rows are erased if the command fails, or at the next start after
+//! a crash.
 //!
-//! Invariant: the stored keys that a [`Sweep`] contains are all deleted, but for
-//! those that the overlay knows more of.
+//! Invariant: every committed key in a [`Sweep`] is deleted, unless
+//! [`Pending`](super::pending::Pending) has a state for it.
 
 use super::counts::{BlockGrowth, Counts};
 use super::key_state::KeyState;
@@ -25,25 +24,24 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Keys that a command deletes in memory: some 10 MB.
+/// The deletions that a command stages in memory: about 10 MB.
 pub(super) const SWEEP_AFTER: usize = if cfg!(test) { 3 } else { 16 << 10 };
 
-/// What is written at a time.
+/// The size of one write.
 const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 
-/// Rows of `Current` that go with the next commit.
+/// Rows of `Current` that the next commit deletes.
 pub(super) struct Sweep {
     swept: Arc<SweptKeys>,
     pub(super) growth: BlockGrowth,
     pub(super) log_bytes: usize,
 }
 
-/// Which keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SweptKeys {
-    /// All that are stored from the first to the last.
+    /// All committed keys in `first..=last`.
     Range { first: Bytes, last: Bytes },
-    /// These, with others between them.
+    /// Keys with surviving keys between them.
     Set(BTreeSet<Bytes>),
 }
 
@@ -62,8 +60,8 @@ impl ChangedKeys {
         }
     }
 
-    /// True if a key of `range` was changed. Also true for a range without keys inside
-    /// a stretch that was deleted as a whole.
+    /// Whether a key of `range` was changed. Also true if `range` had no keys but overlaps
+    /// a range that was swept.
     pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
         self.parts.iter().any(|part| match &**part {
             SweptKeys::Range { first, last } => {
@@ -86,7 +84,7 @@ impl Sweep {
         }
     }
 
-    /// Where a search that has met `key` goes on: what lies between is swept.
+    /// Where a scan continues that has reached the swept `key`.
     pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
         match &*self.swept {
             SweptKeys::Range { last, .. } => keys::successor(last),
@@ -94,7 +92,6 @@ impl Sweep {
         }
     }
 
-    /// Before the rows of the overlay, some of which may put keys back.
     pub(super) fn write(&self, batch: &mut Batch) {
         match &*self.swept {
             SweptKeys::Range { first, last } => {
@@ -109,12 +106,12 @@ impl Sweep {
     }
 }
 
-/// A sweep under way.
+/// Writes the rows of a sweep.
 ///
-/// Rows of one kind follow one another in the order of their keys, and are written
-/// together: then RocksDB's memtable finds the place of each next to the last.
+/// Each kind of row has its own batch, because the memtable inserts ascending keys fastest.
 pub(super) struct SweepBuilder {
-    /// Rows of `Log`, and those of `Deleted` by revision, which lead to the others.
+    /// Rows of `Log`, and of `Deleted` by revision. They are written first, since
+    /// [`erase_after`] finds the others through them.
     by_revision: Batch,
     by_key: Batch,
     superseded: Batch,
@@ -137,7 +134,7 @@ impl SweepBuilder {
         }
     }
 
-    /// Deletes a key that the overlay does not know. Keys come in order.
+    /// Deletes a key that has no staged changes. Keys must ascend.
     pub(super) fn delete(
         &mut self,
         counts: &Counts,
@@ -179,8 +176,7 @@ impl SweepBuilder {
         Ok(())
     }
 
-    /// `swept` are the keys it went through. None when it has deleted none: the
-    /// overlay knew them all, or they were gone.
+    /// Waits until all rows are written. Returns `None` if no key was deleted.
     pub(super) fn finish(mut self, swept: SweptKeys) -> Result<Option<Sweep>, StorageError> {
         self.write()?;
         self.written.finish()?;
@@ -192,8 +188,9 @@ impl SweepBuilder {
     }
 }
 
-/// Removes the rows above `revision`: of a sweep whose command was given up, or which a
-/// crash or a copy of the state interrupted. `write` applies a batch to `generation`.
+/// Removes the rows above `revision`. A sweep leaves them if its command fails, or if the
+/// state is copied or the process dies before the commit. `write` applies a batch to
+/// `generation`.
 pub(super) fn erase_after(
     generation: &Generation,
     revision: i64,
@@ -213,7 +210,7 @@ pub(super) fn erase_after(
         let (main, sub) = keys::parse_deleted_by_revision(row_key)?;
         let by_key = keys::deleted_by_key(user_key);
         let at = Revision::new(main, sub).to_bytes();
-        // None, when an earlier attempt to erase them was cut off.
+        // An interrupted earlier attempt may have erased the row.
         if generation
             .get_pinned(Column::Deleted, &by_key)?
             .is_some_and(|found| *found == at)
@@ -225,7 +222,7 @@ pub(super) fn erase_after(
         }
         rows.step();
     }
-    // Last, since they lead to the others.
+    // These come last, because a repeated attempt needs them to find the others.
     let end = keys::log(i64::MAX, u32::MAX);
     batch.delete_range(Column::Deleted, &first_deletion, keys::SUPERSEDED_VALUES);
     let (first_value, last_value) = (

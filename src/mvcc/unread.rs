@@ -1,7 +1,7 @@
-//! Records that were found, but whose large values are still to be read.
+//! The records of a result whose large values have not been read yet.
 //!
-//! A long answer need not be in memory before its first byte leaves: how long each
-//! record is, its stub says.
+//! A stub gives the length of its record, so a long response can start before its values
+//! are in memory.
 
 use super::ReadError;
 use super::record;
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// The records of an answer, in its order. Keeps the state they were found in, as a
-/// [`View`](super::View) does, so it should not wait for a client for long.
+/// Records and stubs in result order. Pins their state like a [`View`](super::View), so it
+/// should not wait long for a client.
 pub struct Unread {
     snapshot: Snapshot,
     stored: VecDeque<Bytes>,
@@ -39,24 +39,24 @@ impl Unread {
         self.stored.is_empty()
     }
 
-    /// What each of the records comes to.
+    /// The encoded size of each whole record.
     pub fn lens(&self) -> impl Iterator<Item = usize> {
         self.stored.iter().map(|stored| record::whole_len(stored))
     }
 
-    /// Whether a large value is among them.
+    /// Whether any record has a large value.
     pub fn has_large(&self) -> bool {
         self.stored.iter().any(|stored| record::is_stub(stored))
     }
 
-    /// Shows the next records, `count` of them if there are so many, one after the other.
+    /// Reads, visits and removes up to `count` records.
     pub fn visit(&mut self, count: usize, visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
         let next = self.take(count);
         let values = Values::of(self.snapshot.columns());
         Ok(values.visit_all(&next, &mut |_, record| visit(record))?)
     }
 
-    /// Returns all that are left.
+    /// Reads all remaining records.
     pub fn read_all(mut self) -> Result<Vec<Bytes>, ReadError> {
         let rest = self.take(usize::MAX);
         Ok(Values::of(self.snapshot.columns()).resolve_all(rest)?)

@@ -1,12 +1,8 @@
-//! Large values: where they are read.
+//! Reads large values.
 //!
-//! A record with a large value lies whole in `Values` under the revision of its
-//! put, and nowhere else; other rows hold its stub (see [`super::record`]). So a
-//! value is written once beside the raft log, whatever becomes of its key, and a
-//! row that was replaced costs the next one no copy.
-//!
-//! The row goes when a compaction has passed the change that superseded it
-//! ([`super::compaction`]). Until then whoever can see a stub finds the record.
+//! A record with a large value is stored only in `Values`, under the revision of its put.
+//! Other rows hold its [stub](super::record), so overwrites never copy the value. It is
+//! removed when a [compaction](super::compaction) passes the change that replaced it.
 
 use super::buffer::Buffer;
 use super::record::{self, Fields};
@@ -15,8 +11,7 @@ use crate::storage::{Column, Columns, StorageError, Value};
 use bytes::Bytes;
 use std::ops::Deref;
 
-/// Records are looked for together until they come to this: the more, the closer they lie
-/// to one another.
+/// Records are read in batches of this size. In a larger batch more of them share a block.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// Turns stubs into whole records.
@@ -30,7 +25,7 @@ pub(super) struct Values<'a> {
     pub(super) staged: &'a [(Revision, Bytes)],
 }
 
-/// A record with its value, where it was found.
+/// A record with its value, not copied.
 pub(super) enum Whole<'a> {
     Borrowed(&'a [u8]),
     Pinned(Value<'a>),
@@ -151,7 +146,7 @@ impl<'a> Values<'a> {
     }
 }
 
-/// How many of these, one at least, are to be looked for at a time.
+/// The number of records in the next batch: at least one.
 fn batch_len(stored: &[Bytes]) -> usize {
     let mut bytes = 0;
     let fits = |stored: &&Bytes| {

@@ -1,4 +1,5 @@
-//! Several reads of one state.
+//! Reads of one pinned state. This is where a request is routed to the current revision or
+//! to the history.
 
 use super::current::CurrentSource;
 use super::history::HistorySource;
@@ -17,10 +18,10 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// What evaluating a transaction needs, whether it only reads ([`View`]) or
-/// also writes ([`Staged`](super::Staged)).
+/// The reads of a transaction, whether it is read-only ([`View`]) or also writes
+/// ([`Staged`](super::Staged)).
 pub trait Reads {
-    /// Answers a range request; a revision of 0 or less is this state.
+    /// Answers a range request. A revision of 0 or less means this state.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError>;
 
     /// Visits the live pairs of a range in key order until told to break. Large
@@ -39,20 +40,18 @@ pub trait Reads {
     fn compacted_revision(&self) -> i64;
 }
 
-/// The state of one moment, for as long as the view lives. It keeps RocksDB
-/// from removing what was replaced since, so it should not outlive a request.
+/// The state at one moment. A view keeps RocksDB from removing replaced rows, so it should
+/// not outlive its request.
 ///
-/// Reads of the pinned revision itself never fail because of a compaction
-/// (CMP-10); who pages through a view over a longer time and wants to stop when
-/// its revision is compacted (RST-9) compares with
+/// A compaction never makes reads of the pinned revision fail (CMP-10). A caller that must
+/// stop in that case (RST-9) checks
 /// [`Store::compacted_revision`](super::Store::compacted_revision).
 pub struct View {
     shared: Arc<Shared>,
     snapshot: Snapshot,
     revision: i64,
     compacted_revision: i64,
-    /// What was published just before the snapshot: its counts are of the
-    /// pinned revision or of one shortly before.
+    /// Loaded before the snapshot, so its counts may be slightly older.
     committed: Arc<Committed>,
 }
 
@@ -73,7 +72,7 @@ impl View {
         })
     }
 
-    /// As [`Reads::range`], but `on_progress` may break it off.
+    /// Like [`Reads::range`], but `on_progress` can stop the read.
     pub fn range_while(
         &self,
         request: &RangeRequest,
@@ -84,8 +83,8 @@ impl View {
         Ok(result)
     }
 
-    /// The same, but the result has no records: they can be read from what comes with it,
-    /// for which the view lives on.
+    /// Like [`View::range_while`], but returns the records separately, with their large
+    /// values unread.
     pub fn range_unread(
         self,
         request: &RangeRequest,
@@ -96,7 +95,7 @@ impl View {
         Ok((result, Unread::new(self.snapshot, stored)))
     }
 
-    /// Large values are still to be read.
+    /// The result may contain stubs.
     fn range_stored(
         &self,
         request: &RangeRequest,

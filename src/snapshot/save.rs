@@ -17,14 +17,14 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use thiserror::Error;
 
-/// Why there is no file.
+/// Why a snapshot failed.
 #[derive(Debug, Error)]
 pub enum SaveError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("cannot write the snapshot: {0}")]
     Write(#[from] io::Error),
-    /// As the caller wished.
+    /// The caller has ended the work.
     #[error("the snapshot was given up")]
     GivenUp,
 }
@@ -35,8 +35,7 @@ impl From<StorageError> for SaveError {
     }
 }
 
-/// How many rows are handled between two questions whether to go on: some
-/// hundred microseconds of work.
+/// Rows between two calls of `go_on`.
 const ROWS_PER_STEP: u64 = 64;
 
 /// Writes the database to the output that `open` returns for its size in bytes.
@@ -92,7 +91,7 @@ fn end_with<F: Write>(
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// All buckets but that of the keys.
+/// All buckets except the keys.
 fn small_buckets(changes: &Changes, contents: &Contents) -> [(&'static [u8], Pairs); 9] {
     let lease = |lease: &crate::lease::table::LeaseTime| {
         let message = Lease {
@@ -162,7 +161,7 @@ fn meta(changes: &Changes, contents: &Contents) -> Pairs {
     );
     put(schema::STORAGE_VERSION_NAME, schema::STORAGE_VERSION.into());
     if changes.compacted_revision() >= 0 {
-        // What a compaction removes is not in the file, finished or not.
+        // The file has no compacted rows, even if their removal is still running here.
         let compacted = ChangeKey::new(changes.compacted_revision(), 0, false);
         put(schema::COMPACT_SCHEDULED, compacted.as_ref().to_vec());
         put(schema::COMPACT_FINISHED, compacted.as_ref().to_vec());

@@ -1,26 +1,23 @@
-//! Changes that reach the columns together.
+//! Writes that are applied to all columns atomically.
 
 use super::Column;
 use bytes::Bytes;
 
-/// Takes rows of the meta column into the batch of the command being applied.
-/// The key space's writer does it, and the tables of leases and of users need not
-/// know the key space.
+/// Adds rows of `Meta` to a batch. Through this trait the tables of leases and users write
+/// without knowing the key space.
 pub trait MetaRows {
     fn put_meta(&mut self, key: &[u8], value: &[u8]);
     fn delete_meta(&mut self, key: &[u8]);
-    /// Deletes `from <= key < to`, also what the batch has put there before. For rows by
-    /// the thousand: a few would cost later reads more than it saves.
+    /// Deletes `from <= key < to`, including rows that the batch has put before. Use it
+    /// only for thousands of rows, because it slows later reads.
     fn delete_meta_range(&mut self, from: &[u8], to: &[u8]);
 }
 
-/// An ordered list of operations, applied by [`Engine::write`](super::Engine::write)
-/// whole or not at all.
+/// An ordered list of operations, which [`Engine::write`](super::Engine::write) applies
+/// atomically.
 ///
-/// Keys and values stand one after another in a single buffer, so staging a
-/// operation costs a copy and no allocation; large values are shared with the caller
-/// instead. (RocksDB's own batch would need a column handle, hence a borrow of the
-/// engine, at every call.)
+/// Keys and values are copied into one buffer, except for shared values. RocksDB's own
+/// batch would need a column handle, and so a borrow of the engine, for every call.
 #[derive(Default)]
 pub struct Batch {
     buffer: Vec<u8>,
@@ -30,7 +27,7 @@ pub struct Batch {
     operations: Vec<Operation>,
 }
 
-/// The next `key_len + value_len` bytes of the buffer and what to do with them.
+/// Owns the next `key_len + value_len` bytes of the buffer.
 struct Operation {
     column: Column,
     kind: OperationKind,
@@ -41,14 +38,13 @@ struct Operation {
 #[derive(Clone, Copy)]
 enum OperationKind {
     Put,
-    /// The value is the next of the shared ones.
+    /// The value is the next one in `shared`.
     PutShared,
     Delete,
     /// The "value" is the end of the range, exclusive.
     DeleteRange,
 }
 
-/// For whoever fills a new state.
 impl MetaRows for Batch {
     fn put_meta(&mut self, key: &[u8], value: &[u8]) {
         self.put(Column::Meta, key, value);
@@ -87,7 +83,7 @@ impl Batch {
         self.push(column, OperationKind::Put, key, parts);
     }
 
-    /// A put of a value that is large enough not to be copied.
+    /// A put that does not copy its value.
     pub fn put_shared(&mut self, column: Column, key: &[u8], value: Bytes) {
         self.push(column, OperationKind::PutShared, key, &[]);
         self.shared_bytes += value.len();
@@ -114,7 +110,7 @@ impl Batch {
         self.operations.len()
     }
 
-    /// Bytes of keys and values, about what the batch adds to the memtables.
+    /// The size of all keys and values.
     pub fn byte_size(&self) -> usize {
         self.buffer.len() + self.shared_bytes
     }
@@ -134,7 +130,6 @@ impl Batch {
         });
     }
 
-    /// The same operations as RocksDB takes them.
     pub(super) fn to_rocksdb<'e>(
         &self,
         handle: impl Fn(Column) -> &'e rocksdb::ColumnFamily,
@@ -166,7 +161,7 @@ impl Batch {
     }
 }
 
-/// Rows as a batch would leave them, without an engine: for tests of the tables.
+/// Rows of `Meta` without an engine, for tests of the tables.
 #[cfg(test)]
 #[derive(Default)]
 pub(crate) struct MetaRowsAlone(pub(crate) std::collections::BTreeMap<Vec<u8>, Vec<u8>>);

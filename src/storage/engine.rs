@@ -1,5 +1,4 @@
-//! The engine: the present generation, its writes, flushes and sizes, and its
-//! replacement by another state.
+//! The engine: writes to the current generation, flushes it, and replaces it by another.
 
 use super::generation::Generation;
 use super::options::Memory;
@@ -16,35 +15,31 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
-/// The state, shared as `Arc<Engine>`: reads from any thread, batches from the
-/// apply thread.
+/// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
-/// After a write or a flush has failed no further one is accepted: RocksDB may
-/// recover by itself from a full disk, and a state with a hole in it would be
-/// worse than a stopped member.
+/// After a failed write or flush, all further ones are refused. RocksDB may recover from a
+/// full disk by itself, and a state with a gap is worse than a stopped member.
 pub struct Engine {
     present: ArcSwap<Generation>,
     dirs: Mutex<StateDirs>,
     pub(super) memory: Memory,
     write_options: WriteOptions,
     failure: OnceLock<StorageError>,
-    /// Held by whoever compacts everything; true once the engine is closed.
+    /// Locked during [`Engine::compact_all`]. True once the engine is closed.
     compacting: Mutex<bool>,
     pub(super) sizes: Sizes,
-    /// Written since the last flush that was asked for began.
     unflushed_bytes: AtomicU64,
 }
 
-/// A state that lies beside the present one, opened, and does not count yet:
-/// [`Engine::switch`] puts it in its place. Dropping it leaves everything as it
-/// was; its files go at the next attempt or open.
+/// An open state that [`Engine::switch`] can make the current one. Dropping it changes
+/// nothing; the next install or start removes its files.
 pub(crate) struct NextState {
     generation: Arc<Generation>,
 }
 
 impl Engine {
-    /// Opens the state in `dir`, creating it when the directory is missing or
-    /// empty. Installed states lie beside `dir`, named after it.
+    /// Opens the state in `dir`, or creates it if the directory is missing or empty.
+    /// Installed states are in sibling directories named after `dir`.
     pub fn open(dir: &Path, settings: &Settings) -> Result<Engine, OpenError> {
         Engine::open_with(StateDirs::open(dir)?, settings, Generation::open)
     }
@@ -75,12 +70,11 @@ impl Engine {
         })
     }
 
-    /// The present generation, for reads that belong together.
+    /// The current generation, for reads that belong together.
     pub(crate) fn generation(&self) -> Arc<Generation> {
         self.present.load_full()
     }
 
-    /// What the writer may keep of what it has written, see [`Settings`].
     pub(crate) fn key_cache_bytes(&self) -> usize {
         self.memory.settings.key_cache_bytes()
     }
@@ -89,7 +83,6 @@ impl Engine {
         self.present.load()
     }
 
-    /// From this length on a value is large, see [`Settings`].
     pub(crate) fn large_value_bytes(&self) -> usize {
         self.memory.settings.large_value_bytes
     }
@@ -135,19 +128,16 @@ impl Engine {
         self.unflushed_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a compaction has left files whose space comes back with the
-    /// next flush.
+    /// Whether the next flush would drop files that a compaction has made obsolete.
     pub fn has_droppable_files(&self) -> bool {
         self.present().has_droppable_files()
     }
 
-    /// Puts the state in `dir` in the place of the present one: a checkpoint
-    /// of another engine whose files are durable, on the same file system.
-    /// `dir` is moved away. Who reads the present state goes on doing so; its
-    /// files go when all of them are done. A crash meanwhile leaves one state or
-    /// the other.
+    /// Replaces the state by the checkpoint in `dir`, which must be durable and on the same
+    /// file system. `dir` is moved. Running reads finish on the old state, whose files are
+    /// removed afterwards. A crash leaves either the old or the new state.
     ///
-    /// Nobody may write meanwhile, and what was not flushed is given up.
+    /// There must be no concurrent writes. Unflushed writes are discarded.
     pub fn install(&self, dir: &Path) -> Result<(), StorageError> {
         let next = self.open_next(dir)?;
         self.switch(next)
@@ -169,7 +159,7 @@ impl Engine {
         })
     }
 
-    /// Writes to a state that does not count yet, durably.
+    /// Writes to the next state and flushes it.
     pub(crate) fn write_next(&self, next: &NextState, batch: Batch) -> Result<(), StorageError> {
         self.check_not_failed()?;
         self.write_to(&next.generation, &batch)?;
@@ -178,9 +168,9 @@ impl Engine {
             .map_err(|error| self.fail(error.into()))
     }
 
-    /// The second half of [`Engine::install`]: makes the next state the present
-    /// one, on disk and then for readers. When this fails nobody knows which of
-    /// the two is found after a restart, so no write is accepted any more.
+    /// The second half of [`Engine::install`]: makes `next` the current state, first on
+    /// disk and then for readers. After a failure a restart may find either state, so all
+    /// further writes are refused.
     pub(crate) fn switch(&self, next: NextState) -> Result<(), StorageError> {
         self.check_not_failed()?;
         let replaced_dir = {
@@ -191,17 +181,15 @@ impl Engine {
             replaced
         };
         let replaced = self.present.swap(next.generation);
-        // What was not flushed went with the state it was written to.
+        // Unflushed writes were discarded with the old state.
         self.unflushed_bytes.store(0, Ordering::Relaxed);
         self.sizes.flushed(self.sizes.buffered_bytes());
         retire(replaced, replaced_dir);
         Ok(())
     }
 
-    /// Rewrites all columns without their dead rows, in the caller's thread.
-    /// Reads and writes go on meanwhile. There is nothing for the caller to do
-    /// about a write or flush that fails: it is remembered, and the next write
-    /// says so.
+    /// Rewrites all columns without their dead rows, on the caller's thread, while reads
+    /// and writes continue. If a write or flush fails here, the next write reports it.
     pub fn compact_all(&self) {
         let is_closed = self.compacting.lock();
         if *is_closed {
@@ -216,9 +204,8 @@ impl Engine {
         self.sizes.forget();
     }
 
-    /// Ends compactions, those of [`Engine::compact_all`] too, and returns when
-    /// none is at work any more: the process may then end. Nothing can be flushed
-    /// afterwards.
+    /// Cancels all of RocksDB's compactions and waits for them, so that the process can
+    /// exit. No flush is possible afterwards.
     pub fn close(&self) {
         self.present().db.cancel_all_background_work(true);
         *self.compacting.lock() = true;
@@ -237,20 +224,19 @@ impl Engine {
 }
 
 impl NextState {
-    /// For looking at what is about to be installed.
     pub(crate) fn generation(&self) -> &Arc<Generation> {
         &self.generation
     }
 }
 
-/// Closes a replaced generation when nobody reads from it any more, and removes
-/// its files. On a thread of its own: the last reader is a client's request, and
-/// closing takes a while. What a crash leaves, the next open removes.
+/// Closes a replaced generation after its last reader and removes its files. That is too
+/// slow for a client's request, so it gets a thread. After a crash, the next start removes
+/// them.
 fn retire(generation: Arc<Generation>, dir: PathBuf) {
-    /// Readers hold a state for one request; nothing is lost by being late.
+    /// Readers hold a state for one request, and a delay does no harm.
     const LOOK_AGAIN: Duration = Duration::from_millis(50);
     let close = move || {
-        // Nobody can get hold of it any more, so the number only falls.
+        // New readers cannot reach it.
         while Arc::strong_count(&generation) > 1 {
             thread::sleep(LOOK_AGAIN);
         }

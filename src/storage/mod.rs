@@ -1,16 +1,13 @@
-//! Where bytes live: the only folder that knows RocksDB, and the data directory.
+//! The data directory and the only code that uses RocksDB.
 //!
-//! It owns the columns, the layout of their keys, the engine's settings and
-//! the promise that a [`Batch`] is applied whole or not at all. It does not
-//! know what the bytes mean: no protobuf, no revisions, no leases.
+//! This module owns the columns, the layout of their keys and the engine's settings. It
+//! does not interpret values.
 //!
-//! Durability is shared with the raft log and the division is strict. The raft
-//! log is the only write-ahead log of the process; RocksDB runs without its
-//! own. A batch is therefore *visible* when [`Engine::write`] returns and
-//! *durable* only when a later [`Engine::flush`] has returned. What a crash
-//! takes away is always a suffix of whole batches, over all columns alike
-//! (flushes are atomic over columns), and the raft log, which is cut only
-//! below a completed flush, brings exactly that suffix back.
+//! The raft log is the only write-ahead log; RocksDB runs without its own. A [`Batch`] is
+//! *visible* when [`Engine::write`] returns and *durable* after the next [`Engine::flush`].
+//! Flushes are atomic across columns, so a crash loses only whole batches from the end.
+//! Replaying the raft log restores them, because it is trimmed only below a completed
+//! flush.
 
 mod batch;
 mod bulk;

@@ -8,30 +8,26 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 use std::thread;
 
-/// The part of the blob files, oldest first, that compactions empty.
+/// The oldest fraction of the blob files, whose live values compactions move to new files.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
-/// What a process may spend on the engine. Memory in all is about
-/// `block_cache_bytes`, half of that for known keys, and what RocksDB needs
-/// beside its caches (table readers, compaction buffers: some tens of MB).
+/// The engine's resources. Its memory is `block_cache_bytes`, half as much again for the
+/// key cache, and some tens of MB for table readers and compaction buffers.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Blocks, indexes, filters and, charged to the same budget, memtables.
     pub block_cache_bytes: usize,
-    /// Memtables of all columns together: what is written but not yet in a
-    /// file. They are flushed, all columns at once, when nearly this much is
-    /// in use. At most half of the block cache, which has to hold them.
+    /// The limit for the memtables of all columns, which are flushed together when they
+    /// approach it. At most half of the block cache is used.
     pub memtable_bytes: usize,
     /// Threads for flushes and compactions.
     pub background_jobs: usize,
-    /// From this length on a value is large: it is written once, to the column
-    /// `Values`, and its key's other rows refer to it. A smaller one costs more
-    /// to be looked for than to be copied.
+    /// Values of at least this length are written once, to `Values`. Smaller ones are
+    /// cheaper to copy than to look up.
     pub large_value_bytes: usize,
-    /// Files change only when a flush or a compaction is asked for, and closing
-    /// loses what was not flushed, as a crash would: for simulations, whose runs
-    /// must repeat exactly. So the memtables must hold all that is written between
-    /// two flushes; full ones are flushed whenever RocksDB's threads get to it.
+    /// For repeatable simulations: files change only on an explicit flush or compaction,
+    /// and closing loses unflushed writes like a crash. The memtables must have room for
+    /// all writes between two flushes, or RocksDB flushes them at an unpredictable time.
     pub is_stepped: bool,
 }
 
@@ -51,8 +47,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// For keys that were put lately, beside the block cache: half of it. In tests
-    /// there is room for a few, so that others have to be looked up.
+    /// In tests the cache holds only a few keys, so that others must be looked up.
     pub(super) fn key_cache_bytes(&self) -> usize {
         self.block_cache_bytes / if cfg!(test) { 2048 } else { 2 }
     }
@@ -62,8 +57,8 @@ impl Settings {
     }
 }
 
-/// What all generations share: the caches, so that two of them that are open
-/// for a while take no more than one, and the settings they were made from.
+/// The caches and settings that all generations share, so that an install needs no extra
+/// memory.
 pub(super) struct Memory {
     pub(super) settings: Settings,
     /// File descriptors for the store: a quarter of the process's limit. The listeners
@@ -100,15 +95,14 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // All columns reach the disk as of the same batch: with the WAL off this
-    // is what keeps data, indexes and applied index together over a crash.
+    // Without RocksDB's WAL, this keeps data, indexes and applied index consistent in a
+    // crash.
     options.set_atomic_flush(true);
     options.set_write_buffer_manager(&memory.write_buffers);
     options.set_max_background_jobs(i32::try_from(settings.background_jobs).unwrap_or(4));
-    // One thread writes batches, so the lock-free memtable insert only costs.
+    // Only one thread writes batches, and concurrent inserts are slower.
     options.set_allow_concurrent_memtable_write(false);
-    // Files are written out as they grow instead of all at once at the end,
-    // which would make the raft log's syncs wait.
+    // Writing a whole file out at its end would delay the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
     // Two generations are open during an install.
     limit_open_files(&mut options, memory.descriptors / 2);
@@ -133,10 +127,9 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
 
 /// Options of one column.
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
-    // A list over keys that are overwritten or deleted all the time steps over
-    // their dead versions in the memtable, up to twenty times slower; these
-    // flush the memtable when one step met 256 of them, or four a step on
-    // average. The crate has no call for them.
+    // Dead versions in the memtable make a list of frequently changed keys up to twenty
+    // times slower. These options flush it when one step skips 256 of them, or four on
+    // average. The crate has no setters for them.
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
@@ -146,9 +139,8 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         )?;
     }
     options.set_write_buffer_size(memory.settings.memtable_limit_bytes());
-    // A flush sets in when the memtables are full, and again when half of that
-    // was written meanwhile. With RocksDB's two, the second would have writes
-    // wait until the first has reached the disk.
+    // A second flush can begin before the first is done. With RocksDB's default of two
+    // buffers, writes would then stall.
     options.set_max_write_buffer_number(4);
     options.set_target_file_size_base(32 << 20);
     options.set_compression_type(DBCompressionType::Lz4);
@@ -157,32 +149,29 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         Column::Current | Column::Deleted => {
             table.set_block_size(8 << 10);
             table.set_bloom_filter(10.0, false);
-            // In pieces: the filter of a file with millions of short rows is larger than a
-            // part of the cache, and would be read again for every key.
+            // The whole filter of a file with millions of rows would not fit a shard of the
+            // cache, and would be read again for every key.
             table.set_partition_filters(true);
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-            // What a flush writes is merged with the next level within seconds.
+            // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
             // Point reads of absent keys (every create is one, in both
             // columns) end at the memtable's filter.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
-            // A prefix that was deleted as a whole must not stay a desert of
-            // tombstones for every list that crosses it.
+            // Otherwise every list across a deleted prefix would step over its tombstones.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Log => {
-            // Read in order and rarely at a point, written once, dropped by
-            // the file: big blocks, no filter, and on every level the same
-            // compression. Then a file moves down as it is; with zstd below,
-            // writing all of it again took a tenth of a put's time.
+            // The log is mostly read in order, so it has large blocks and no filter. With
+            // the same compression on every level, files move down without being rewritten,
+            // which saves a tenth of a put's CPU time.
             table.set_block_size(32 << 10);
         }
         Column::Values => {
             table.set_block_size(8 << 10);
             keep_in_blob_files(&mut options);
-            // The rows themselves are few and short. Where many were deleted,
-            // merging the deletions is what frees their values.
+            // Deleted values are freed only when their tombstones are compacted.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Meta => table.set_block_size(4 << 10),
@@ -197,11 +186,8 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
     Ok(options)
 }
 
-/// A flush writes each value to a blob file, and there it stays: compactions move
-/// 30 bytes for it.
-///
-/// What is deleted stays in its file until compactions have carried off what is
-/// left of the oldest files.
+/// A flush writes each value to a blob file, and compactions move only a 30-byte reference.
+/// A deleted value takes space until its file is garbage-collected.
 fn keep_in_blob_files(options: &mut Options) {
     options.set_enable_blob_files(true);
     options.set_min_blob_size(0);
@@ -209,7 +195,7 @@ fn keep_in_blob_files(options: &mut Options) {
     options.set_blob_compression_type(DBCompressionType::Lz4);
     options.set_enable_blob_gc(true);
     options.set_blob_gc_age_cutoff(BLOB_GC_AGE_CUTOFF);
-    // Also where no key is written that would have its neighbours compacted.
+    // Collect garbage even in ranges without new writes.
     options.set_blob_gc_force_threshold(0.5);
 }
 

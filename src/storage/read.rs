@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 type KeyAndValue = (Vec<u8>, Vec<u8>);
 
-/// A value where RocksDB keeps it: no copy is made until the caller makes one.
+/// A value in RocksDB's memory, not copied.
 pub(crate) struct Value<'a>(pub(super) DBPinnableSlice<'a>);
 
 impl Deref for Value<'_> {
@@ -20,13 +20,12 @@ impl Deref for Value<'_> {
     }
 }
 
-/// What an iterator may touch.
+/// The limits of an iterator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bounds {
-    /// First key not to be read; `None` for no end. RocksDB then never steps
-    /// over dead rows beyond the range.
+    /// The exclusive end, if any. It keeps RocksDB from stepping over dead rows beyond it.
     pub(crate) end: Option<Vec<u8>>,
-    /// A pass over everything must not push out of the cache what clients read.
+    /// A scan of a whole column, which must not evict the blocks that clients read.
     pub(crate) is_bulk: bool,
 }
 
@@ -72,7 +71,7 @@ impl Rows<'_> {
         self.iterator.seek(key);
     }
 
-    /// Moves one row on; only from a row.
+    /// Moves to the next row. Must not be called past the end.
     pub(crate) fn step(&mut self) {
         self.iterator.next();
     }
@@ -90,12 +89,10 @@ impl Rows<'_> {
     }
 }
 
-/// All columns as of one moment, for as long as it lives, wherever it is
-/// moved: it holds its generation open, also when another has taken its place.
+/// All columns at one moment. It keeps its generation open, even after an install.
 ///
-/// One exception: files of the log that a compaction drops whole
-/// ([`Generation::drop_files_after_flush`]) are gone for snapshots too, but for
-/// those made by [`Generation::snapshot_with_log`].
+/// It loses the log files that [`Generation::drop_files_after_flush`] drops, unless it was
+/// made by [`Generation::snapshot_with_log`].
 pub(crate) struct Snapshot {
     // Before `generation`: fields are dropped in order, and releasing the
     // snapshot needs the database.
@@ -198,8 +195,7 @@ impl<'a> Columns<'a> {
     }
 }
 
-/// A state to read single rows and small sets of rows from: the engine's present
-/// one, a generation, a snapshot.
+/// Copies single rows and small sets of rows out of an engine, a generation or a snapshot.
 pub(crate) trait Lookup {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
@@ -256,21 +252,18 @@ fn collect(mut rows: Rows<'_>, prefix: &[u8]) -> Result<Vec<KeyAndValue>, Storag
 }
 
 impl Generation {
-    /// All columns as of now.
     pub(crate) fn snapshot(self: &Arc<Self>) -> Snapshot {
         Snapshot::new(self, None)
     }
 
-    /// All columns as of now, and no row goes as long as the snapshot lives. For
-    /// long readers that cannot begin again; what a compaction frees meanwhile
-    /// stays on the disk.
+    /// A snapshot that also keeps all log files, for long reads that cannot start over.
     pub(crate) fn snapshot_with_log(self: &Arc<Self>) -> Snapshot {
-        // In this order: a compaction before the pin is in the snapshot.
+        // Pin first, so that the snapshot includes every compaction before the pin.
         let pin = self.pin_files();
         Snapshot::new(self, Some(pin))
     }
 
-    /// The value of a row as of now.
+    /// The latest value of a row.
     pub(crate) fn get_pinned(
         &self,
         column: Column,

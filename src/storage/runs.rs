@@ -1,7 +1,7 @@
-//! Sorted runs: rows that are put aside in files until they can be merged.
+//! Sorted runs of a bulk load: temporary files of rows, and their merge.
 //!
-//! A row is the length of its key and that of its value (4 bytes each), and both.
-//! Nothing is synced: the files do not outlive the work.
+//! A row is the length of its key (4 bytes), the length of its value (4), the key and the
+//! value. The files are never synced.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
-/// What is read of a run at a time. A hundred runs, of 2 GB, take 6 MB.
+/// The read buffer of one run. Merging 2 GB takes about a hundred runs and 6 MB.
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) fn write<'r>(
@@ -27,7 +27,7 @@ pub(super) fn write<'r>(
     file.flush()
 }
 
-/// A run at one of its rows.
+/// A cursor in a run.
 pub(super) struct RunReader {
     file: BufReader<File>,
     row: Vec<u8>,
@@ -56,7 +56,7 @@ impl RunReader {
         &self.row[self.key_len..]
     }
 
-    /// Moves on; false at the end.
+    /// Moves to the next row. Returns false at the end.
     fn step(&mut self) -> io::Result<bool> {
         let mut lens = [0; 8];
         if self.file.fill_buf()?.is_empty() {
@@ -78,7 +78,7 @@ pub(super) struct Merge {
     runs: BinaryHeap<ByKey>,
 }
 
-/// Compares the other way round: the heap's greatest is the smallest key.
+/// Reverses the order, so that the top of the heap has the smallest key.
 struct ByKey(RunReader);
 
 impl Ord for ByKey {

@@ -1,5 +1,4 @@
-//! The counts as the apply thread keeps them: brought up to date with every commit,
-//! cut into blocks of an even size, and saved now and then.
+//! The apply thread's side of the count index: updates, rebalancing and saving.
 
 use super::saved::SavedCounts;
 use super::{
@@ -11,22 +10,18 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The index as the apply thread keeps it.
 #[derive(Debug)]
 pub(in crate::mvcc) struct CountIndex {
     counts: Counts,
     /// Fences of blocks that may have become too large or too small.
     unbalanced: BTreeSet<Bytes>,
     saved: SavedCounts,
-    /// Bytes of log written since the last checkpoint, see [`CountIndex::is_save_due`].
     log_bytes_since_save: usize,
 }
 
-/// At a start, the log since the last checkpoint is read again: some 0.1 s for
-/// this many bytes.
+/// A start replays the log since the last save: about 0.1 s for this many bytes.
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 32 << 20 };
-/// With many keys a checkpoint may be large; it may take a twelfth of what is
-/// written. (A fence and its number take about 48 bytes.)
+/// Limits saves of a large index to a twelfth of the written bytes. A block takes about 48.
 const SAVE_EVERY_LOG_BYTES_PER_BLOCK: usize = if cfg!(test) { 1 } else { 12 * 48 };
 
 impl CountIndex {
@@ -43,10 +38,8 @@ impl CountIndex {
         }
     }
 
-    /// The index as of `revision`, the engine's state.
-    ///
-    /// From the last checkpoint if the log after it is still whole, which
-    /// `compaction` sees to; else by reading every key once.
+    /// Loads the saved index and replays the log up to the engine's `revision`. If that is
+    /// not possible, counts every key.
     pub(in crate::mvcc) fn open(
         generation: &Generation,
         revision: i64,
@@ -62,13 +55,11 @@ impl CountIndex {
             }
         }
         let counts = count_all(generation, revision)?;
-        // With no usable checkpoint the next commit makes one, so that the next
-        // start need not read every key again.
+        // The next commit saves the index, so that the next start need not count again.
         Ok(CountIndex::new(counts, saved.outdated()))
     }
 
-    /// Applies the log after the index's revision. False when it is not whole, or
-    /// contradicts the index.
+    /// Returns false if the log is incomplete or contradicts the index.
     fn replay(&mut self, generation: &Generation, revision: i64) -> Result<bool, StorageError> {
         let log = |bounds: Bounds| generation.rows(Column::Log, bounds.bulk());
         let mut is_sound = true;
@@ -84,16 +75,16 @@ impl CountIndex {
         Ok(is_whole && is_sound)
     }
 
-    /// One key more (1) or less (-1). The engine may show the change already
-    /// or not yet; it must at the next [`CountIndex::advance`].
+    /// Counts a creation (1) or deletion (-1). The engine must contain the change by the
+    /// next [`CountIndex::advance`].
     ///
     /// # Panics
-    /// When more keys go than were counted. The next start counts them anew.
+    /// If a count would become negative. The next start then counts all keys again.
     pub(in crate::mvcc) fn adjust(&mut self, key: &[u8], delta: i64) {
         assert!(self.try_adjust(key, delta), "a key that goes was counted");
     }
 
-    /// False, and nothing is changed, when more keys would go than were counted.
+    /// Returns false and changes nothing if a count would become negative.
     fn try_adjust(&mut self, key: &[u8], delta: i64) -> bool {
         let at = self.counts.position(key);
         let Some(block_keys) = self.counts.adjust(at, delta) else {
@@ -115,7 +106,8 @@ impl CountIndex {
         }
     }
 
-    /// Makes the index one of `revision`, whose state the engine shows now.
+    /// Moves the index to `revision`, which must be the engine's, and rebalances its
+    /// blocks.
     pub(in crate::mvcc) fn advance(
         &mut self,
         generation: &Generation,
@@ -137,7 +129,7 @@ impl CountIndex {
         Ok(())
     }
 
-    /// Cuts a block into several, at fences that are keys read from it.
+    /// Reads the keys of a block and splits it.
     fn split(&mut self, generation: &Generation, at: Position) -> Result<(), StorageError> {
         let group = &self.counts.groups[at.group];
         let end = match group.fences.get(at.block + 1) {
@@ -150,7 +142,7 @@ impl CountIndex {
         };
         let start = &group.fences[at.block];
         let expected = group.block_keys[at.block];
-        // Blocks of one size, rather than some of the target and a rest.
+        // Equal sizes avoid a small last block.
         let block_len = expected.div_ceil(expected.div_ceil(TARGET_BLOCK_KEYS));
         let bounds = Bounds {
             end: end.map(|fence| fence.to_vec()),
@@ -166,8 +158,8 @@ impl CountIndex {
         Ok(())
     }
 
-    /// Joins a small block with a neighbour of its group, or, when it is the
-    /// group's last, the group with the one before.
+    /// Merges a small block with a neighbour. If it is alone in its group, merges the group
+    /// with the previous one.
     fn merge(&mut self, at: Position) {
         let group = &self.counts.groups[at.group];
         let pair = match at.block {
@@ -208,21 +200,18 @@ impl CountIndex {
         groups.splice(group..=group, Group::many(&fences, &block_keys));
     }
 
-    /// `bytes` more were written to the log.
     pub(in crate::mvcc) fn note_log_bytes(&mut self, bytes: usize) {
         self.log_bytes_since_save = self.log_bytes_since_save.saturating_add(bytes);
     }
 
-    /// Is it time for a checkpoint? Also when the log is about to be compacted
-    /// beyond the last one, which could then not be brought up to date.
+    /// A save is also due before a compaction drops the log that a start would replay.
     pub(in crate::mvcc) fn is_save_due(&self, compacted_revision: i64) -> bool {
         let blocks = self.counts.groups.len() * MAX_GROUP_BLOCKS;
         let log_bytes = SAVE_EVERY_LOG_BYTES.max(blocks * SAVE_EVERY_LOG_BYTES_PER_BLOCK);
         self.log_bytes_since_save > log_bytes || self.saved.revision() < compacted_revision.max(0)
     }
 
-    /// Adds a checkpoint of the index to a batch. It is of the index's own
-    /// revision, which may be older than the rest of the batch.
+    /// Adds the index to a batch. Its revision may be older than the rest of the batch.
     pub(in crate::mvcc) fn save(&mut self, batch: &mut Batch) {
         self.saved.replace(&self.counts, batch);
         self.log_bytes_since_save = 0;

@@ -1,36 +1,35 @@
 //! The counts on disk, so that a start need not read every key.
 //!
-//! There is a row for each group. A checkpoint writes those that have changed
-//! since the last one, which costs what changed and not what there is.
+//! There is one row for each group. A save writes only the groups that have changed.
 //!
 //! The rows are only a cache. If they cannot be decoded, as in format 1, the keys are
-//! counted again and the next checkpoint replaces them.
+//! counted again and the next save replaces them.
 
 use super::{Counts, Group};
 use crate::storage::{Batch, Column, Generation, Lookup as _, StorageError};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
 
-/// The checkpoint's first row: revision (i64), number of groups (u32).
+/// The row with the revision (i64) and the number of groups (u32).
 const HEAD_ROW: &[u8] = b"counts";
-/// Its other rows: this and the group's first fence.
+/// The key of a group's row is this prefix and the group's first fence.
 const GROUP_ROW_PREFIX: &[u8] = b"counts/";
 
-/// No checkpoint: older than any revision.
+/// Older than any revision.
 const NEVER_SAVED: i64 = -1;
 
-/// What the rows hold.
+/// The content of the rows.
 #[derive(Clone, Debug)]
 pub(super) struct SavedCounts {
     revision: i64,
-    /// To hold them makes every change of a group a new group.
+    /// Holding these `Arc`s forces copy-on-write, so an unchanged group is pointer-equal.
     groups: Vec<Arc<Group>>,
-    /// Keys of rows that could not be used; the next checkpoint deletes them.
+    /// Keys of rows that could not be decoded. The next save deletes them.
     unusable_rows: Vec<Vec<u8>>,
 }
 
 impl SavedCounts {
-    /// The last one; without groups if there is no usable one.
+    /// The result has no groups if nothing usable was saved.
     pub(super) fn load(generation: &Generation) -> Result<SavedCounts, StorageError> {
         let head = generation.get(Column::Meta, HEAD_ROW)?;
         let rows = generation.scan_prefix(Column::Meta, GROUP_ROW_PREFIX)?;
@@ -73,7 +72,7 @@ impl SavedCounts {
         })
     }
 
-    /// The same rows, which are of no use any more.
+    /// Marks the rows as unusable, which makes a save due.
     pub(super) fn outdated(self) -> SavedCounts {
         SavedCounts {
             revision: NEVER_SAVED,
@@ -81,7 +80,7 @@ impl SavedCounts {
         }
     }
 
-    /// Makes the rows those of `counts`.
+    /// Updates the rows to match `counts`.
     pub(super) fn replace(&mut self, counts: &Counts, batch: &mut Batch) {
         for row_key in self.unusable_rows.drain(..) {
             batch.delete(Column::Meta, &row_key);
@@ -94,7 +93,7 @@ impl SavedCounts {
         );
         let mut saved = self.groups.iter().peekable();
         for group in counts.groups.iter() {
-            // Groups that are gone: merged, or begun at another fence.
+            // These groups were merged or have a new first fence.
             while let Some(gone) = saved.next_if(|saved| saved.fences[0] < group.fences[0]) {
                 batch.delete(Column::Meta, &gone.row_key());
             }
@@ -113,8 +112,8 @@ impl SavedCounts {
     }
 }
 
-/// How a group is written to the checkpoint: of each block the fence's length
-/// (u32), the fence, and the number of keys (u32).
+/// A group's row has, for each block: the length of the fence (u32), the fence, and the
+/// number of keys (u32).
 impl Group {
     fn row_key(&self) -> Vec<u8> {
         [GROUP_ROW_PREFIX, &self.fences[0]].concat()

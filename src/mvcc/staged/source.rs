@@ -1,5 +1,4 @@
-//! What a command reads ranges from: the present, with its own changes and those of the
-//! commands before it laid over.
+//! Merges the committed keys with the staged changes, for ranges that a command reads.
 
 use crate::mvcc::ReadError;
 use crate::mvcc::counts::WholeBlocks;
@@ -18,15 +17,14 @@ use std::collections::btree_map;
 use std::iter::Peekable;
 use std::ops::Bound;
 
-/// The present and the overlay as one source.
 pub(super) struct StagedSource<'a> {
     pending: &'a Pending,
     stored: CurrentSource<'a>,
     values: Values<'a>,
     staged: Peekable<btree_map::Range<'a, Bytes, KeyState>>,
-    /// Of the range the source was made for.
+    /// The end of the source's range.
     upper_bound: Option<Vec<u8>>,
-    /// Where the row last returned stands; it is stepped over next.
+    /// The side that the last key came from, which must advance next.
     at: Option<Side>,
 }
 
@@ -34,7 +32,7 @@ pub(super) struct StagedSource<'a> {
 enum Side {
     Stored,
     Staged,
-    /// In both: the staged one counts.
+    /// The staged state takes precedence.
     Both,
 }
 
@@ -75,7 +73,7 @@ impl<'a> StagedSource<'a> {
         }
     }
 
-    /// Steps over stored keys that the commit will delete all at once.
+    /// Skips committed keys that a staged sweep deletes.
     fn skip_swept(&mut self) -> Result<(), StorageError> {
         while let Some(row) = self.stored.peek()?
             && let Some(sweep) = self.pending.sweep_of(row.key)

@@ -1,4 +1,4 @@
-//! Readers beside a writer: every answer must be of one revision.
+//! Concurrent reads and writes: every result must belong to one revision.
 
 use super::{Fixture, bytes};
 use crate::mvcc::{EventsRequest, ReadError, Reads, Store};
@@ -131,7 +131,7 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
     assert!(round > 0);
 }
 
-/// A view reads the engine and a get reads the cache.
+/// A view reads the engine, and a get reads the cache.
 #[test]
 fn a_get_is_never_older_than_an_earlier_view() {
     let mut fixture = Fixture::new();
@@ -171,7 +171,7 @@ fn readers_see_whole_revisions_while_a_writer_writes_and_compacts() {
     read_while_writing(Fixture::new(), 8);
 }
 
-/// What is overwritten is removed at once, also under those who read it.
+/// Replaced values are compacted at once, even while they are being read.
 #[test]
 fn readers_see_large_values_that_are_overwritten_and_compacted_meanwhile() {
     read_while_writing(Fixture::with(0), 0);
@@ -210,11 +210,10 @@ fn read_while_writing(mut fixture: Fixture, kept_revisions: i64) {
     );
 }
 
-/// A store whose state is replaced by another's again and again, each time some
-/// revisions ahead, and which goes on from there.
+/// Repeatedly installs a state that is some revisions ahead, and continues writing to it.
 #[test]
 fn readers_see_one_state_or_the_other_while_one_is_installed() {
-    // The one keeps large values where the other does not.
+    // The two stores have different limits for large values.
     let mut source = Fixture::with(0);
     write_revision(&mut source, 2);
     source.commit();
@@ -231,7 +230,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
     };
     write_revision(&mut target, 2);
     target.commit();
-    // Held over all of it: one state, whatever takes its place.
+    // This view must keep its state across all installs.
     let view = target.store.view().unwrap();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -247,7 +246,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
                 source.commit();
             }
             if round % 3 == 1 {
-                // All that the other one has of its log is gone here, or a part.
+                // Drops all or part of the log that the target has.
                 source.compact(revision - 5 * round);
             }
             let incoming = target.dir.path().join("incoming");

@@ -1,4 +1,4 @@
-//! Rows that cannot have been written by us are named, not believed.
+//! Corrupt rows cause errors that name them.
 
 use super::{Fixture, bytes};
 use crate::mvcc::{EventsRequest, ReadError, Store};
@@ -6,7 +6,7 @@ use crate::proto::etcdserverpb::RangeRequest;
 use crate::storage::{Batch, Column, Lookup as _, StorageError, keys};
 use std::sync::Arc;
 
-/// The column, the row and a part of the complaint.
+/// Expects an error about this column and row.
 fn assert_corrupt<T: std::fmt::Debug>(result: Result<T, ReadError>, column: &str, key: &str) {
     match result {
         Err(ReadError::Storage(StorageError::Corrupt {
@@ -94,7 +94,7 @@ fn a_store_without_its_revision() {
     assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
 }
 
-/// Each row of which others speak is taken away in turn.
+/// Removes each referenced row in turn.
 #[test]
 fn a_check_misses_what_is_gone() {
     let mut fixture = Fixture::with(4);

@@ -1,4 +1,4 @@
-//! Tests of the key space as a whole. Parts have theirs in their own files.
+//! Tests of the key space as a whole.
 //!
 //! [`random`] runs random histories against [`model`], a plain map of
 //! histories; [`vectors`] holds fixed cases, most of them observed on etcd;
@@ -75,7 +75,7 @@ impl Fixture {
         Fixture::open(dir, large_value_bytes)
     }
 
-    /// Opens what is on disk now, as if the process had been killed.
+    /// Opens a copy of the files on disk, as if the process had been killed.
     fn crash(self) -> Fixture {
         let left = temp_dir();
         self.engine.copy_files(left.path()).unwrap();
@@ -105,7 +105,7 @@ impl Fixture {
         self.commit();
     }
 
-    /// A compaction with all its removal.
+    /// Compacts and removes all compacted rows.
     fn compact(&mut self, revision: i64) {
         self.writer.compact(revision).unwrap();
         self.commit();
@@ -117,8 +117,7 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// In memory where there is such a directory: these tests open and flush
-/// hundreds of stores, and nothing here is about the disk.
+/// Prefers a directory in memory, because these tests open and flush hundreds of stores.
 fn temp_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())

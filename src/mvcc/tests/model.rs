@@ -15,7 +15,7 @@ pub(super) struct Model {
     pub(super) compacted_revision: i64,
     /// Every change ever, per key in order. `None` is a deletion.
     histories: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
-    /// Every change ever in order: revision, sub, key, what it became.
+    /// All changes in order: revision, sub, key, new state.
     log: Vec<(i64, i64, Bytes, Option<KeyValue>)>,
 }
 

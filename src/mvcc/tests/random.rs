@@ -1,4 +1,4 @@
-//! Random histories, compared with the model in everything that can be read.
+//! Runs random histories and compares every kind of read with the model.
 
 use super::Fixture;
 use super::model::Model;
@@ -19,16 +19,15 @@ use std::sync::atomic::Ordering;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Several changes of one command, which may be given up in the end, and a
-    /// read inside it.
+    /// One command with several changes and a read. It may be rolled back.
     Command {
         changes: Vec<Change>,
         is_given_up: bool,
         read: RangeRequest,
     },
     Commit,
-    /// Compacts at a share of the way from the compacted to the current
-    /// revision; does so many steps of the removal.
+    /// Compacts to a point between the compacted and the current revision, then runs some
+    /// removal steps.
     Compact {
         share: f64,
         steps: usize,
@@ -38,7 +37,7 @@ enum Step {
     },
     Flush,
     Reopen,
-    /// Goes on from what a kill at this moment would leave on disk.
+    /// Continues from the files that a kill would leave.
     Crash,
     PinView,
 }
@@ -57,12 +56,11 @@ enum Change {
     DeleteKeys(BTreeSet<Bytes>),
 }
 
-/// Keys that share prefixes and hold the smallest and largest bytes; few
-/// enough that they meet.
+/// Keys with shared prefixes and extreme bytes, few enough to repeat.
 fn any_key() -> impl Strategy<Value = Bytes> {
     let byte = prop::sample::select(vec![0u8, 1, b'a', b'b', 0xff]);
     let any = prop::collection::vec(byte, 1..4).prop_map(Bytes::from);
-    // One is met often, also several times in one command.
+    // One key is frequent, so that a command can change it several times.
     prop_oneof![1 => Just(Bytes::from_static(b"a")), 4 => any]
 }
 
@@ -84,7 +82,7 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Revisions stay small, so small numbers hit.
+/// Small numbers, so that they match existing revisions.
 fn any_request() -> impl Strategy<Value = RangeRequest> {
     let bound = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     (
@@ -146,7 +144,7 @@ struct Pair {
     is_previous_wanted: bool,
     fixture: Option<Fixture>,
     model: Model,
-    /// The model as of the last commit: what readers see.
+    /// The model as of the last commit, which readers see.
     committed: Model,
     /// The same for every commit, by applied index.
     commits: BTreeMap<u64, Model>,
@@ -213,7 +211,7 @@ impl Pair {
                 Change::Put { key, value, lease } => {
                     let expected = model.get(key, main).cloned();
                     if *lease == 1 {
-                        // As a transaction that compares first.
+                        // Like a transaction that compares first.
                         assert_eq!(staged.get(key).unwrap(), expected);
                     }
                     let previous = staged.put(key.clone(), value.clone(), *lease).unwrap();
@@ -245,7 +243,7 @@ impl Pair {
                     }
                 }
             }
-            // The present as the command sees it.
+            // The current state includes the command's changes.
             let shown = if count > 0 { main } else { main - 1 };
             assert_eq!(staged.revision(), shown);
             let read = RangeRequest {
@@ -255,7 +253,7 @@ impl Pair {
             assert_eq!(staged.range(&read), model.range(&read, shown), "{read:?}");
             check_scan(&staged, &model, &read, main);
         }
-        // The past, which none of its changes reach.
+        // Old revisions do not include them.
         if is_clean && read.revision > 0 {
             let expected = committed.range(read, committed.revision);
             let got = staged.range(read).map(|got| {
@@ -300,8 +298,7 @@ impl Pair {
         self.commits.insert(index + 1, self.model.clone());
     }
 
-    /// What is left is the state of some commit since the last flush, in all
-    /// columns alike.
+    /// After a crash, all columns are at the same commit, no older than the last flush.
     fn crash(&mut self) {
         self.check_views();
         let fixture = self.fixture.take().expect("open").crash();
@@ -330,7 +327,7 @@ impl Pair {
         }
     }
 
-    /// Everything readers can ask.
+    /// Compares every kind of read with the model.
     fn check(&mut self, requests: &[RangeRequest]) {
         self.commit();
         self.check_views();
@@ -420,7 +417,7 @@ impl Pair {
         }
     }
 
-    /// Views show what was there when they were made.
+    /// Each view must still show the state that it pinned.
     fn check_views(&mut self) {
         let compacted = self.committed.compacted_revision;
         for (view, model) in self.views.drain(..) {

@@ -219,7 +219,6 @@ fn keys_only_leaves_the_lease_out_except_when_sorted_by_value() {
     );
 }
 
-/// VEC-6, and the prev_kv rules of WAT-19 at a compacted revision.
 #[test]
 fn a_range_that_is_broken_off_has_no_records() {
     for large_value_bytes in [0, usize::MAX] {
@@ -247,7 +246,7 @@ fn a_range_that_is_broken_off_has_no_records() {
     }
 }
 
-/// Whatever a part may have, the records come in their order and as in one answer.
+/// The records and their order do not depend on the size of the parts.
 #[test]
 fn records_are_read_later_part_by_part() {
     for large_value_bytes in [0, 30, usize::MAX] {
@@ -268,7 +267,7 @@ fn records_are_read_later_part_by_part() {
                 assert_eq!((result.count, result.kvs.len()), (8, 0));
                 assert_eq!(unread.has_large(), large_value_bytes < usize::MAX);
                 let lens: Vec<usize> = unread.lens().collect();
-                // Gone for whoever looks now.
+                // Later changes must not affect the records.
                 fixture.put("k9", "");
                 fixture.compact(fixture.store.revision());
                 let mut read = Vec::new();
@@ -284,6 +283,7 @@ fn records_are_read_later_part_by_part() {
     }
 }
 
+/// VEC-6, and the prev_kv rules of WAT-19 at a compacted revision.
 #[test]
 fn events_carry_the_pair_before_their_revision() {
     let mut fixture = Fixture::new();
@@ -476,8 +476,8 @@ fn a_hundred_thousand_keys_are_deleted_in_one_revision() {
     assert_eq!(page.revisions[0].events.len(), KEYS);
 }
 
-/// What is known of one past revision helps with the next page and with other
-/// revisions, whichever keys come and go meanwhile.
+/// Cached counts of an old revision stay correct for later pages and other revisions while
+/// keys are created and deleted.
 #[test]
 fn pages_of_past_revisions_count_what_was_left_then() {
     const KEYS: i64 = 60;
