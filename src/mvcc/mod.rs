@@ -11,6 +11,16 @@
 //! command      put a=x    put a=y    delete a   put a=z    compact 4
 //! revision     2          3          4          5          (none)
 //!
+//! Current  a   x @2       y @3       -          z @5       z @5
+//! Deleted  a   -          -          @4         -          -
+//! Log      2   x          x          x          x          -
+//!          3              y, was x   y, was x   y, was x   -
+//!          4                         del, was y del, was y del, was y
+//!          5                                    z, was gone@4   z, was gone@4
+//! version      1          2          -          1          1
+//! created      2          2          -          5          5
+//! ```
+//!
 //! Each column shows the state after the command above it. A put replaces the key's row in
 //! `Current` and adds a row to `Log` with the new and the old record. A deletion moves the
 //! key from `Current` to `Deleted`, and the next put moves it back.
