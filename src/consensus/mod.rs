@@ -53,7 +53,7 @@ use threads::drive::DriveEvent;
 use threads::queue::{Receiver, Sender, bounded};
 
 pub use log::LogError;
-pub use proposer::Consensus;
+pub use proposer::{Batch, Consensus, timeout_at};
 pub use replica::Progress;
 pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
 pub use shared::GroupStatus;

@@ -1,13 +1,15 @@
-//! The handle by which everybody else proposes, reads safely and looks.
+//! The handle through which other modules propose commands, pass read barriers and ask
+//! for the status.
 //!
-//! Owns the limits of what may be under way. It promises a typed answer within
-//! the request timeout: `Ok` means durable, applied and visible (invariant 1);
-//! a refusal by the machine means that nothing has changed; a timeout means
-//! that nobody knows, the command may still take effect (GEN-13).
+//! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied
+//! and visible (invariant 1). A refusal by the machine means that nothing has changed.
+//! After a timeout the command may still take effect (GEN-13).
 
+mod batch;
 mod permits;
 pub(super) mod waiter;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -30,6 +32,8 @@ use crate::machine::command::{
 };
 use crate::metrics;
 use crate::proto::etcdserverpb::request_op::Request as Op;
+use batch::Callers;
+pub use batch::{Batch, timeout_at};
 use permits::{PERMITS, Permits};
 use waiter::{Reader, Waiter};
 
@@ -106,12 +110,12 @@ impl Consensus {
     /// # Errors
     /// See [`ProposeError`]; after `Timeout` and `Stopped` the command may or
     /// may not take effect.
-    pub async fn propose<R: Request>(
+    pub fn propose<R: Request>(
         &self,
         origin: Origin,
         request: R,
-    ) -> Result<R::Reply, ProposeError> {
-        self.propose_as(origin, request, Priority::Ordinary).await
+    ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
+        self.propose_as(origin, request, Priority::Ordinary)
     }
 
     /// As [`Consensus::propose`], past the limits that hold back ordinary
@@ -129,13 +133,12 @@ impl Consensus {
         priority: Priority,
     ) -> Result<R::Reply, ProposeError> {
         let _pending = Pending::begin();
-        let began = Instant::now();
-        // Boxed, as it is large: whoever awaits a future has it moved into its own.
-        let submitted = Box::pin(self.submit(origin, request.into(), priority));
-        let mut outcome = self.bounded(submitted).await;
-        if matches!(outcome, Err(ProposeError::Timeout)) {
-            outcome = Err(self.cause_of_timeout(began));
-        }
+        let began = batch::now();
+        let submitted = pin!(self.submit(origin, request, priority));
+        let outcome = match timeout_at(began + self.inner.request_timeout, submitted).await {
+            None | Some(Err(ProposeError::Timeout)) => Err(self.cause_of_timeout(began.into_std())),
+            Some(outcome) => outcome,
+        };
         if let Err(error) = &outcome
             && !matches!(error, ProposeError::Rejected(_))
         {
@@ -147,7 +150,7 @@ impl Consensus {
     async fn submit(
         &self,
         origin: Origin,
-        body: Body,
+        request: impl Request,
         priority: Priority,
     ) -> Result<Reply, ProposeError> {
         let inner = &*self.inner;
@@ -161,6 +164,23 @@ impl Consensus {
         {
             return Err(ProposeError::TooManyRequests);
         }
+        let (reply, outcome) = oneshot::channel();
+        let (mut proposal, bytes) = self.encode(origin, request.into(), reply)?;
+        if priority == Priority::Ordinary {
+            proposal.waiter._permit = Some(inner.permits.acquire(bytes).await?);
+        }
+        batch::add(self, |callers| callers.proposals.push(proposal));
+        outcome.await.unwrap_or(Err(ProposeError::Stopped))
+    }
+
+    /// Returns the proposal for a command, and its size.
+    fn encode(
+        &self,
+        origin: Origin,
+        body: Body,
+        reply: oneshot::Sender<Result<Reply, ProposeError>>,
+    ) -> Result<(Proposal<Waiter>, usize), ProposeError> {
+        let inner = &*self.inner;
         if !inner.published.may_propose(&body) {
             return Err(ProposeError::NotCapable);
         }
@@ -169,15 +189,11 @@ impl Consensus {
             header: Some(origin.header(id)),
             body: Some(body),
         };
-        let bytes = command.encoded_len();
+        let data = Bytes::from(command.encode_to_vec());
+        let bytes = data.len();
         if bytes > inner.max_request_bytes {
             return Err(ProposeError::TooLarge);
         }
-        let permit = match priority {
-            Priority::Ordinary => Some(inner.permits.acquire(bytes).await?),
-            Priority::First => None,
-        };
-        let data = Bytes::from(command.encode_to_vec());
         if is_nested(&command) && Command::decode(data.clone()).is_err() {
             return Err(ProposeError::TooLarge);
         }
@@ -189,34 +205,37 @@ impl Consensus {
             },
             None => Payload::Command(data),
         };
-        let changes_data_only = command.changes_data_only();
-        drop(command);
-        let (reply, outcome) = oneshot::channel();
         let waiter = Waiter {
             reply,
-            changes_data_only,
-            _permit: permit,
+            changes_data_only: command.changes_data_only(),
+            _permit: None,
         };
-        let proposal = Proposal {
-            id,
-            payload,
-            waiter,
-        };
-        self.hand_over(proposal, &inner.shared.waiting.proposals)?;
-        outcome.await.unwrap_or(Err(ProposeError::Stopped))
+        Ok((
+            Proposal {
+                id,
+                payload,
+                waiter,
+            },
+            bytes,
+        ))
     }
 
-    fn hand_over<T>(&self, item: T, place: &WaitPlace<T>) -> Result<(), ProposeError> {
-        match place.add(item) {
-            Ok(false) => Ok(()),
-            // A loop whose inbox is full is awake and looks before it sleeps; one
-            // that has ended has closed the place, and dropped what was there.
-            Ok(true) => {
-                let _ = self.inner.drive.try_send(DriveEvent::Waiting);
-                Ok(())
-            }
-            Err(Refused::Full) => Err(ProposeError::TooManyRequests),
-            Err(Refused::Closed) => Err(ProposeError::Stopped),
+    /// Queues the callers for the drive loop, and fails those that it cannot take.
+    fn enqueue(&self, callers: &mut Callers) {
+        let waiting = &self.inner.shared.waiting;
+        let for_proposals = add_or_fail(
+            &waiting.proposals,
+            &mut callers.proposals,
+            |proposal, error| {
+                // Fails if the caller has given up.
+                let _ = proposal.waiter.reply.send(Err(error));
+            },
+        );
+        let for_readers = add_or_fail(&waiting.readers, &mut callers.readers, Reader::fail);
+        if for_proposals || for_readers {
+            // A loop with a full inbox is awake, and checks the queues before it sleeps.
+            // A loop that has ended has closed them and dropped their callers.
+            let _ = self.inner.drive.try_send(DriveEvent::Waiting);
         }
     }
 
@@ -273,7 +292,7 @@ impl Consensus {
             return Err(ProposeError::Stopped);
         }
         let (reply, outcome) = oneshot::channel();
-        self.hand_over(Reader(reply), &shared.waiting.readers)?;
+        batch::add(self, |callers| callers.readers.push(Reader(reply)));
         let answered = async { outcome.await.unwrap_or(Err(ProposeError::Stopped)) };
         let outcome = self.bounded(answered).await;
         if let Err(ProposeError::Timeout) = outcome {
@@ -349,9 +368,25 @@ impl Consensus {
         &self,
         work: impl Future<Output = Result<T, ProposeError>>,
     ) -> Result<T, ProposeError> {
-        let bounded = tokio::time::timeout(self.inner.request_timeout, work);
-        bounded.await.unwrap_or(Err(ProposeError::Timeout))
+        let deadline = batch::now() + self.inner.request_timeout;
+        let outcome = timeout_at(deadline, pin!(work)).await;
+        outcome.unwrap_or(Err(ProposeError::Timeout))
     }
+}
+
+/// Returns whether the drive loop must be woken.
+fn add_or_fail<T>(
+    place: &WaitPlace<T>,
+    callers: &mut Vec<T>,
+    fail: impl Fn(T, ProposeError),
+) -> bool {
+    let error = match place.add_all(callers) {
+        Ok(must_wake) => return must_wake,
+        Err(Refused::Full) => ProposeError::TooManyRequests,
+        Err(Refused::Closed) => ProposeError::Stopped,
+    };
+    callers.drain(..).for_each(|caller| fail(caller, error));
+    false
 }
 
 /// What a command means to raft if it changes who takes part.

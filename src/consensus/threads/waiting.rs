@@ -75,17 +75,21 @@ impl<T> WaitPlace<T> {
         }
     }
 
-    /// Answers whether the drive loop has to be woken.
-    pub(in crate::consensus) fn add(&self, item: T) -> Result<bool, Refused> {
+    /// Takes all `items` or none. Returns whether the drive loop must be woken.
+    pub(in crate::consensus) fn add_all(&self, items: &mut Vec<T>) -> Result<bool, Refused> {
+        if items.is_empty() {
+            return Ok(false);
+        }
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(Refused::Closed);
         }
-        if state.items.len() >= self.capacity {
+        if state.items.len() + items.len() > self.capacity {
             return Err(Refused::Full);
         }
-        state.items.push(item);
-        Ok(!state.is_patient && state.items.len() == 1)
+        let must_wake = !state.is_patient && state.items.is_empty();
+        state.items.append(items);
+        Ok(must_wake)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -119,6 +123,12 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    impl<T> WaitPlace<T> {
+        fn add(&self, item: T) -> Result<bool, Refused> {
+            self.add_all(&mut vec![item])
+        }
+    }
 
     #[test]
     fn the_first_that_waits_wakes_for_all() {

@@ -1,0 +1,132 @@
+//! Many calls of one task, handed to consensus together.
+//!
+//! A connection polls its calls inside [`Batch::collect`]. Their proposals and read
+//! barriers stay on the thread until [`Batch::flush`] queues them all and wakes the drive
+//! loop once. The barriers share one round, which begins after all of their requests have
+//! arrived, so the reads stay linearizable. Timeouts use the connection's timer.
+//!
+//! Outside a batch, a caller is queued at once and has its own timer.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::{Consensus, Proposal, Reader, Waiter};
+
+thread_local! {
+    /// Set during [`Batch::collect`].
+    static CURRENT: RefCell<Option<Box<Collected>>> = const { RefCell::new(None) };
+}
+
+/// Collects proposals and read barriers for one [`Consensus`].
+pub struct Batch {
+    consensus: Consensus,
+    /// Moves to the thread during [`Batch::collect`].
+    collected: Option<Box<Collected>>,
+}
+
+struct Collected {
+    callers: Callers,
+    now: Instant,
+    /// The earliest timeout of the call that is being polled.
+    timeout: Option<Instant>,
+}
+
+/// Callers that are not queued for the drive loop yet.
+#[derive(Default)]
+pub(super) struct Callers {
+    pub(super) proposals: Vec<Proposal<Waiter>>,
+    pub(super) readers: Vec<Reader>,
+}
+
+impl Batch {
+    pub fn new(consensus: Consensus) -> Batch {
+        Batch {
+            consensus,
+            collected: None,
+        }
+    }
+
+    /// Runs `poll`, which polls one call and uses no other [`Consensus`]. Returns the time
+    /// at which that call must be polled again, because it will time out.
+    #[must_use]
+    pub fn collect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
+        let new = || {
+            Box::new(Collected {
+                callers: Callers::default(),
+                now,
+                timeout: None,
+            })
+        };
+        self.collected.get_or_insert_with(new).now = now;
+        CURRENT.set(self.collected.take());
+        let guard = TakeBack(&mut self.collected);
+        poll();
+        drop(guard);
+        self.collected.as_mut()?.timeout.take()
+    }
+
+    /// Hands the collected callers to consensus. Must be called before the task sleeps.
+    pub fn flush(&mut self) {
+        if let Some(collected) = &mut self.collected {
+            self.consensus.enqueue(&mut collected.callers);
+        }
+    }
+}
+
+/// Ends the collection, even after a panic: the thread goes on to run other tasks.
+struct TakeBack<'a>(&'a mut Option<Box<Collected>>);
+
+impl Drop for TakeBack<'_> {
+    fn drop(&mut self) {
+        *self.0 = CURRENT.take();
+    }
+}
+
+/// As Tokio's `timeout_at`, but registers no timer inside a [`Batch`]. `None`: timed out.
+pub fn timeout_at<F: Future>(
+    deadline: Instant,
+    mut work: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    let mut timer = None;
+    poll_fn(move |cx| {
+        if let Poll::Ready(output) = work.as_mut().poll(cx) {
+            return Poll::Ready(Some(output));
+        }
+        CURRENT.with_borrow_mut(|current| match current {
+            Some(batch) if batch.now >= deadline => Poll::Ready(None),
+            Some(batch) => {
+                batch.timeout = Some(batch.timeout.map_or(deadline, |other| other.min(deadline)));
+                Poll::Pending
+            }
+            None => {
+                let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+                timer.as_mut().poll(cx).map(|()| None)
+            }
+        })
+    })
+}
+
+/// Reads the clock only outside a batch.
+pub(super) fn now() -> Instant {
+    CURRENT.with_borrow(|current| {
+        current
+            .as_ref()
+            .map_or_else(Instant::now, |batch| batch.now)
+    })
+}
+
+/// Adds a caller to the current batch. Without one, queues it at once.
+pub(super) fn add(consensus: &Consensus, push: impl FnOnce(&mut Callers)) {
+    CURRENT.with_borrow_mut(|current| match current {
+        Some(batch) => push(&mut batch.callers),
+        None => {
+            let mut callers = Callers::default();
+            push(&mut callers);
+            consensus.enqueue(&mut callers);
+        }
+    });
+}
