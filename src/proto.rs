@@ -10,6 +10,7 @@
 //! holds the plain messages and the clients.
 
 pub mod codec;
+pub mod cost;
 mod misfits;
 
 /// Includes one generated package from the named set.

@@ -1,12 +1,10 @@
 //! Traces of calls for a collector that speaks OpenTelemetry's protocol (OTLP over
 //! gRPC, `--enable-distributed-tracing`).
 //!
-//! A call that is sampled becomes one span with its steps as events. Whether it is
-//! sampled its client has decided, if it sends a `traceparent`; otherwise the given
-//! part of all calls is, by the number of the trace as OpenTelemetry's libraries
-//! do, so that all members decide alike. Spans wait in a bounded queue for the
-//! [`export`] task; when the collector does not keep up, the latest are left out
-//! and counted.
+//! A sampled call becomes one span, with its steps as events. The client decides on
+//! sampling if it sends a `traceparent`. Otherwise the trace id decides, as in
+//! OpenTelemetry's libraries. Spans wait in a bounded queue for the [`export`] task. If the
+//! collector is too slow, new spans are dropped and counted.
 //!
 //! Without the option there is no [`Tracer`], and a call costs nothing more.
 
@@ -17,14 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use http::HeaderMap;
 use tokio::sync::mpsc;
 
 /// As many as OpenTelemetry's own libraries keep: some seconds of a busy member at
 /// the usual rates.
 const QUEUE_SPANS: usize = 2048;
 
-/// All traces, out of which the rate is counted.
+/// The denominator of the sampling rate.
 pub const MILLION: u32 = 1_000_000;
 
 /// Where to send traces, and how many.
@@ -51,7 +48,7 @@ pub struct Tracer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Context {
     trace_id: [u8; 16],
-    /// Of the client's own span.
+    /// The id of the client's span.
     parent_id: [u8; 8],
     is_sampled: bool,
 }
@@ -65,7 +62,7 @@ pub struct Span {
     ended: Duration,
     /// The number of the gRPC code.
     code: i32,
-    /// What was done, each with the time since the beginning.
+    /// Each step with the time from the start of the call to its end.
     steps: Vec<(&'static str, Duration)>,
 }
 
@@ -84,10 +81,8 @@ impl Tracer {
     }
 
     /// The span of a call to `/package.Service/Method`, if it is to be traced.
-    pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Span> {
-        let parent = headers
-            .get("traceparent")
-            .and_then(|value| value.to_str().ok());
+    pub fn begin(&self, path: &str, traceparent: Option<&[u8]>) -> Option<Span> {
+        let parent = traceparent.and_then(|value| str::from_utf8(value).ok());
         let context = parent.and_then(Context::parse).unwrap_or_else(|| {
             let trace_id: [u8; 16] = rand::random();
             Context {
@@ -106,7 +101,7 @@ impl Tracer {
         })
     }
 
-    /// Hands a span on that has ended with a gRPC code.
+    /// Ends a span with a gRPC code and queues it for export.
     pub fn finish(
         &self,
         mut span: Span,
@@ -122,14 +117,13 @@ impl Tracer {
     }
 }
 
-/// Since the beginning of Unix time; traces of several machines meet there.
+/// Unix time, so that spans from different machines can be compared.
 fn now() -> Duration {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap_or_default()
 }
 
-/// By the second half of the number without its last bit, compared with the same
-/// part of its range.
+/// OpenTelemetry's ratio sampler: compares 63 bits of the id with a threshold.
 fn is_sampled(trace_id: [u8; 16], rate: u32) -> bool {
     let half: [u8; 8] = std::array::from_fn(|position| trace_id[8 + position]);
     let bound = (1_u128 << 63) * u128::from(rate) / u128::from(MILLION);
@@ -144,7 +138,7 @@ impl Context {
         let trace_id: [u8; 16] = bytes(parts.next()?)?;
         let parent_id: [u8; 8] = bytes(parts.next()?)?;
         let [flags]: [u8; 1] = bytes(parts.next()?)?;
-        // Later versions may say more after that, this one may not.
+        // Later versions may have more fields.
         let is_whole = version != "00" || parts.next().is_none();
         let is_valid = version != "ff" && trace_id != [0; 16] && parent_id != [0; 8];
         (is_whole && is_valid).then_some(Context {
@@ -155,7 +149,7 @@ impl Context {
     }
 }
 
-/// Exactly `N` bytes in small hexadecimal digits.
+/// Exactly `N` bytes in lowercase hexadecimal digits.
 fn bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if text.len() != 2 * N || !text.bytes().all(is_digit) {

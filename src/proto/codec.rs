@@ -1,12 +1,8 @@
-//! How messages of our services meet gRPC's buffers: prost, with buffers that
-//! fit and with patience for fields that do not (`misfits`). `build.rs` names
-//! this codec to the code generator.
+//! Decodes messages as leniently as Go does, and adapts prost to tonic for the calls
+//! between members. `build.rs` passes this codec to the code generator.
 //!
-//! tonic's own prost codec starts each call with 8 KiB in each direction and
-//! grows an answer by doubling. Requests here are mostly a few hundred bytes,
-//! and their keys and values keep the buffer they came in alive while they
-//! wait to be written; answers are up to many megabytes, and then doubling
-//! copies them twice.
+//! tonic's own codec starts each call with 8 KiB per direction and grows by doubling.
+//! That wastes memory on small messages and copies large ones twice.
 
 use std::marker::PhantomData;
 
@@ -17,14 +13,13 @@ use tonic::codec::{BufferSettings, DecodeBuf, EncodeBuf};
 
 use super::misfits;
 
-/// What a call's buffers hold before the first allocation beyond.
+/// The initial size of a call's buffers.
 const BUFFER_BYTES: usize = 1 << 10;
 
-/// What a message may have. The other libraries take no larger one, and etcd
-/// sends none (LIM-4).
+/// The largest message that gRPC libraries accept and etcd sends (LIM-4).
 pub const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// How a larger one is refused, before its sizes.
+/// The error text for a larger message. Its size and the limit follow.
 pub const TOO_LARGE: &str = "trying to send message larger than max";
 
 /// A stream's messages are put together into frames of about this size while
@@ -111,9 +106,27 @@ impl<Decode: Message + Name + Default> tonic::codec::Decoder for Decoder<Decode>
     }
 }
 
+/// The decoding errors that clients can tell apart.
+pub enum DecodeFailure {
+    TooDeep,
+    NotUtf8,
+    Malformed,
+}
+
+impl From<DecodeError> for DecodeFailure {
+    /// prost offers only the text. Tests in `rpc` notice if that changes.
+    fn from(error: DecodeError) -> DecodeFailure {
+        match error.to_string() {
+            text if text.contains("recursion limit") => DecodeFailure::TooDeep,
+            text if text.contains("not UTF-8") => DecodeFailure::NotUtf8,
+            _ => DecodeFailure::Malformed,
+        }
+    }
+}
+
 /// prost's errors have no public kind, so every failure gets a second try without the
 /// fields of a wrong wire type.
-fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
+pub fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
     let error = match M::decode(encoded.clone()) {
         Ok(message) => return Ok(message),
         Err(error) => error,
@@ -124,7 +137,6 @@ fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError>
     M::decode(Bytes::from(fitting)).map_err(|_| error)
 }
 
-/// The refusal to send so much, before it is encoded.
 fn too_large(encoded_bytes: usize) -> Status {
     let text = format!("{TOO_LARGE} ({encoded_bytes} vs. {MAX_MESSAGE_BYTES})");
     Status::resource_exhausted(text)

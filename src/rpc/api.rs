@@ -1,133 +1,181 @@
-//! The API: every method there is, what it needs while authentication is on, and
-//! the function that answers it.
+//! The table of all methods: their permissions, and the functions that answer them.
 //!
-//! A method that has no line here cannot be called; a test compares the list with
-//! the descriptors. [`Right::Content`] is for methods whose need depends on the
-//! message, or is looked at after something else, as in etcd: their functions ask
-//! the [`super::authorizer`], or leave it to the machine.
+//! A method without a row cannot be called; a test compares the table with the
+//! descriptors. Every request reaches its function through [`Api::run`].
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-use super::admission::Routes;
+use prost::{Message, Name};
+use tonic::Status;
+
+use super::audit::Auditor;
 use super::auth::AuthService;
-use super::authorizer::Right;
+use super::authorizer::{Authorizer, Right};
+use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
 use super::election::ElectionService;
+use super::grpc::{Cardinality, IntoReply, Leadership, Method, RawMessage, Reply};
 use super::health::HealthService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::lock::LockService;
 use super::maintenance::MaintenanceService;
+use super::reflection::ReflectionService;
 use super::watch::WatchService;
-use crate::proto;
-use crate::proto::health::health_server::HealthServer;
+use crate::consensus::Consensus;
+use crate::traces::Tracer;
 
-/// The services of etcd's API.
+macro_rules! methods {
+    ($($service:literal $field:ident {
+        $($cardinality:ident $name:literal $right:ident => $function:ident;)*
+    })*) => {
+        pub(super) static METHODS: LazyLock<Vec<Method>> = LazyLock::new(|| vec![$($(
+            Method::new(
+                concat!("/", $service, "/", $name),
+                Cardinality::$cardinality,
+                |api, caller, request| Box::pin(async move {
+                    api.run(Right::$right, caller, request, |call| api.$field.$function(call)).await
+                }),
+            ),
+        )*)*]);
+    };
+}
+
+methods! {
+    "etcdserverpb.KV" kv {
+        Unary "Range" Keys => range;
+        ServerStream "RangeStream" Keys => range_stream;
+        Unary "Put" Keys => put;
+        Unary "DeleteRange" Keys => delete_range;
+        Unary "Txn" Keys => txn;
+        Unary "Compact" Root => compact;
+    }
+    "etcdserverpb.Watch" watch {
+        BidiStream "Watch" Keys => watch;
+    }
+    "etcdserverpb.Lease" lease {
+        Unary "LeaseGrant" InMethod => lease_grant; // any login, after the quota
+        Unary "LeaseRevoke" User => lease_revoke; // and access to the attached keys
+        BidiStream "LeaseKeepAlive" Keys => lease_keep_alive;
+        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to the attached keys, if listed
+        Unary "LeaseLeases" User => lease_leases; // and access to the attached keys
+    }
+    "etcdserverpb.Cluster" cluster {
+        Unary "MemberAdd" InMethod => member_add; // root, after the URLs are validated
+        Unary "MemberRemove" Root => member_remove;
+        Unary "MemberUpdate" Root => member_update;
+        Unary "MemberList" InMethod => member_list; // any login, after the barrier
+        Unary "MemberPromote" Root => member_promote;
+    }
+    "etcdserverpb.Maintenance" maintenance {
+        Unary "Alarm" InMethod => alarm; // any login to list, root to change
+        Unary "Status" User => status;
+        Unary "Defragment" Root => defragment;
+        Unary "Hash" Root => hash;
+        Unary "HashKV" Root => hash_kv;
+        ServerStream "Snapshot" Root => snapshot;
+        Unary "MoveLeader" Root => move_leader;
+        Unary "Downgrade" Root => downgrade;
+    }
+    "etcdserverpb.Auth" auth {
+        Unary "AuthEnable" RootAtApply => auth_enable;
+        Unary "AuthDisable" RootAtApply => auth_disable;
+        Unary "AuthStatus" Anybody => auth_status;
+        Unary "Authenticate" Anybody => authenticate;
+        Unary "UserAdd" RootAtApply => user_add;
+        Unary "UserGet" InMethod => user_get; // root, or that user
+        Unary "UserList" InMethod => user_list; // root, after the barrier
+        Unary "UserDelete" RootAtApply => user_delete;
+        Unary "UserChangePassword" RootAtApply => user_change_password;
+        Unary "UserGrantRole" RootAtApply => user_grant_role;
+        Unary "UserRevokeRole" RootAtApply => user_revoke_role;
+        Unary "RoleAdd" RootAtApply => role_add;
+        Unary "RoleGet" InMethod => role_get; // root, or a user with that role
+        Unary "RoleList" InMethod => role_list; // root, after the barrier
+        Unary "RoleDelete" RootAtApply => role_delete;
+        Unary "RoleGrantPermission" RootAtApply => role_grant_permission;
+        Unary "RoleRevokePermission" RootAtApply => role_revoke_permission;
+    }
+    "v3lockpb.Lock" lock {
+        Unary "Lock" Keys => lock;
+        Unary "Unlock" Keys => unlock;
+    }
+    "v3electionpb.Election" election {
+        Unary "Campaign" Keys => campaign;
+        Unary "Proclaim" Keys => proclaim;
+        Unary "Leader" Keys => leader;
+        ServerStream "Observe" Keys => observe;
+        Unary "Resign" Keys => resign;
+    }
+    "grpc.health.v1.Health" health {
+        Unary "Check" Anybody => check;
+        Unary "List" Anybody => list;
+        ServerStream "Watch" Anybody => watch;
+    }
+    "grpc.reflection.v1.ServerReflection" reflection {
+        BidiStream "ServerReflectionInfo" Anybody => info;
+    }
+    "grpc.reflection.v1alpha.ServerReflection" alpha_reflection {
+        BidiStream "ServerReflectionInfo" Anybody => info;
+    }
+}
+
+/// The services of one member, and the state that all calls share.
+// The alignment keeps the fields off the cache line of the `Arc`'s count.
+#[repr(align(128))]
 pub(super) struct Api {
     pub(super) kv: Arc<KvService>,
     pub(super) watch: Arc<WatchService>,
     pub(super) lease: Arc<LeaseService>,
-    pub(super) cluster: Arc<ClusterService>,
-    pub(super) maintenance: Arc<MaintenanceService>,
-    pub(super) auth: Arc<AuthService>,
-    pub(super) lock: Arc<LockService>,
-    pub(super) election: Arc<ElectionService>,
-}
+    pub(super) cluster: ClusterService,
+    pub(super) maintenance: MaintenanceService,
+    pub(super) auth: AuthService,
+    pub(super) lock: LockService,
+    pub(super) election: ElectionService,
+    pub(super) health: HealthService,
+    pub(super) reflection: ReflectionService,
+    pub(super) alpha_reflection: ReflectionService,
 
-/// Lines of: how many messages there are, the method, its right, its function.
-macro_rules! methods {
-    ($routes:ident, $name:literal, $service:expr, {
-        $($messages:ident $method:literal $right:ident => $function:ident;)*
-    }) => {$(
-        $routes.$messages(concat!("/", $name, "/", $method), Right::$right, {
-            let service = Arc::clone(&$service);
-            move |call| {
-                let service = Arc::clone(&service);
-                async move { service.$function(call).await }
-            }
-        });
-    )*};
+    pub(super) consensus: Consensus,
+    pub(super) leadership: Leadership,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) auditor: Option<Auditor>,
+    pub(super) tracer: Option<Tracer>,
+    pub(super) slow_request: Duration,
+    pub(super) max_message_bytes: usize,
 }
 
 impl Api {
-    pub(super) fn route(&self, routes: &mut Routes) {
-        methods!(routes, "etcdserverpb.KV", self.kv, {
-            unary "Range" Content => range;
-            server_stream "RangeStream" Content => range_stream;
-            unary "Put" Content => put;
-            unary "DeleteRange" Content => delete_range;
-            unary "Txn" Content => txn;
-            unary "Compact" Root => compact;
-        });
-        methods!(routes, "etcdserverpb.Watch", self.watch, {
-            bidi_stream "Watch" Content => watch;
-        });
-        methods!(routes, "etcdserverpb.Lease", self.lease, {
-            unary "LeaseGrant" Content => lease_grant;
-            unary "LeaseRevoke" User => lease_revoke;
-            bidi_stream "LeaseKeepAlive" Content => lease_keep_alive;
-            unary "LeaseTimeToLive" User => lease_time_to_live;
-            unary "LeaseLeases" User => lease_leases;
-        });
-        methods!(routes, "etcdserverpb.Cluster", self.cluster, {
-            unary "MemberAdd" Content => member_add;
-            unary "MemberRemove" Root => member_remove;
-            unary "MemberUpdate" Root => member_update;
-            unary "MemberList" Content => member_list;
-            unary "MemberPromote" Root => member_promote;
-        });
-        methods!(routes, "etcdserverpb.Maintenance", self.maintenance, {
-            unary "Alarm" Content => alarm;
-            unary "Status" User => status;
-            unary "Defragment" Root => defragment;
-            unary "Hash" Root => hash;
-            unary "HashKV" Root => hash_kv;
-            server_stream "Snapshot" Root => snapshot;
-            unary "MoveLeader" Root => move_leader;
-            unary "Downgrade" Root => downgrade;
-        });
-        methods!(routes, "etcdserverpb.Auth", self.auth, {
-            unary "AuthEnable" Content => auth_enable;
-            unary "AuthDisable" Content => auth_disable;
-            unary "AuthStatus" Anybody => auth_status;
-            unary "Authenticate" Anybody => authenticate;
-            unary "UserAdd" Content => user_add;
-            unary "UserGet" Content => user_get;
-            unary "UserList" Content => user_list;
-            unary "UserDelete" Content => user_delete;
-            unary "UserChangePassword" Content => user_change_password;
-            unary "UserGrantRole" Content => user_grant_role;
-            unary "UserRevokeRole" Content => user_revoke_role;
-            unary "RoleAdd" Content => role_add;
-            unary "RoleGet" Content => role_get;
-            unary "RoleList" Content => role_list;
-            unary "RoleDelete" Content => role_delete;
-            unary "RoleGrantPermission" Content => role_grant_permission;
-            unary "RoleRevokePermission" Content => role_revoke_permission;
-        });
-        methods!(routes, "v3lockpb.Lock", self.lock, {
-            unary "Lock" Content => lock;
-            unary "Unlock" Content => unlock;
-        });
-        methods!(routes, "v3electionpb.Election", self.election, {
-            unary "Campaign" Content => campaign;
-            unary "Proclaim" Content => proclaim;
-            unary "Leader" Content => leader;
-            server_stream "Observe" Content => observe;
-            unary "Resign" Content => resign;
-        });
+    /// Decodes a request, checks the permission, calls `function`, and writes the audit line.
+    /// A bidirectional method gets an empty request, and reads and audits the real ones itself.
+    async fn run<In, Out, Running>(
+        &self,
+        right: Right,
+        caller: Caller,
+        request: RawMessage,
+        function: impl FnOnce(Call<In>) -> Running,
+    ) -> Result<Reply, Status>
+    where
+        In: Message + Name + Default + 'static,
+        Out: IntoReply,
+        Running: Future<Output = Result<Out, Status>>,
+    {
+        let method = request.method();
+        let message: In = request.decode().await?;
+        let auditor = self
+            .auditor
+            .as_ref()
+            .filter(|_| method.cardinality != Cardinality::BidiStream);
+        let entry =
+            auditor.and_then(|auditor| auditor.of_method(method.path)?.begin(&caller, &message));
+        let outcome = match self.authorizer.require(right, &caller).await {
+            Ok(()) => function(Call { caller, message }).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        if let Some(entry) = entry {
+            entry.finish(outcome.as_ref().map(Out::message));
+        }
+        outcome?.into_reply()
     }
-}
-
-/// What is no part of etcd's API and says nothing of its data.
-pub(super) fn route_others(routes: &mut Routes, health: HealthService) {
-    routes.generated(HealthServer::new(health));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(proto::HEALTH_DESCRIPTORS)
-    };
-    let present = "descriptors are compiled in";
-    routes.generated(reflection().build_v1().expect(present));
-    routes.generated(reflection().build_v1alpha().expect(present));
 }

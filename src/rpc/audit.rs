@@ -81,7 +81,8 @@ pub(super) struct MethodAuditor {
 impl Auditor {
     /// Returns `None` if the method `/package.Service/Method` is not logged.
     pub(super) fn of_method(&self, path: &'static str) -> Option<MethodAuditor> {
-        self.log.has_class(class(path)).then(|| MethodAuditor {
+        // Health and reflection show no data.
+        (!path.starts_with("/grpc.") && self.log.has_class(class(path))).then(|| MethodAuditor {
             auditor: self.clone(),
             method: &path[1..],
         })
@@ -91,7 +92,7 @@ impl Auditor {
 impl MethodAuditor {
     /// Starts the record of a call, or returns `None` if the call is not logged. The box keeps
     /// such calls small.
-    pub(super) fn begin(&self, caller: &Caller, message: &dyn Any) -> Option<Box<Record>> {
+    pub(super) fn begin(&self, caller: &Caller, message: &dyn Any) -> Option<Box<AuditEntry>> {
         let mut subject = Subject::default();
         describe(message, &mut subject);
         let log = &self.auditor.log;
@@ -100,7 +101,7 @@ impl MethodAuditor {
             return None;
         }
         let keys = subject.keys.into_iter();
-        Some(Box::new(Record {
+        Some(Box::new(AuditEntry {
             auditor: self.auditor.clone(),
             line: Line {
                 ts: String::new(),
@@ -120,14 +121,14 @@ impl MethodAuditor {
 }
 
 /// The record of a running call. If it is dropped unfinished, the client has cancelled.
-pub(super) struct Record {
+pub(super) struct AuditEntry {
     auditor: Auditor,
     line: Line,
     caller: Caller,
 }
 
-impl Record {
-    pub(super) fn finish<T: 'static>(mut self, outcome: Result<&T, &Status>) {
+impl AuditEntry {
+    pub(super) fn finish(mut self, outcome: Result<&dyn Any, &Status>) {
         match outcome {
             Ok(reply) => {
                 self.line.revision = revision(reply);
@@ -138,7 +139,7 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditEntry {
     fn drop(&mut self) {
         let line = &mut self.line;
         if line.user.is_none() {

@@ -1,34 +1,41 @@
-//! Who calls, and whether they may: the one place at the edge that knows.
+//! Identifies callers and checks their permissions.
 //!
-//! Turns what a [`Caller`] has shown, a token or a certificate, into a user, and
-//! has `auth` check what is asked for against the permissions as they are
-//! published. Commands are only signed here ([`Authorizer::origin`]): whether
-//! they may be carried out is decided when they are applied, by the same checks,
-//! on every member alike. While authentication is off all of this comes to one
-//! look at the published permissions.
+//! A token or a certificate names a user, and `auth` checks the request against the
+//! published permissions. Commands only get their user's name here: the machine checks
+//! them when they are applied, in the same way on every member. With authentication off,
+//! all of this costs one load of the published permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tonic::Status;
+
 use super::caller::Caller;
 use super::status::{self, Refusal};
+use super::timing::{RequestKind, Step, Timer};
 use crate::auth::{Check, Denied, Identity, Permissions, Tokens, no_leases};
 use crate::consensus::Consensus;
 use crate::machine::Published;
-use crate::machine::command::Origin;
+use crate::machine::command::{Origin, Request};
 
-/// What a method needs while authentication is on. Every method has one in
-/// [`super::api`].
+/// The permission that a method needs while authentication is on. The first three are
+/// checked before the method runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Right {
-    /// Nothing (AUT-38).
+    /// None (AUT-38).
     Anybody,
-    /// Somebody who has signed in, whoever (AUT-39).
+    /// Any login (AUT-39).
     User,
     /// The role root (AUT-40).
     Root,
-    /// It depends on the message: the service asks, or the machine.
-    Content,
+    /// Access to the keys that the request touches. Reads are checked after their barrier,
+    /// and writes when they are applied.
+    Keys,
+    /// The role root, checked when the command is applied.
+    RootAtApply,
+    /// The method checks, because the rule depends on the request or etcd reports another
+    /// error first.
+    InMethod,
 }
 
 pub struct Authorizer {
@@ -37,8 +44,7 @@ pub struct Authorizer {
     consensus: Consensus,
 }
 
-/// How long a refusal waits for what this member may not have applied yet. Without
-/// a leader it stands.
+/// How long this member tries to catch up before it refuses a caller.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 impl Authorizer {
@@ -50,10 +56,10 @@ impl Authorizer {
         }
     }
 
-    /// Who calls, as of now.
+    /// Resolves the caller's credentials with the current permissions.
     ///
     /// # Errors
-    /// A token has come and is nobody's.
+    /// The token is invalid.
     pub async fn recognise(&self, caller: &Caller) -> Result<Principal, Refusal> {
         if !self.published.permissions().is_enabled() {
             return Ok(Principal(None));
@@ -62,12 +68,12 @@ impl Authorizer {
             None => None,
             Some(token) => {
                 let revision = || self.published.permissions().revision();
-                // Boxed, so that calls without a token need not carry what it keeps.
+                // Boxed, to keep the futures of calls without a token small.
                 let identity = Box::pin(self.tokens.identify(token, revision)).await;
                 Some(identity.ok_or(status::INVALID_AUTH_TOKEN)?)
             }
         };
-        // As of now: finding out whose a token is may have taken time.
+        // Loaded again, since identifying the token may have waited.
         let permissions = Arc::clone(&self.published.permissions());
         let certified = || {
             let name = caller.common_name()?;
@@ -77,14 +83,14 @@ impl Authorizer {
             })
         };
         let identity = signed.or_else(certified);
-        Ok(Principal(Some(Box::new(Known {
+        Ok(Principal(Some(Box::new(Recognised {
             identity,
             permissions,
             published: Arc::clone(&self.published),
         }))))
     }
 
-    /// The name of whoever calls, as far as it is known at once, for logs.
+    /// The caller's name for logs, if it is known without waiting.
     pub(super) fn name(&self, caller: &Caller) -> Option<Arc<str>> {
         match caller.token() {
             Some(token) => self.tokens.user(token),
@@ -92,12 +98,12 @@ impl Authorizer {
         }
     }
 
-    /// As of now.
+    /// The current permissions.
     pub fn permissions(&self) -> Arc<Permissions> {
         Arc::clone(&self.published.permissions())
     }
 
-    /// Whether the permissions are no longer those by which a caller was recognised.
+    /// Whether the permissions have changed since the caller was recognised.
     pub(super) fn has_changed_since(&self, principal: &Principal) -> bool {
         let permissions = self.published.permissions();
         match &principal.0 {
@@ -106,7 +112,7 @@ impl Authorizer {
         }
     }
 
-    /// On whose behalf a command is proposed.
+    /// The user to record in the caller's commands.
     pub async fn origin(&self, caller: &Caller) -> Result<Origin, Refusal> {
         let Principal(Some(known)) = self.recognise(caller).await? else {
             return Ok(Origin::Anybody);
@@ -114,17 +120,34 @@ impl Authorizer {
         Ok(known.identity.map_or(Origin::Anybody, Origin::User))
     }
 
-    /// Refuses a caller without `right`. What was granted through another member
-    /// counts, though it may not have been applied here.
+    /// Proposes a command on the caller's behalf, and measures it as `kind`.
+    pub(super) async fn propose<R: Request>(
+        &self,
+        caller: &Caller,
+        kind: RequestKind,
+        request: R,
+    ) -> Result<R::Reply, Status> {
+        let timer = Timer::request(kind);
+        let origin = self.origin(caller).await?;
+        let reply = self.consensus.propose(origin, request).await?;
+        Step::Applied.done();
+        timer.succeed();
+        Ok(reply)
+    }
+
+    /// Refuses a caller without `right`. A grant through another member counts, even if it
+    /// is not applied here yet.
     pub(super) async fn require(&self, right: Right, caller: &Caller) -> Result<(), Refusal> {
-        if matches!(right, Right::Anybody | Right::Content) {
+        if !matches!(right, Right::User | Right::Root) {
             return Ok(());
         }
         let Err(denied) = self.recognise(caller).await?.require(right) else {
             return Ok(());
         };
-        let barrier = Box::pin(self.consensus.read_barrier());
-        let caught_up = tokio::time::timeout(CATCH_UP, barrier);
+        let caught_up = Box::pin(tokio::time::timeout(
+            CATCH_UP,
+            self.consensus.read_barrier(),
+        ));
         if !matches!(caught_up.await, Ok(Ok(()))) {
             return Err(denied.into());
         }
@@ -132,19 +155,19 @@ impl Authorizer {
     }
 }
 
-/// A caller who has been recognised at one moment, with the permissions of that
-/// moment. Nothing while authentication is off: then everybody may do everything.
-pub struct Principal(Option<Box<Known>>);
+/// A recognised caller, with the permissions of that moment. Empty while authentication
+/// is off, and then it passes every check.
+pub struct Principal(Option<Box<Recognised>>);
 
-struct Known {
-    /// `None`: nobody has signed in.
+struct Recognised {
+    /// `None`: anonymous.
     identity: Option<Identity>,
     permissions: Arc<Permissions>,
     published: Arc<Published>,
 }
 
 impl Principal {
-    /// The name, if somebody has signed in.
+    /// `None` for an anonymous caller.
     pub(super) fn user(&self) -> Option<Arc<str>> {
         let identity = self.0.as_ref()?.identity.as_ref()?;
         Some(Arc::clone(&identity.user))
@@ -153,7 +176,7 @@ impl Principal {
     /// Refuses a caller without `right`.
     pub(super) fn require(&self, right: Right) -> Result<(), Denied> {
         self.check(|check| match right {
-            Right::Anybody | Right::Content => Ok(()),
+            Right::Anybody | Right::Keys | Right::RootAtApply | Right::InMethod => Ok(()),
             Right::User => check.user(),
             Right::Root => check.root(),
         })
@@ -164,7 +187,7 @@ impl Principal {
         self.require(Right::Root).is_ok()
     }
 
-    /// Refuses what the caller may not.
+    /// Runs `check` unless authentication is off.
     pub(super) fn check<E>(
         &self,
         check: impl FnOnce(&Check<'_>) -> Result<(), E>,
@@ -195,10 +218,10 @@ impl Principal {
         }
     }
 
-    /// Whether what was allowed still is, as far as users and roles have not
-    /// changed. To be asked before anything that was read goes out (GEN-25).
+    /// Fails if users or roles have changed since the caller was recognised. Must pass
+    /// before the result of a read is sent (GEN-25).
     pub(super) fn confirm(&self) -> Result<(), Denied> {
-        let Some(Known {
+        let Some(Recognised {
             identity: Some(identity),
             published,
             ..

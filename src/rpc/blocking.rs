@@ -8,22 +8,31 @@ use tonic::Status;
 
 use super::status;
 
-/// Runs a long read off the runtime's own threads.
-pub(super) async fn run_blocking<T: Send + 'static>(
-    read: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    run_blocking_on(&Handle::current(), read).await
+/// Each kind of long work uses at most half of the processors.
+pub fn max_readers() -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    (processors / 2).max(1)
 }
 
-pub(super) async fn run_blocking_on<T: Send + 'static>(
-    runtime: &Handle,
-    read: impl FnOnce() -> Result<T, Status> + Send + 'static,
+/// Runs `work` in the serving runtime's pool for blocking work.
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    match runtime.spawn_blocking(read).await {
-        Ok(result) => result,
-        // It panicked, or the runtime is going away.
-        Err(_) => Err(status::STOPPED.into()),
-    }
+    spawn_on(&Handle::current(), work).await
+}
+
+/// Starts `work` at once, in the blocking pool of `runtime`.
+pub(super) fn spawn_on<T, F>(
+    runtime: &Handle,
+    work: F,
+) -> impl Future<Output = Result<T, Status>> + use<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce() -> Result<T, Status> + Send + 'static,
+{
+    let task = runtime.spawn_blocking(work);
+    // Fails if the work panicked or the runtime is stopping.
+    async { task.await.map_err(|_| status::STOPPED)? }
 }
 
 /// Waits for a turn and keeps it until the work ends, even if the caller gives up.
@@ -47,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_waits_for_the_work_of_those_who_are_gone() {
+    async fn abandoned_work_keeps_its_turn() {
         let turn = Arc::new(Semaphore::new(1));
         let (end, has_ended) = sync_channel::<()>(1);
         let long = in_turn(&turn, move || {
@@ -55,7 +64,7 @@ mod tests {
             let _ = has_ended.recv();
             Ok(())
         });
-        // Its caller waits no longer than for the beginning.
+        // The caller gives up once the work has started.
         assert!(poll_once(long).await.is_none());
         let mut next = Box::pin(in_turn(&turn, || Ok(7)));
         assert!(poll_once(&mut next).await.is_none());

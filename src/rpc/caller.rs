@@ -1,51 +1,45 @@
-//! A call as a service gets it: the message, and whose it is.
+//! The argument of every method: a request message and its caller.
 //!
-//! The two come in one value, so that no service can forget to ask. What a caller
-//! has shown is kept as it came; who that is, is found out when it matters
-//! ([`super::authorizer`]): after a request has been validated (GEN-26), and for
-//! each message of a stream anew.
+//! Credentials are kept unparsed. [`super::authorizer`] resolves them to a user on demand:
+//! after the request is validated (GEN-26), and again for each message of a stream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::HeaderValue;
-
 use crate::http::Connection;
 
-/// What a service method is given.
 #[derive(Debug, Clone)]
 pub struct Call<T> {
     pub caller: Caller,
     pub message: T,
 }
 
-/// What has come with a call and may say whose it is. The default is nobody's.
+/// The credentials of a call. The default is anonymous.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     /// With or without `Bearer ` before it (GEN-21).
-    pub(super) token: Option<HeaderValue>,
+    pub(super) token: Option<Box<[u8]>>,
     pub(super) connection: Option<Arc<Connection>>,
-    /// Somebody else's request, passed on over a connection of a proxy's own:
-    /// the certificate is the proxy's.
+    /// A proxy forwards the request, so the certificate is the proxy's.
     pub(super) is_proxied: bool,
 }
 
 impl Caller {
-    /// Somebody who shows nothing but a token.
-    pub fn with_token(token: HeaderValue) -> Caller {
+    /// A caller that has only a token.
+    pub fn with_token(token: http::HeaderValue) -> Caller {
         Caller {
-            token: Some(token),
+            token: Some(token.as_bytes().into()),
             ..Caller::default()
         }
     }
 
-    /// `None` if none has come; one that is no text is no good either.
+    /// A token that is not UTF-8 becomes empty, and so invalid.
     pub(super) fn token(&self) -> Option<&str> {
-        let token = self.token.as_ref()?.to_str().unwrap_or_default();
+        let token = str::from_utf8(self.token.as_ref()?).unwrap_or_default();
         Some(token.strip_prefix("Bearer ").unwrap_or(token))
     }
 
-    /// None: unknown, or a socket file's.
+    /// `None` for a Unix socket.
     pub(super) fn remote(&self) -> Option<SocketAddr> {
         self.connection.as_ref()?.remote
     }
@@ -62,17 +56,17 @@ mod tests {
     use super::*;
 
     fn caller(token: &'static str) -> Caller {
-        Caller::with_token(HeaderValue::from_static(token))
+        Caller::with_token(token.parse().unwrap())
     }
 
     #[test]
-    fn tokens_may_say_that_they_are() {
+    fn the_bearer_prefix_is_optional() {
         assert_eq!(Caller::default().token(), None);
         assert_eq!(caller("a.1").token(), Some("a.1"));
         assert_eq!(caller("Bearer a.1").token(), Some("a.1"));
         assert_eq!(caller("bearer a.1").token(), Some("bearer a.1"));
         let bytes = Caller {
-            token: HeaderValue::from_bytes(b"\xff").ok(),
+            token: Some([0xff].into()),
             ..Caller::default()
         };
         assert_eq!(bytes.token(), Some(""));

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::caller::{Call, Caller};
 use super::contenders::{Contenders, RETRY, outer, range};
+use super::grpc::{Pipe, Streaming};
 use super::status;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, ResponseHeader};
@@ -122,45 +121,30 @@ impl ElectionService {
     }
 
     /// Streams the current leader's value, then every change of value or leader (ELE-6).
-    pub(super) async fn observe(
-        &self,
-        call: Call<LeaderRequest>,
-    ) -> Result<ReceiverStream<Result<LeaderResponse, Status>>, Status> {
-        let Call { caller, message } = call;
-        // Buffer one response while the task waits for the next change.
-        let (sender, receiver) = mpsc::channel(1);
-        let observer = Observer {
+    pub(super) async fn observe(&self, call: Call<LeaderRequest>) -> Result<Streaming, Status> {
+        let observer = |pipe| Observer {
             contenders: Arc::clone(&self.contenders),
-            caller,
-            name: message.name,
-            sender,
+            caller: call.caller,
+            name: call.message.name,
+            pipe,
         };
-        tokio::spawn(observer.run());
-        Ok(ReceiverStream::new(receiver))
+        Ok(Streaming::new(|pipe| observer(pipe).run()))
     }
 }
 
-/// The task behind one Observe stream.
+/// One Observe stream.
 struct Observer {
     contenders: Arc<Contenders>,
     caller: Caller,
     name: Bytes,
-    sender: mpsc::Sender<Result<LeaderResponse, Status>>,
+    pipe: Pipe,
 }
 
-/// The client has disconnected.
-struct Left;
-
 impl Observer {
-    async fn run(self) {
-        let ended = tokio::select! {
-            ended = self.follow() => ended,
-            () = self.sender.closed() => return,
+    async fn run(self) -> Result<(), Status> {
+        tokio::select! {
+            ended = self.follow() => ended.map_err(outer),
             () = self.contenders.shutdown.cancelled() => Err(status::STOPPED.into()),
-        };
-        if let Err(error) = ended {
-            // Sending fails only if the client has disconnected.
-            let _ = self.sender.send(Err(outer(error))).await;
         }
     }
 
@@ -184,12 +168,9 @@ impl Observer {
             };
             let key = leader.key.clone();
             let revision = header.as_ref().map_or(0, |header| header.revision);
-            if self.send(leader, header).await.is_err() {
-                return Ok(());
-            }
+            self.send(leader, header).await?;
             match self.follow_leader(key, revision + 1).await {
-                Ok(Ok(())) => {}
-                Ok(Err(Left)) => return Ok(()),
+                Ok(()) => {}
                 // The watch was compacted. Read the leader again.
                 Err(error) if error.code() == Code::OutOfRange => {}
                 Err(error) => return Err(error),
@@ -216,35 +197,32 @@ impl Observer {
                 .into_iter()
                 .filter(|event| event.r#type() == EventType::Put);
             if let Some(kv) = puts.next().and_then(|event| event.kv) {
-                let header = self.contenders.kv.header.header(kv.mod_revision);
+                let header = self.contenders.kv.reader.header.header(kv.mod_revision);
                 return Ok(Some((kv, header)));
             }
         }
     }
 
     /// Sends each new value of the leader until its key is deleted.
-    async fn follow_leader(&self, key: Bytes, from: i64) -> Result<Result<(), Left>, Status> {
+    async fn follow_leader(&self, key: Bytes, from: i64) -> Result<(), Status> {
         let watch = self.contenders.watch(&self.caller, key, Bytes::new(), from);
         let mut watch = watch.await;
         loop {
             let (revision, events) = watch.next().await?;
             for event in events {
                 if event.r#type() == EventType::Delete {
-                    return Ok(Ok(()));
+                    return Ok(());
                 }
-                let header = self.contenders.kv.header.header(revision);
-                if let Some(kv) = event.kv
-                    && let Err(left) = self.send(kv, header).await
-                {
-                    return Ok(Err(left));
+                let header = self.contenders.kv.reader.header.header(revision);
+                if let Some(kv) = event.kv {
+                    self.send(kv, header).await?;
                 }
             }
         }
     }
 
-    async fn send(&self, kv: KeyValue, header: Option<ResponseHeader>) -> Result<(), Left> {
+    async fn send(&self, kv: KeyValue, header: Option<ResponseHeader>) -> Result<(), Status> {
         let kv = Some(kv);
-        let sent = self.sender.send(Ok(LeaderResponse { header, kv })).await;
-        sent.map_err(|_| Left)
+        self.pipe.send(&LeaderResponse { header, kv }).await
     }
 }

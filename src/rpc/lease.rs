@@ -1,21 +1,21 @@
-//! The Lease service. Grants and revocations pass the log; renewals and
-//! remaining times are the leader's alone ([`super::lease_time`]), whichever
-//! member is asked.
+//! The Lease service. Grants and revocations go through the log. Only the leader knows
+//! renewals and remaining times ([`super::lease_time`]).
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::authorizer::{Authorizer, Principal, Right};
 use super::blocking::{in_turn, run_blocking};
 use super::caller::{Call, Caller};
+use super::grpc::Streaming;
 use super::header::HeaderSource;
 use super::lease_time::LeaseTimes;
+use super::list::ListResponse;
+use super::memory::MemoryBudget;
 use super::quota::{self, Quota};
-use super::room::{Held, Room};
-use super::timing::{RequestKind, Timer};
+use super::timing::RequestKind;
 use crate::auth::Access;
 use crate::consensus::Consensus;
 use crate::lease::{Lessor, table};
@@ -36,7 +36,7 @@ pub(super) struct LeaseService {
     pub(super) header: HeaderSource,
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
-    pub(super) room: Arc<Room>,
+    pub(super) memory: Arc<MemoryBudget>,
     /// For `LeaseLeases`, whose work grows with the number of leases. Renewals never
     /// wait for these.
     pub(super) list_turns: Arc<Semaphore>,
@@ -51,15 +51,13 @@ impl LeaseService {
         let mut request = message;
         self.quota.admit(quota::LEASE_BYTES).await?;
         self.authorizer.require(Right::User, &caller).await?;
-        let timer = Timer::request(RequestKind::LeaseGrant);
         while request.id == 0 {
             // Positive, 63 bits (LEA-1).
             request.id = rand::random::<i64>() & i64::MAX;
         }
         request.ttl = request.ttl.max(self.lessor.min_ttl_seconds());
-        let origin = self.authorizer.origin(&caller).await?;
-        let mut reply = self.consensus.propose(origin, request).await?;
-        timer.succeed();
+        let kind = RequestKind::LeaseGrant;
+        let mut reply = self.authorizer.propose(&caller, kind, request).await?;
         self.fill(&mut reply.header);
         Ok(reply)
     }
@@ -69,35 +67,29 @@ impl LeaseService {
         call: Call<LeaseRevokeRequest>,
     ) -> Result<LeaseRevokeResponse, Status> {
         let Call { caller, message } = call;
-        let timer = Timer::request(RequestKind::LeaseRevoke);
-        let origin = self.authorizer.origin(&caller).await?;
-        let mut reply = self.consensus.propose(origin, message).await?;
-        timer.succeed();
+        let kind = RequestKind::LeaseRevoke;
+        let mut reply = self.authorizer.propose(&caller, kind, message).await?;
         self.fill(&mut reply.header);
         Ok(reply)
     }
 
-    /// Answers one by one, in order, and ends when the client's side has
-    /// ended and all is answered (LEA-17, LEA-21), or with the first refusal
-    /// (AUT-43).
+    /// Answers in order. Ends after the client's last request (LEA-17, LEA-21), or with the
+    /// first error (AUT-43).
     pub(super) async fn lease_keep_alive(
         self: &Arc<Self>,
-        call: Call<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> + use<>, Status> {
-        let Call { caller, message } = call;
+        call: Call<()>,
+    ) -> Result<Streaming, Status> {
         let service = Arc::clone(self);
-        Ok(message.then(move |request| {
-            let (service, caller) = (Arc::clone(&service), caller.clone());
-            async move { service.keep_alive(&caller, request?.id).await }
+        Ok(Streaming::new(|pipe| async move {
+            while let Some(LeaseKeepAliveRequest { id }) = pipe.receive().await? {
+                let response = service.keep_alive(&call.caller, id).await?;
+                pipe.send(&response).await?;
+            }
+            Ok(())
         }))
     }
 
-    /// Starts a lease's time anew.
-    pub(super) async fn keep_alive(
-        &self,
-        caller: &Caller,
-        id: i64,
-    ) -> Result<LeaseKeepAliveResponse, Status> {
+    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         // Before the renewal (LEA-20).
         let header = self.header.header(self.store.revision());
         self.check_lease(caller, Access::Write, id).await?;
@@ -108,42 +100,44 @@ impl LeaseService {
     pub(super) async fn lease_time_to_live(
         &self,
         call: Call<LeaseTimeToLiveRequest>,
-    ) -> Result<Held<LeaseTimeToLiveResponse>, Status> {
+    ) -> Result<ListResponse<LeaseTimeToLiveResponse>, Status> {
         let Call { caller, message } = call;
         let principal = match message.keys {
             true => Some(self.check_lease(&caller, Access::Read, message.id).await?),
             false => None,
         };
-        let ask = || self.times.time_to_live(message);
-        let answer = self.room.hold_or_repeat(ask).await;
+        let ask = || async {
+            let mut response = self.times.time_to_live(message).await?;
+            self.fill(&mut response.header);
+            Ok(ListResponse::new(response))
+        };
+        let answer = self.memory.hold_or_repeat(ask).await;
         if let Some(principal) = principal {
             principal.confirm_unchanged()?;
         }
-        let mut response = answer?;
-        self.fill(&mut response.message.header);
-        Ok(response)
+        answer
     }
 
     pub(super) async fn lease_leases(
-        &self,
+        self: &Arc<Self>,
         call: Call<LeaseLeasesRequest>,
-    ) -> Result<LeaseLeasesResponse, Status> {
-        let principal = self.recognise(&call.caller).await?;
-        let (lessor, engine) = (self.lessor.clone(), self.engine.clone());
-        let listing = in_turn(&self.list_turns, move || {
-            let ids = lessor.list();
-            if !principal.is_unrestricted() {
-                check_keys(&engine, &principal, Access::Read, &ids)?;
-            }
-            Ok(ids)
-        });
-        let ids = listing.await?;
-        let mut response = LeaseLeasesResponse {
-            header: None,
-            leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
+    ) -> Result<ListResponse<LeaseLeasesResponse>, Status> {
+        let list = || async {
+            let (service, principal) = (self.clone(), self.recognise(&call.caller).await?);
+            in_turn(&self.list_turns, move || service.list(&principal)).await
         };
-        self.fill(&mut response.header);
-        Ok(response)
+        self.memory.hold_or_repeat(list).await
+    }
+
+    fn list(&self, principal: &Principal) -> Result<ListResponse<LeaseLeasesResponse>, Status> {
+        let ids = self.lessor.list();
+        if !principal.is_unrestricted() {
+            check_keys(&self.engine, principal, Access::Read, &ids)?;
+        }
+        Ok(ListResponse::new(LeaseLeasesResponse {
+            header: self.header.header(self.store.revision()),
+            leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
+        }))
     }
 
     /// Requires access to every key attached to a lease.

@@ -17,6 +17,7 @@
 //! etcd runs such a round only if it has seen no recent heartbeats (`ensureLeadership`). Otherwise
 //! it trusts its clock.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +25,9 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::blocking::in_turn;
-use super::room::max_readers;
+use super::blocking::{in_turn, max_readers};
 use super::status;
-use crate::consensus::{Consensus, Peers, ProposeError};
+use crate::consensus::{Consensus, Peers, ProposeError, timeout_at};
 use crate::lease::lessor::Renewal;
 use crate::lease::{Lessor, table};
 use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
@@ -140,11 +140,14 @@ impl LeaseTimes {
                     }
                 }
             };
+            let attempt = async { timeout_at(deadline, pin!(attempt)).await };
             tokio::select! {
-                answer = tokio::time::timeout_at(deadline, attempt) => match answer {
-                    Ok(Ok(Some(answer))) => return Ok(answer),
-                    Ok(Err(status)) => return Err(status),
-                    Ok(Ok(None)) | Err(_) => {}
+                // An attempt that succeeds at once registers no waker.
+                biased;
+                answer = attempt => match answer {
+                    Some(Ok(Some(answer))) => return Ok(answer),
+                    Some(Err(status)) => return Err(status),
+                    Some(Ok(None)) | None => {}
                 },
                 // A call to a leader that has gone silent would hang for seconds.
                 () = self.consensus.leader_changed(consensus.leader) => {}

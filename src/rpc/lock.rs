@@ -41,7 +41,7 @@ impl LockService {
         };
         let deleted = self.contenders.kv.delete_range(Call { caller, message });
         Ok(UnlockResponse {
-            header: deleted.await.map_err(outer)?.message.response.header,
+            header: deleted.await.map_err(outer)?.message.header,
         })
     }
 }

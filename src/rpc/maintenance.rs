@@ -9,10 +9,11 @@ use tonic::Status;
 
 use super::authorizer::{Authorizer, Right};
 use super::caller::Call;
+use super::grpc::Streaming;
 use super::hashing::Hashing;
 use super::header::HeaderSource;
-use super::snapshot::{Answers, Snapshots};
-use super::timing::{RequestKind, Timer};
+use super::snapshot::Snapshots;
+use super::timing::RequestKind;
 use super::{SERVER_VERSION, STORAGE_VERSION, status};
 use crate::consensus::Consensus;
 use crate::machine::Published;
@@ -49,10 +50,8 @@ impl MaintenanceService {
             Right::Root
         };
         self.authorizer.require(right, &caller).await?;
-        let timer = Timer::request(RequestKind::Alarm);
-        let origin = self.authorizer.origin(&caller).await?;
-        let mut reply = self.consensus.propose(origin, message).await?;
-        timer.succeed();
+        let kind = RequestKind::Alarm;
+        let mut reply = self.authorizer.propose(&caller, kind, message).await?;
         self.header.fill(&mut reply.header, self.store.revision());
         Ok(reply)
     }
@@ -103,8 +102,8 @@ impl MaintenanceService {
         self.hashing.hash_kv(call.message.revision).await
     }
 
-    pub(super) async fn snapshot(&self, _call: Call<SnapshotRequest>) -> Result<Answers, Status> {
-        self.snapshots.begin().await
+    pub(super) async fn snapshot(&self, _call: Call<SnapshotRequest>) -> Result<Streaming, Status> {
+        self.snapshots.begin().await.map(Streaming::forward)
     }
 
     /// Must be called on the leader, and the target must be a voter (MNT-27). As in etcd, the

@@ -1,14 +1,18 @@
-//! The gRPC edge: one file per service, and what they share.
+//! The gRPC API: one file per service, and the parts that they share.
 //!
-//! A service method is a plain function from a [`Call`], a message and whose it is,
-//! to an answer: it validates, asks whether the caller may (`authorizer`), calls
-//! and wraps. It knows the wire's messages and nothing of HTTP, rocksdb, raft or
-//! threads. All methods stand in one list, `api`. What every request may look like
-//! is in `validate`, how errors read in `status`, what headers say in `header`, and
-//! what surrounds each call (metrics, metadata, deadlines) in `admission`.
-//! [`services`] puts all of them together; who listens is left to `http`.
+//! A method is an async function from a [`Call`] to a response. It knows the API's
+//! messages, but not HTTP, RocksDB or raft. [`services`] builds all of them.
+//!
+//! ```text
+//! grpc         the protocol around each call: metadata, framing, deadlines, metrics
+//! api          the table of methods and their permissions
+//! authorizer   identifies callers and checks permissions
+//! validate     rules for requests that need no state
+//! reader       chooses the thread for a read
+//! list         sends long responses, within the budget of `memory`
+//! status       the table from errors to gRPC statuses
+//! ```
 
-mod admission;
 mod api;
 mod audit;
 mod auth;
@@ -18,26 +22,26 @@ mod caller;
 mod cluster;
 mod contenders;
 mod election;
+mod grpc;
 mod guarded_read;
 mod hashing;
 pub mod header;
 mod health;
 mod kv;
-mod late;
 mod lease;
 mod lease_time;
+mod list;
 mod lock;
 mod maintenance;
+mod memory;
 mod metered;
-mod pages;
 mod peer_calls;
-mod pieces;
 mod quota;
+mod range_stream;
 mod reader;
-mod room;
+mod reflection;
 mod snapshot;
 pub mod status;
-mod steps;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -51,6 +55,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tonic_reflection::server::Builder;
 
 use crate::auth::{Passwords, Tokens};
 use crate::consensus::{Consensus, Peers};
@@ -59,45 +64,46 @@ use crate::logging::AuditLog;
 use crate::machine::Published;
 use crate::mvcc::Store;
 use crate::storage::Engine;
-use crate::traces::TraceSettings;
+use crate::traces::{TraceSettings, Tracer};
 use crate::watch::Hub;
-pub use admission::Services;
-use admission::{Leadership, Observer, Routes};
 use api::Api;
 use audit::Auditor;
 use auth::AuthService;
 pub use authorizer::{Authorizer, Principal};
+pub use blocking::max_readers;
 pub use caller::{Call, Caller};
 use cluster::{ClusterService, Membership, MembershipSettings};
 use contenders::Contenders;
 use election::ElectionService;
+use grpc::Leadership;
+pub use grpc::{GrpcConnection, Services};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 use hashing::Hashing;
 use header::HeaderSource;
 use health::HealthService;
-use kv::{KvLimits, KvService};
+use kv::KvService;
 use lease::LeaseService;
 use lease_time::LeaseTimes;
 use lock::LockService;
 use maintenance::{Defragmentation, MaintenanceService};
+use memory::MemoryBudget;
 pub use peer_calls::PeerService;
 use quota::Quota;
 use reader::Reader;
-use room::Room;
-pub use room::max_readers;
+use reflection::ReflectionService;
 use snapshot::Snapshots;
-use watch::{WatchService, WatchSettings};
+use watch::WatchService;
 use watches::Watches;
 pub use watches::end_denied;
 
-/// The version of etcd whose behaviour this server shows. Clients parse it and
-/// decide by it what they may ask for (CLI-5, CLI-18).
+/// The version of etcd that this server behaves like. Clients choose features by it
+/// (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
 
 pub use crate::snapshot::STORAGE_VERSION;
 
-/// A message may be larger than the largest request by so much; the request
-/// then gets the server's own refusal instead of the library's (LIM-2).
+/// A message may exceed the request limit by this much. It then gets etcd's error and not
+/// gRPC's (LIM-2).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// How long a request waits for a leader, besides two election timeouts.
@@ -109,11 +115,11 @@ pub struct Settings {
     pub max_request_bytes: usize,
     /// TXN-20.
     pub max_txn_ops: usize,
-    /// What answers may take together until their clients have them.
+    /// The memory budget for large responses.
     pub max_inflight_bytes: usize,
     /// `None`: no limit (MNT-12).
     pub quota_bytes: Option<u64>,
-    /// Also settles how long a request waits for a leader (GEN-12, GEN-19).
+    /// Also determines how long a request waits for a leader (GEN-12, GEN-19).
     pub election_timeout: Duration,
     /// WAT-37.
     pub progress_notify_interval: Duration,
@@ -133,7 +139,7 @@ impl Settings {
     }
 }
 
-/// What the services work with.
+/// The parts of a node that the services use.
 pub struct Handles {
     pub consensus: Consensus,
     pub store: Store,
@@ -147,49 +153,31 @@ pub struct Handles {
     pub cluster_id: u64,
     pub member_id: u64,
     pub settings: Settings,
-    /// Where long answers are read, as blocking work.
+    /// The runtime whose blocking pool runs long reads.
     pub long_reads: Handle,
-    /// Where calls are logged, if they are.
     pub audit_log: Option<Arc<AuditLog>>,
-    /// The server stops: what would never end by itself ends.
+    /// Ends open streams and waiting calls when the server stops.
     pub shutdown: CancellationToken,
 }
 
-/// All services, ready to be listened for, and what peers may ask of this
-/// member. Must be called on the runtime.
+/// Builds the services for clients and for peers. Must be called on the runtime.
 pub fn services(handles: Handles) -> (Services, Arc<PeerService>) {
-    admission::initialize_metrics();
-    let settings = &handles.settings;
-    let max_message_bytes = settings
-        .max_request_bytes
-        .saturating_add(MESSAGE_OVERHEAD_BYTES);
-    let leadership = Leadership::follow(handles.consensus.clone(), settings.election_timeout);
-    let observer = Observer::new(settings.slow_request, settings.traces.clone());
-    let health = HealthService::new(handles.shutdown.clone());
-    let authorizer = Arc::new(Authorizer::new(
-        handles.published.clone(),
-        handles.tokens.clone(),
-        handles.consensus.clone(),
-    ));
-    let auditor = handles.audit_log.clone().map(|log| Auditor {
-        log,
-        authorizer: authorizer.clone(),
-    });
+    for method in api::METHODS.iter() {
+        // Registers the histogram, so that it appears before the first call.
+        method.seconds();
+    }
     tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let mut routes = Routes::new(authorizer.clone(), auditor.clone(), max_message_bytes);
-    let shared = Shared::new(handles, authorizer, auditor);
-    shared.api().route(&mut routes);
-    api::route_others(&mut routes, health);
-    let services = Services::new(routes, leadership, observer);
-    (services, shared.peer_service())
+    let shared = Shared::new(handles);
+    let api = Arc::new(shared.api());
+    (Services { api }, shared.peer_service())
 }
 
-/// What several services work with.
+/// The parts that several services use.
 struct Shared {
     handles: Handles,
     header: HeaderSource,
     authorizer: Arc<Authorizer>,
-    auditor: Option<Auditor>,
+    memory: Arc<MemoryBudget>,
     quota: Arc<Quota>,
     times: Arc<LeaseTimes>,
     membership: Arc<Membership>,
@@ -197,7 +185,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(handles: Handles, authorizer: Arc<Authorizer>, auditor: Option<Auditor>) -> Shared {
+    fn new(handles: Handles) -> Shared {
         let settings = &handles.settings;
         let header = HeaderSource {
             cluster_id: handles.cluster_id,
@@ -235,8 +223,15 @@ impl Shared {
             times: Arc::new(times),
             membership: Arc::new(membership),
             header,
-            authorizer,
-            auditor,
+            authorizer: Arc::new(Authorizer::new(
+                handles.published.clone(),
+                handles.tokens.clone(),
+                handles.consensus.clone(),
+            )),
+            memory: Arc::new(MemoryBudget::new(
+                settings.max_inflight_bytes,
+                settings.request_timeout(),
+            )),
             handles,
         }
     }
@@ -244,71 +239,40 @@ impl Shared {
     fn api(&self) -> Api {
         let handles = &self.handles;
         let settings = &handles.settings;
-        let room = Room::new(
-            settings.max_inflight_bytes,
-            settings.request_timeout(),
-            handles.long_reads.clone(),
-        );
-        let kv = Arc::new(KvService {
-            consensus: handles.consensus.clone(),
-            store: handles.store.clone(),
-            reader: Reader {
-                store: handles.store.clone(),
-                header: self.header.clone(),
-                room: Arc::new(room),
-            },
-            header: self.header.clone(),
-            quota: self.quota.clone(),
+        let max_message_bytes = settings
+            .max_request_bytes
+            .saturating_add(MESSAGE_OVERHEAD_BYTES);
+        let auditor = handles.audit_log.clone().map(|log| Auditor {
+            log,
             authorizer: self.authorizer.clone(),
-            limits: KvLimits {
-                max_request_bytes: settings.max_request_bytes,
-                max_txn_ops: settings.max_txn_ops,
-            },
-        });
-        let watches = Watches {
-            hub: handles.hub.clone(),
-            authorizer: self.authorizer.clone(),
-        };
-        let auditor = self.auditor.as_ref();
-        let watch = WatchService::new(
-            watches.clone(),
-            self.header.clone(),
-            auditor.and_then(|auditor| auditor.of_method("/etcdserverpb.Watch/Watch")),
-            WatchSettings {
-                max_request_bytes: settings.max_request_bytes,
-                progress_notify_interval: settings.progress_notify_interval,
-            },
-        );
-        let lease = Arc::new(LeaseService {
-            consensus: handles.consensus.clone(),
-            store: handles.store.clone(),
-            engine: handles.engine.clone(),
-            lessor: handles.lessor.clone(),
-            times: self.times.clone(),
-            header: self.header.clone(),
-            quota: self.quota.clone(),
-            authorizer: self.authorizer.clone(),
-            room: kv.reader.room.clone(),
-            list_turns: Arc::new(Semaphore::new(max_readers())),
         });
         let contenders = Arc::new(Contenders {
-            kv: kv.clone(),
-            lease: lease.clone(),
-            watches,
+            kv: Arc::new(self.kv()),
+            lease: Arc::new(self.lease()),
+            watches: Watches {
+                hub: handles.hub.clone(),
+                authorizer: self.authorizer.clone(),
+            },
             consensus: handles.consensus.clone(),
             shutdown: handles.shutdown.clone(),
         });
         Api {
-            kv,
-            watch: Arc::new(watch),
-            lease,
-            cluster: Arc::new(ClusterService {
+            kv: contenders.kv.clone(),
+            watch: Arc::new(WatchService {
+                watches: contenders.watches.clone(),
+                header: self.header.clone(),
+                auditor: auditor.clone(),
+                fragment_bytes: max_message_bytes,
+                progress_interval: settings.progress_notify_interval,
+            }),
+            lease: contenders.lease.clone(),
+            cluster: ClusterService {
                 membership: self.membership.clone(),
                 header: self.header.clone(),
                 authorizer: self.authorizer.clone(),
-            }),
-            maintenance: Arc::new(self.maintenance()),
-            auth: Arc::new(AuthService {
+            },
+            maintenance: self.maintenance(),
+            auth: AuthService {
                 consensus: handles.consensus.clone(),
                 store: handles.store.clone(),
                 engine: handles.engine.clone(),
@@ -317,11 +281,56 @@ impl Shared {
                 authorizer: self.authorizer.clone(),
                 passwords: handles.passwords.clone(),
                 tokens: handles.tokens.clone(),
-            }),
-            lock: Arc::new(LockService {
+            },
+            lock: LockService {
                 contenders: contenders.clone(),
-            }),
-            election: Arc::new(ElectionService { contenders }),
+            },
+            election: ElectionService { contenders },
+            health: HealthService {
+                shutdown: handles.shutdown.clone(),
+            },
+            reflection: ReflectionService::new(Builder::build_v1),
+            alpha_reflection: ReflectionService::new(Builder::build_v1alpha),
+            consensus: handles.consensus.clone(),
+            leadership: Leadership::follow(handles.consensus.clone(), settings.election_timeout),
+            authorizer: self.authorizer.clone(),
+            auditor,
+            tracer: settings.traces.clone().map(Tracer::start),
+            slow_request: settings.slow_request,
+            max_message_bytes,
+        }
+    }
+
+    fn kv(&self) -> KvService {
+        let handles = &self.handles;
+        KvService {
+            consensus: handles.consensus.clone(),
+            reader: Reader {
+                store: handles.store.clone(),
+                header: self.header.clone(),
+                memory: self.memory.clone(),
+                long_reads: handles.long_reads.clone(),
+            },
+            quota: self.quota.clone(),
+            authorizer: self.authorizer.clone(),
+            chunk_bytes: handles.settings.max_request_bytes,
+            max_txn_ops: handles.settings.max_txn_ops,
+        }
+    }
+
+    fn lease(&self) -> LeaseService {
+        let handles = &self.handles;
+        LeaseService {
+            consensus: handles.consensus.clone(),
+            store: handles.store.clone(),
+            engine: handles.engine.clone(),
+            lessor: handles.lessor.clone(),
+            times: self.times.clone(),
+            header: self.header.clone(),
+            quota: self.quota.clone(),
+            authorizer: self.authorizer.clone(),
+            memory: self.memory.clone(),
+            list_turns: Arc::new(Semaphore::new(max_readers())),
         }
     }
 

@@ -1,30 +1,35 @@
-//! Reads of the KV service: on which thread, and how much before there is room for it.
+//! Chooses the thread for a read, by what the read has cost so far.
 //!
-//! A short answer is read at once, by the thread that was asked. Where that sees that it
-//! will be longer, the pool for blocking work begins again; and where it will be very long,
-//! or there is no room for it now, it is read when its turn has come.
+//! | attempt | thread | gives up at |
+//! |---|---|---|
+//! | 1, if the request names few keys | the serving thread | [`IN_PLACE`] |
+//! | 2 | the blocking pool | [`IN_POOL`] |
+//! | 3, once it has its memory | the low-priority pool for long reads | the largest message |
+//!
+//! An attempt that gives up leaves an estimate of the size for the next one.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::blocking::run_blocking;
+use super::blocking::{run_blocking, spawn_on};
 use super::header::HeaderSource;
-use super::late::Listed;
+use super::list::ListResponse;
+use super::memory::MemoryBudget;
 use super::metered::{Usage, read_txn};
-use super::room::{Held, Reserved, Room};
 use super::status;
-use super::timing::Timer;
-use crate::mvcc::{Progress, RangeResult, ReadError, Store, Unread};
+use super::timing::{Timer, read_clock};
+use crate::mvcc::{Progress, RangeResult, ReadError, Store};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
+use crate::proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+};
 
-/// Ranges that return at most this many keys are read where they arrive: a
-/// millisecond at worst when cached. Larger ones go to the pool for blocking
-/// work, whose detour costs some ten microseconds.
+/// This many cached keys are read in a millisecond at worst.
 const SHORT_RANGE_KEYS: i64 = 1000;
 
 /// A single key is read in place up to this many revisions back. Each of them may cost
@@ -34,94 +39,72 @@ const SHORT_HISTORY_REVISIONS: i64 = 200;
 /// The size of a transaction's range is estimated from this many records.
 const SAMPLE_RECORDS: usize = 64;
 
-/// How much of an answer is read at once.
-struct Most {
-    /// Before there is room for it, and before its size is estimated.
+/// The limits of an attempt.
+struct ReadLimits {
+    /// After this much, the size is estimated and memory must be reserved.
     free_bytes: usize,
     bytes: usize,
 }
 
-/// On the threads that carry all calls.
-const IN_PLACE: Most = Most {
+const IN_PLACE: ReadLimits = ReadLimits {
     free_bytes: 256 << 10,
     bytes: 1 << 20,
 };
 
-/// Some milliseconds of reading. A thousand objects of Kubernetes are of that size.
-const IN_POOL: Most = Most {
+/// A few milliseconds of reading: about a thousand Kubernetes objects.
+const IN_POOL: ReadLimits = ReadLimits {
     free_bytes: 1 << 20,
     bytes: 4 << 20,
 };
 
+/// A response with its memory, or the expected size in bytes.
+type Attempt<M> = Result<ListResponse<M>, usize>;
+
+#[derive(Clone)]
 pub(super) struct Reader {
     pub(super) store: Store,
     pub(super) header: HeaderSource,
-    pub(super) room: Arc<Room>,
-}
-
-/// What is read of a range before its turn.
-enum First {
-    Whole(RangeResult, Option<Reserved>),
-    /// Of about so many bytes.
-    Part(usize),
+    pub(super) memory: Arc<MemoryBudget>,
+    /// It has few threads, so its work must wait only for the disk.
+    pub(super) long_reads: Handle,
 }
 
 impl Reader {
     pub(super) async fn range(
         &self,
         request: RangeRequest,
-    ) -> Result<Held<Listed<RangeResponse>>, Status> {
+    ) -> Result<ListResponse<RangeResponse>, Status> {
         let timer = Timer::range();
-        let respond = |result: RangeResult| RangeResponse {
-            header: self.header.header(result.revision),
-            kvs: result.kvs,
-            more: result.more,
-            count: result.count,
+        let attempt = match is_short(&request, || self.store.revision()) {
+            true => self.try_range(&request, IN_PLACE)?,
+            false => Err(0),
         };
-        let mut first = First::Part(0);
-        if is_short(&request, || self.store.revision()) {
-            first = read_first(&self.store, &self.room, &request, IN_PLACE)?;
-        }
-        if matches!(first, First::Part(bytes) if bytes <= IN_POOL.bytes) {
-            let (store, room) = (self.store.clone(), Arc::clone(&self.room));
-            let request = request.clone();
-            first = run_blocking(move || Ok(read_first(&store, &room, &request, IN_POOL)?)).await?;
-        }
-        let held = match first {
-            First::Whole(result, reserved) => self.room.try_hold(respond(result).into(), reserved),
-            First::Part(expected_bytes) => Err(expected_bytes),
+        let response = match attempt {
+            Ok(response) => response,
+            // Boxed, to keep the futures of short reads small.
+            Err(bytes) => Box::pin(self.slow_range(request, bytes)).await?,
         };
-        let reply = match held {
-            Ok(reply) => reply,
-            Err(expected_bytes) => {
-                let reading = async {
-                    let store = self.store.clone();
-                    let (result, unread) =
-                        read_long(&self.room, store, request, MAX_MESSAGE_BYTES).await?;
-                    let (response, room) = (respond(result), Arc::clone(&self.room));
-                    run_blocking(move || Listed::new(response, unread, &room)).await
-                };
-                // Boxed, so that short reads need not carry what it keeps.
-                Box::pin(self.room.hold(expected_bytes, reading)).await?
-            }
-        };
+        read_clock();
         timer.succeed();
-        Ok(reply)
+        Ok(response)
     }
 
-    /// A transaction that writes nothing.
-    pub(super) async fn txn(&self, request: TxnRequest) -> Result<Held<TxnResponse>, Status> {
-        let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
-        let first = if is_short_txn(&request) {
-            read_txn(&self.store, &request, is_too_much)?
+    /// Answers a transaction that writes nothing.
+    pub(super) async fn txn(
+        &self,
+        request: TxnRequest,
+    ) -> Result<ListResponse<TxnResponse>, Status> {
+        let attempt = if is_short_txn(&request) {
+            self.try_txn(&request)?
         } else {
-            let (store, request) = (self.store.clone(), request.clone());
-            run_blocking(move || read_txn(&store, &request, is_too_much)).await?
+            let (reader, request) = (self.clone(), request.clone());
+            run_blocking(move || reader.try_txn(&request)).await?
         };
-        let expected_bytes = match first.map(|reply| self.room.try_hold(reply, None)) {
-            Ok(Ok(reply)) => return Ok(reply),
-            Ok(Err(bytes)) => bytes,
-            Err(_) => {
+        read_clock();
+        let expected_bytes = match attempt {
+            Some(Ok(response)) => return Ok(response),
+            Some(Err(bytes)) => bytes,
+            None => {
                 let (store, request) = (self.store.clone(), request.clone());
                 run_blocking(move || Ok(expected_txn_bytes(&store, &request)?)).await?
             }
@@ -129,29 +112,129 @@ impl Reader {
         Box::pin(self.long_txn(request, expected_bytes)).await
     }
 
-    /// Waits for room, then reads. Stops when the caller gives up or no message can
-    /// hold the result.
+    /// Completes the header of a reply.
+    pub(super) fn fill(&self, header: &mut Option<ResponseHeader>) {
+        let own = header.map(|header| header.revision).filter(|own| *own != 0);
+        self.header
+            .fill(header, own.unwrap_or_else(|| self.store.revision()));
+    }
+
+    fn try_range(
+        &self,
+        request: &RangeRequest,
+        limits: ReadLimits,
+    ) -> Result<Attempt<RangeResponse>, Status> {
+        let (mut expected, mut memory) = (None, None);
+        let result = self.store.range_while(request, &mut |so_far| {
+            if so_far.bytes < limits.free_bytes {
+                return ControlFlow::Continue(());
+            }
+            let expected =
+                expected.get_or_insert_with(|| expected_bytes(&self.store, request, so_far));
+            if memory.is_none() && matches!(expected, Ok(bytes) if *bytes <= limits.bytes) {
+                memory = self.memory.try_reserve(limits.bytes);
+            }
+            stop_if(memory.is_none() || so_far.bytes >= limits.bytes)
+        })?;
+        if result.is_cut
+            && let Some(bytes) = expected
+        {
+            return Ok(Err(bytes?));
+        }
+        let mut response = ListResponse::new(self.respond(result));
+        response.memory = memory.unwrap_or_default();
+        Ok(self.memory.try_hold(response))
+    }
+
+    async fn slow_range(
+        &self,
+        request: RangeRequest,
+        mut expected_bytes: usize,
+    ) -> Result<ListResponse<RangeResponse>, Status> {
+        if expected_bytes <= IN_POOL.bytes {
+            let (reader, request) = (self.clone(), request.clone());
+            match run_blocking(move || reader.try_range(&request, IN_POOL)).await? {
+                Ok(response) => return Ok(response),
+                Err(bytes) => expected_bytes = bytes,
+            }
+        }
+        let reading = self.long_range(request, MAX_MESSAGE_BYTES);
+        self.memory.hold(expected_bytes, reading).await
+    }
+
+    /// Reads all but the large values. Stops at `max_bytes`, or when the caller gives up.
+    async fn long_range(
+        &self,
+        request: RangeRequest,
+        max_bytes: usize,
+    ) -> Result<ListResponse<RangeResponse>, Status> {
+        let (reader, given_up) = (self.clone(), CancellationToken::new());
+        let _guard = given_up.clone().drop_guard();
+        let read = move || {
+            let mut bytes = 0;
+            let (result, unread) = reader.store.view()?.range_unread(&request, &mut |so_far| {
+                bytes = so_far.bytes;
+                stop_if(bytes > max_bytes || given_up.is_cancelled())
+            })?;
+            if result.is_cut {
+                return Err(status::too_large(bytes));
+            }
+            let range = reader.respond(result);
+            ListResponse::with_unread(range, |range| &mut range.kvs, unread, reader.long_reads)
+        };
+        spawn_on(&self.long_reads, read).await
+    }
+
+    /// `None`: it gave up before the size was known.
+    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>, Status> {
+        let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
+        let reply = read_txn(&self.store, request, is_too_much)?.ok();
+        Ok(reply.map(|reply| self.memory.try_hold(self.respond_txn(reply))))
+    }
+
     async fn long_txn(
         &self,
         request: TxnRequest,
         expected_bytes: usize,
-    ) -> Result<Held<TxnResponse>, Status> {
-        let given_up = CancellationToken::new();
+    ) -> Result<ListResponse<TxnResponse>, Status> {
+        let (reader, given_up) = (self.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
-        let store = self.store.clone();
         let read = move || {
             let is_too_much =
                 |usage: Usage| usage.held_bytes > MAX_MESSAGE_BYTES || given_up.is_cancelled();
-            let outcome = read_txn(&store, &request, is_too_much)?;
-            outcome.map_err(|usage| status::too_large(usage.held_bytes))
+            match read_txn(&reader.store, &request, is_too_much)? {
+                Ok(reply) => Ok(reader.respond_txn(reply)),
+                Err(usage) => Err(status::too_large(usage.held_bytes)),
+            }
         };
         let reading = async {
             match expected_bytes <= IN_POOL.bytes {
                 true => run_blocking(read).await,
-                false => self.room.read_long(read).await,
+                false => spawn_on(&self.long_reads, read).await,
             }
         };
-        self.room.hold(expected_bytes, reading).await
+        self.memory.hold(expected_bytes, reading).await
+    }
+
+    fn respond(&self, result: RangeResult) -> RangeResponse {
+        RangeResponse {
+            header: self.header.header(result.revision),
+            kvs: result.kvs,
+            more: result.more,
+            count: result.count,
+        }
+    }
+
+    fn respond_txn(&self, mut reply: TxnResponse) -> ListResponse<TxnResponse> {
+        self.fill(&mut reply.header);
+        ListResponse::new(reply)
+    }
+}
+
+pub(super) fn stop_if(condition: bool) -> ControlFlow<()> {
+    match condition {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
     }
 }
 
@@ -170,8 +253,7 @@ fn has_few_keys(request: &RangeRequest) -> bool {
     request.range_end.is_empty() || is_bounded || request.count_only
 }
 
-/// Whether the answer is a stretch of the keys as they lie: neither sorted nor
-/// filtered.
+/// Whether the range is neither sorted nor filtered.
 fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_order == 0
         && request.sort_target == 0
@@ -220,35 +302,7 @@ fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, Read
     Ok(of_branch(&request.success)?.max(of_branch(&request.failure)?))
 }
 
-fn read_first(
-    store: &Store,
-    room: &Room,
-    request: &RangeRequest,
-    most: Most,
-) -> Result<First, ReadError> {
-    let mut expected = None;
-    let mut reserved = None;
-    let result = store.range_while(request, &mut |so_far| {
-        if so_far.bytes < most.free_bytes {
-            return ControlFlow::Continue(());
-        }
-        let expected = expected.get_or_insert_with(|| expected_bytes(store, request, so_far));
-        let fits = matches!(expected, Ok(bytes) if *bytes <= most.bytes);
-        if reserved.is_none() && fits {
-            reserved = room.try_reserve(most.bytes);
-        }
-        match reserved {
-            Some(_) if so_far.bytes < most.bytes => ControlFlow::Continue(()),
-            _ => ControlFlow::Break(()),
-        }
-    })?;
-    Ok(match expected {
-        Some(expected_bytes) if result.is_cut => First::Part(expected_bytes?),
-        _ => First::Whole(result, reserved),
-    })
-}
-
-/// What follows is taken to be like what was read, as often as there are keys now.
+/// Multiplies the mean size so far by the current number of keys.
 fn expected_bytes(
     store: &Store,
     request: &RangeRequest,
@@ -269,104 +323,48 @@ fn expected_bytes(
     Ok(mean_bytes.saturating_mul(count))
 }
 
-/// Reads a long range but for its large values.
-///
-/// That ends when nobody waits for it any more, and what no message can hold is refused as
-/// soon as that is seen, not when gigabytes are there to be sent.
-async fn read_long(
-    room: &Room,
-    store: Store,
-    request: RangeRequest,
-    max_bytes: usize,
-) -> Result<(RangeResult, Unread), Status> {
-    let given_up = CancellationToken::new();
-    let _guard = given_up.clone().drop_guard();
-    let reading = room.read_long(move || {
-        let mut bytes = 0;
-        let (result, unread) = store.view()?.range_unread(&request, &mut |so_far| {
-            bytes = so_far.bytes;
-            match bytes > max_bytes || given_up.is_cancelled() {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            }
-        })?;
-        match result.is_cut {
-            true => Err(status::too_large(bytes)),
-            false => Ok((result, unread)),
-        }
-    });
-    reading.await
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use tokio::runtime::Handle;
-
     use super::*;
-    use crate::rpc::tests::filled_store;
+    use crate::rpc::tests::{Fixture, filled_store};
 
-    /// LIM-4.
-    #[tokio::test]
-    async fn a_range_that_no_message_can_hold_is_given_up() {
-        let (_dir, store) = filled_store(3000, 1000);
-        let whole = RangeRequest {
+    /// Also LIM-4.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn attempts_give_up_at_their_limits_and_without_memory() {
+        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(6000, 1000));
+        let reader = Reader {
+            store,
+            memory: Arc::new(MemoryBudget::new(4 << 20, Duration::ZERO)),
+            ..fixture.services.api.kv.reader.clone()
+        };
+        let request = |limit| RangeRequest {
             key: "k".into(),
             range_end: "l".into(),
+            limit,
             ..RangeRequest::default()
         };
-        let room = Room::new(1 << 30, Duration::ZERO, Handle::current());
-        let read = read_long(&room, store.clone(), whole.clone(), usize::MAX).await;
-        let (result, unread) = read.unwrap();
-        assert_eq!(result.count, 3000);
-        assert_eq!(unread.read_all().unwrap().len(), 3000);
-        // Already after the first records.
-        let refused = read_long(&room, store, whole, 100).await.err().unwrap();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        let text = refused.message();
-        let size: usize = text
-            .strip_prefix("grpc: trying to send message larger than max (")
-            .and_then(|rest| rest.strip_suffix(" vs. 2147483647)"))
-            .unwrap_or_else(|| panic!("{text}"))
-            .parse()
-            .unwrap();
-        assert!(size < 10_000, "{size}");
-    }
-
-    #[tokio::test]
-    async fn at_once_is_read_what_is_not_too_long_and_has_room() {
-        let (_dir, store) = filled_store(6000, 1000);
-        let read = |room: &Room, limit, most| {
-            let request = RangeRequest {
-                key: "k".into(),
-                range_end: "l".into(),
-                limit,
-                ..RangeRequest::default()
-            };
-            match read_first(&store, room, &request, most).unwrap() {
-                First::Whole(result, reserved) => Ok((result.kvs.len(), reserved.is_some())),
-                First::Part(expected_bytes) => Err(expected_bytes / 1_000_000),
-            }
+        let read = |limit, limits| match reader.try_range(&request(limit), limits).unwrap() {
+            Ok(response) => Ok(response.message.kvs.len()),
+            Err(expected_bytes) => Err(expected_bytes / 1_000_000),
         };
-        let room = Room::new(1 << 30, Duration::ZERO, Handle::current());
-        assert_eq!(read(&room, 200, IN_PLACE), Ok((200, false)));
-        assert_eq!(read(&room, 900, IN_PLACE), Ok((900, true)));
-        assert_eq!(read(&room, 3000, IN_PLACE), Err(3));
-        assert_eq!(read(&room, 900, IN_POOL), Ok((900, false)));
-        assert_eq!(read(&room, 3000, IN_POOL), Ok((3000, true)));
-        assert_eq!(read(&room, 0, IN_POOL), Err(6));
-        // Whatever lacks room may still be short.
-        let full = Room::new(1 << 20, Duration::ZERO, Handle::current());
-        let all = full.try_reserve(3 << 20);
-        assert_eq!(read(&full, 900, IN_POOL), Ok((900, false)));
-        assert_eq!(read(&full, 3000, IN_POOL), Err(3));
-        drop(all);
-        assert_eq!(read(&full, 3000, IN_POOL), Ok((3000, true)));
+        assert_eq!(read(900, IN_PLACE), Ok(900));
+        assert_eq!(read(3000, IN_PLACE), Err(3));
+        assert_eq!(read(3000, IN_POOL), Ok(3000));
+        assert_eq!(read(0, IN_POOL), Err(6));
+        let _taken = reader.memory.try_reserve(3 << 20);
+        assert_eq!(read(900, IN_POOL), Ok(900));
+        assert_eq!(read(3000, IN_POOL), Err(3));
+
+        let refusal = reader.long_range(request(0), 100).await.err().unwrap();
+        let after_one_record = "grpc: trying to send message larger than max (1017 vs. 2147483647)";
+        assert_eq!(refusal.message(), after_one_record);
+        assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
     }
 
     #[test]
-    fn short_ranges_are_those_that_say_so() {
+    fn a_range_is_short_if_its_request_bounds_the_work() {
         let range = |range_end: &'static str, limit, sort_target| RangeRequest {
             key: "a".into(),
             range_end: range_end.into(),

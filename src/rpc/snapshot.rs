@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{info, warn};
@@ -45,7 +44,7 @@ pub(super) struct Snapshots {
 
 type Answer = Result<SnapshotResponse, Status>;
 
-pub(super) type Answers = ReceiverStream<Answer>;
+pub(super) type Answers = mpsc::Receiver<Answer>;
 
 impl Snapshots {
     pub(super) fn new(store: Store, shutdown: CancellationToken) -> Snapshots {
@@ -85,7 +84,7 @@ impl Snapshots {
         };
         let thread = thread::Builder::new().name("stele-snapshot".into());
         match thread.spawn(work) {
-            Ok(_) => Ok(ReceiverStream::new(stream)),
+            Ok(_) => Ok(stream),
             Err(error) => {
                 warn!(%error, "cannot start a thread for a snapshot");
                 Err(status::TOO_MANY_REQUESTS.into())
@@ -98,7 +97,7 @@ fn send(store: &Store, client: &Client) -> Result<(), Status> {
     let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
     let mut pace = Pace::new();
     let go_on = || {
-        pace.rest();
+        pace.rest(store);
         !client.is_gone()
     };
     let sent = match store.changes() {
@@ -193,22 +192,34 @@ impl Patience {
 /// so on a busy machine the pauses grow along with the work.
 struct Pace {
     working_since: Instant,
+    /// The number of reads and writes so far, and when it last changed.
+    activity: (u64, Instant),
 }
 
 impl Pace {
     /// Too short for clients to notice.
     const WORK: Duration = Duration::from_millis(2);
 
+    /// Without a read or write for this long, the snapshot runs at full speed.
+    const IDLE: Duration = Duration::from_millis(100);
+
     fn new() -> Pace {
         Pace {
             working_since: Instant::now(),
+            activity: (0, Instant::now()),
         }
     }
 
-    fn rest(&mut self) {
+    fn rest(&mut self, store: &Store) {
         let worked = self.working_since.elapsed();
         if worked >= Pace::WORK {
-            thread::sleep(worked / 2);
+            let calls = store.revision() as u64 + metrics::MVCC_RANGE_TOTAL.get();
+            if calls != self.activity.0 {
+                self.activity = (calls, Instant::now());
+            }
+            if self.activity.1.elapsed() < Pace::IDLE {
+                thread::sleep(worked / 2);
+            }
             self.working_since = Instant::now();
         }
     }
@@ -217,6 +228,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use tokio_stream::StreamExt as _;
+    use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
     use crate::rpc::tests::filled_store;
@@ -240,14 +252,14 @@ mod tests {
         let (_dir, store) = filled_store(10, 100_000);
         let shutdown = CancellationToken::new();
         let snapshots = Snapshots::new(store, shutdown.clone());
-        let answers = snapshots.begin().await.unwrap().into_inner();
+        let answers = snapshots.begin().await.unwrap();
         while !answers.is_closed() {
             if answers.capacity() == 0 {
                 shutdown.cancel();
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let mut answers: Vec<Answer> = Answers::new(answers).collect().await;
+        let mut answers: Vec<Answer> = ReceiverStream::new(answers).collect().await;
         let failure = answers.pop().unwrap().unwrap_err();
         assert_eq!(failure.message(), status::STOPPED.text);
     }

@@ -131,10 +131,6 @@ pub const HISTORY_FAILED: Refusal = Refusal {
     code: Code::Unavailable,
     text: "stele: failed to read the watched history",
 };
-pub const WATCH_FAILED: Refusal = Refusal {
-    code: Code::Internal,
-    text: "stele: watch failed",
-};
 /// We encoded the record ourselves, so this means corruption that no checksum detected.
 pub const RECORD_DAMAGED: Refusal = Refusal {
     code: Code::Unknown,

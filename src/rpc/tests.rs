@@ -2,6 +2,7 @@
 //! members. The other members never run.
 
 mod large_calls;
+mod passes;
 mod raw;
 
 use std::sync::Arc;
@@ -42,8 +43,8 @@ use crate::storage;
 /// Short, so that a test of waiting for a leader takes seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
-struct Fixture {
-    services: Services,
+pub(super) struct Fixture {
+    pub(super) services: Services,
     consensus: Consensus,
     lessor: Arc<Lessor>,
     published: Arc<Published>,
@@ -80,6 +81,10 @@ fn member(id: u64, is_learner: bool) -> Member {
 }
 
 impl Fixture {
+    pub(super) fn alone() -> Fixture {
+        Fixture::new(&[member(1, false)])
+    }
+
     /// Starts member 1 of a cluster with these members.
     fn new(members: &[Member]) -> Fixture {
         Fixture::with_audit_log(members, None)
@@ -242,11 +247,24 @@ fn assert_refused<T: std::fmt::Debug>(outcome: Result<Response<T>, Status>, refu
     );
 }
 
-/// Every declared method needs an entry in `api`, which also sets its permission.
-#[tokio::test(flavor = "multi_thread")]
-async fn every_method_that_is_declared_has_its_line() {
-    let fixture = Fixture::new(&[member(1, false)]);
-    assert_eq!(fixture.services.missing(), Vec::<&str>::new());
+#[test]
+fn every_declared_method_has_a_row_with_its_cardinality() {
+    for descriptors in [crate::proto::DESCRIPTORS, crate::proto::HEALTH_DESCRIPTORS] {
+        let pool = prost_reflect::DescriptorPool::decode(descriptors).unwrap();
+        for service in pool.services() {
+            for method in service.methods() {
+                let path = format!("/{}/{}", service.full_name(), method.name());
+                let row = api::METHODS.iter().find(|row| row.path == path);
+                let streams = [method.is_client_streaming(), method.is_server_streaming()];
+                let expected = match row.expect(&path).cardinality {
+                    grpc::Cardinality::Unary => [false, false],
+                    grpc::Cardinality::ServerStream => [false, true],
+                    grpc::Cardinality::BidiStream => [true, true],
+                };
+                assert_eq!(streams, expected, "{path}");
+            }
+        }
+    }
 }
 
 /// CLU-11.
@@ -339,7 +357,7 @@ async fn a_keep_alive_waits_for_a_leader_and_then_ends_the_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.grant(7, 3600).await;
     assert_eq!(fixture.keep_alive(7).await.unwrap(), 3600);
     assert_eq!(fixture.keep_alive(8).await.unwrap(), 0);
@@ -385,7 +403,7 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
 /// The lease has expired by the leader's clock, but is not revoked yet (LEA-19).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.grant(7, 1).await;
     // This must come before the sleep, because a new leader restarts every lease's TTL.
     let now = Instant::now();
@@ -421,7 +439,7 @@ async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
 /// CLU-6 to CLU-10, MNT-27.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_grows_only_as_far_as_is_safe() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     let mut cluster = fixture.cluster();
     let add = |url: &str, is_learner| MemberAddRequest {
         peer_ur_ls: vec![url.to_owned()],
@@ -516,7 +534,7 @@ async fn lock(services: Services, lease: i64) -> Result<Vec<u8>, Status> {
 /// A client keeps its lock if it requests it again and cancels that call.
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_a_second_call_keeps_a_held_lock() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.grant(1, 600).await;
     let key = lock(fixture.services.clone(), 1).await.unwrap();
     for round in 0..20 {
@@ -534,7 +552,7 @@ async fn cancelling_a_second_call_keeps_a_held_lock() {
 /// LCK-7 also applies to a key that an earlier call created.
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_a_second_waiting_call_deletes_the_key() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.grant(1, 600).await;
     fixture.grant(2, 600).await;
     lock(fixture.services.clone(), 1).await.unwrap();

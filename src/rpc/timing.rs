@@ -1,61 +1,144 @@
-//! How long requests take, as the metrics show it.
+//! How long calls take: their steps, for traces and the slow-request log, and the
+//! duration histograms.
 //!
-//! The children of the two families are looked up once: these histograms see
-//! every request.
+//! All of them share one reading of the clock per poll. Work that takes time within a
+//! poll calls [`read_clock`] when it ends.
 
+use std::cell::RefCell;
+use std::fmt;
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use prometheus::{Histogram, HistogramVec};
+use prometheus::Histogram;
 
 use crate::metrics;
 
-/// The kinds etcd tells apart in `etcd_server_request_duration_seconds`.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum RequestKind {
-    Range,
-    ReadonlyTxn,
-    Put,
-    DeleteRange,
-    Txn,
-    Compaction,
-    LeaseGrant,
-    LeaseRevoke,
-    Alarm,
+/// Later steps of a call are not recorded.
+const MAX_STEPS: usize = 6;
+
+thread_local! {
+    /// The steps of the call that this thread is polling.
+    static CURRENT: RefCell<Option<Steps>> = const { RefCell::new(None) };
 }
 
-const KINDS: [(RequestKind, &str); 9] = [
-    (RequestKind::Range, "Range"),
-    (RequestKind::ReadonlyTxn, "ReadonlyTxn"),
-    (RequestKind::Put, "Put"),
-    (RequestKind::DeleteRange, "DeleteRange"),
-    (RequestKind::Txn, "Txn"),
-    (RequestKind::Compaction, "Compaction"),
-    (RequestKind::LeaseGrant, "LeaseGrant"),
-    (RequestKind::LeaseRevoke, "LeaseRevoke"),
-    (RequestKind::Alarm, "Alarm"),
-];
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    LeaderConfirmed,
+    Read,
+    Applied,
+    Removed,
+}
+
+impl Step {
+    /// Records the end of this step in the current call, if there is one.
+    pub(super) fn done(self) {
+        with_current(|steps| {
+            let nanos = steps.spent().as_nanos() as u64;
+            if let Some(free) = steps.done.iter_mut().find(|step| step.is_none()) {
+                *free = Some((self, nanos));
+            }
+        });
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Step::LeaderConfirmed => "leader confirmed",
+            Step::Read => "read",
+            Step::Applied => "ordered and applied",
+            Step::Removed => "removed",
+        }
+    }
+}
+
+/// The steps of one call so far.
+#[derive(Clone, Copy)]
+pub(super) struct Steps {
+    pub(super) began: Instant,
+    /// The last reading of the clock.
+    now: Instant,
+    /// Each with the nanoseconds from `began` to its end.
+    done: [Option<(Step, u64)>; MAX_STEPS],
+}
+
+impl Steps {
+    pub(super) fn begin(now: Instant) -> Steps {
+        Steps {
+            began: now,
+            now,
+            done: [None; MAX_STEPS],
+        }
+    }
+
+    /// Makes this the current call while `poll` runs.
+    pub(super) fn during<T>(&mut self, now: Instant, poll: impl FnOnce() -> T) -> T {
+        self.now = self.now.max(now);
+        CURRENT.set(Some(*self));
+        let result = poll();
+        *self = CURRENT.take().expect("calls do not nest");
+        result
+    }
+
+    pub(super) fn spent(&self) -> Duration {
+        self.now - self.began
+    }
+
+    /// Each step with the time from the start of the call to its end.
+    pub(super) fn times(&self) -> impl Iterator<Item = (&'static str, Duration)> {
+        let done = self.done.into_iter().flatten();
+        done.map(|(step, nanos)| (step.name(), Duration::from_nanos(nanos)))
+    }
+}
+
+/// `leader confirmed 12ms, read 300ms`: each step with its own duration.
+impl fmt::Display for Steps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (mut separator, mut before) = ("", Duration::ZERO);
+        for (step, end) in self.times() {
+            write!(f, "{separator}{step} {}ms", (end - before).as_millis())?;
+            (separator, before) = (", ", end);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn read_clock() {
+    with_current(|steps| steps.now = Instant::now());
+}
+
+fn now() -> Instant {
+    with_current(|steps| steps.now).unwrap_or_else(Instant::now)
+}
+
+fn with_current<T>(visit: impl FnOnce(&mut Steps) -> T) -> Option<T> {
+    CURRENT.with_borrow_mut(|steps| steps.as_mut().map(visit))
+}
+
+macro_rules! request_kinds {
+    ($($kind:ident)*) => {
+        /// The label `type` of `etcd_server_request_duration_seconds`.
+        #[derive(Clone, Copy)]
+        pub(super) enum RequestKind { $($kind),* }
+
+        const KINDS: &[&str] = &[$(stringify!($kind)),*];
+    };
+}
+
+request_kinds!(Range ReadonlyTxn Put DeleteRange Txn Compaction LeaseGrant LeaseRevoke Alarm);
 
 /// Failure, success.
 type Outcomes = [Histogram; 2];
 
 static REQUESTS: LazyLock<Vec<Outcomes>> = LazyLock::new(|| {
-    let family: &HistogramVec = &metrics::SERVER_REQUEST_DURATION_SECONDS;
-    KINDS
-        .iter()
-        .map(|(_, name)| {
-            ["false", "true"].map(|success| family.with_label_values(&[*name, success]))
-        })
-        .collect()
+    let family = &metrics::SERVER_REQUEST_DURATION_SECONDS;
+    let outcomes = |&kind| ["false", "true"].map(|ok| family.with_label_values(&[kind, ok]));
+    KINDS.iter().map(outcomes).collect()
 });
 
 static RANGES: LazyLock<Outcomes> = LazyLock::new(|| {
-    let family: &HistogramVec = &metrics::SERVER_RANGE_DURATION_SECONDS;
-    ["false", "true"].map(|success| family.with_label_values(&[success]))
+    ["false", "true"].map(|ok| metrics::SERVER_RANGE_DURATION_SECONDS.with_label_values(&[ok]))
 });
 
-/// Measures one piece of work from its making to its drop. Work that is given
-/// up before [`Timer::succeed`] counts as failed.
+/// Measures work until it is dropped. Without [`Timer::succeed`] the work counts as failed.
 pub(super) struct Timer {
     outcomes: &'static Outcomes,
     started_at: Instant,
@@ -63,33 +146,33 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    /// A request, from its arrival in the service to its answer.
+    /// Measures a valid request until it has a response.
     pub(super) fn request(kind: RequestKind) -> Timer {
         Timer::start(&REQUESTS[kind as usize])
     }
 
-    /// The reading part of a range.
+    /// Measures only the reading of a range.
     pub(super) fn range() -> Timer {
         metrics::MVCC_RANGE_TOTAL.inc();
         Timer::start(&RANGES)
     }
 
+    pub(super) fn succeed(mut self) {
+        self.is_success = true;
+    }
+
     fn start(outcomes: &'static Outcomes) -> Timer {
         Timer {
             outcomes,
-            started_at: Instant::now(),
+            started_at: now(),
             is_success: false,
         }
-    }
-
-    pub(super) fn succeed(mut self) {
-        self.is_success = true;
     }
 }
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        let seconds = self.started_at.elapsed().as_secs_f64();
+        let seconds = (now() - self.started_at).as_secs_f64();
         self.outcomes[usize::from(self.is_success)].observe(seconds);
     }
 }
@@ -99,10 +182,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_stand_in_their_order() {
-        for (index, (kind, name)) in KINDS.iter().enumerate() {
-            assert_eq!(*kind as usize, index);
-            assert_eq!(format!("{kind:?}"), *name);
-        }
+    fn a_call_shows_only_its_own_steps_with_their_durations() {
+        let began = Instant::now();
+        let at = |millis| began + Duration::from_millis(millis);
+        let (mut steps, mut other) = (Steps::begin(began), Steps::begin(began));
+        steps.during(at(12), || Step::LeaderConfirmed.done());
+        Step::Removed.done();
+        other.during(at(20), || (0..100).for_each(|_| Step::Applied.done()));
+        steps.during(at(312), || Step::Read.done());
+        assert_eq!(steps.to_string(), "leader confirmed 12ms, read 300ms");
+        assert_eq!(other.times().count(), MAX_STEPS);
     }
 }

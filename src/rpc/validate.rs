@@ -84,8 +84,12 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
 /// duplicate keys in each branch (TXN-27).
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     txn_shape(request, max_ops, 1)?;
-    Footprint::of_branch(&request.success)?;
-    Footprint::of_branch(&request.failure)?;
+    for branch in [&request.success, &request.failure] {
+        // A single put, the usual case, needs no set of keys.
+        if !matches!(&branch[..], [op] if matches!(op.request, Some(Op::RequestPut(_)))) {
+            Footprint::of_branch(branch)?;
+        }
+    }
     Ok(())
 }
 

@@ -1,7 +1,5 @@
 //! What is sampled, and what a collector gets.
 
-use http::HeaderValue;
-
 use super::*;
 
 fn tracer(sampling_rate: u32) -> (Tracer, mpsc::Receiver<Span>) {
@@ -14,28 +12,21 @@ fn tracer(sampling_rate: u32) -> (Tracer, mpsc::Receiver<Span>) {
     (tracer, queue)
 }
 
-fn headers(traceparent: &'static str) -> HeaderMap {
-    HeaderMap::from_iter([(
-        http::HeaderName::from_static("traceparent"),
-        HeaderValue::from_static(traceparent),
-    )])
-}
-
 const PATH: &str = "/etcdserverpb.KV/Range";
 
 #[test]
 fn clients_decide_for_their_traces() {
     let (none, _queue) = tracer(0);
     let (all, _queue) = tracer(MILLION);
-    let sampled = headers("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
-    let unsampled = headers("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00");
-    let span = none.begin(PATH, &sampled).unwrap();
+    let sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".as_bytes();
+    let unsampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00".as_bytes();
+    let span = none.begin(PATH, Some(sampled)).unwrap();
     assert_eq!(span.context.trace_id[..3], [0x0a, 0xf7, 0x65]);
     assert_eq!(span.context.parent_id[7], 0x31);
     assert_eq!(span.name, "etcdserverpb.KV/Range");
-    assert!(all.begin(PATH, &unsampled).is_none());
-    assert!(none.begin(PATH, &HeaderMap::new()).is_none());
-    assert!(all.begin(PATH, &HeaderMap::new()).is_some());
+    assert!(all.begin(PATH, Some(unsampled)).is_none());
+    assert!(none.begin(PATH, None).is_none());
+    assert!(all.begin(PATH, None).is_some());
 }
 
 #[test]
@@ -68,7 +59,7 @@ fn the_number_of_a_trace_says_whether_it_is_sampled() {
 fn a_collector_that_is_slow_costs_spans_and_no_time() {
     let (tracer, _queue) = tracer(MILLION);
     for _ in 0..3 {
-        let span = tracer.begin(PATH, &HeaderMap::new()).unwrap();
+        let span = tracer.begin(PATH, None).unwrap();
         tracer.finish(span, 0, [("read", Duration::from_millis(1))]);
     }
     assert_eq!(tracer.dropped.load(Ordering::Relaxed), 2);
@@ -87,9 +78,9 @@ async fn collector() -> (String, mpsc::Receiver<(String, bytes::Bytes)>) {
             let body = request.into_body().collect().await.unwrap().to_bytes();
             taken.send((path, body)).await.unwrap();
             let empty_message = Frame::data(bytes::Bytes::from_static(&[0; 5]));
-            let status = HeaderMap::from_iter([(
+            let status = http::HeaderMap::from_iter([(
                 http::HeaderName::from_static("grpc-status"),
-                HeaderValue::from_static("0"),
+                http::HeaderValue::from_static("0"),
             )]);
             let frames = [empty_message, Frame::trailers(status)].map(Ok::<_, axum::Error>);
             let body = axum::body::Body::new(StreamBody::new(tokio_stream::iter(frames)));
@@ -112,7 +103,7 @@ async fn a_collector_gets_spans_with_their_steps() {
         instance_id: "m1".to_owned(),
         sampling_rate: MILLION,
     });
-    let span = tracer.begin(PATH, &HeaderMap::new()).unwrap();
+    let span = tracer.begin(PATH, None).unwrap();
     tracer.finish(span, 5, [("read", Duration::from_millis(1))]);
     // The batch need not be waited for when no more can come.
     drop(tracer);

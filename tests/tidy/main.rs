@@ -71,6 +71,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &[
             "auth",
             "consensus",
+            "h2",
+            "http::CallTimeout",
             "http::Connection",
             "http::Share",
             "http::Url",

@@ -59,7 +59,7 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.max_blocking_threads(1).enable_all().build();
     runtime.unwrap().block_on(async {
-        let fixture = Fixture::new(&[member(1, false)]);
+        let fixture = Fixture::alone();
         fixture.fill("a", 10, 100_000).await;
         fixture.fill("b", 300, 0).await;
         let mut kv = fixture.kv().max_decoding_message_size(usize::MAX);
@@ -101,12 +101,15 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
             let (answer, is_in_place) = answer_in_place(kv.range(at(revision))).await;
             assert_eq!((answer.count, is_in_place), (1, is_short), "{revision}");
         }
+        let mut long_request = serializable();
+        long_request.key = vec![1; 100_000].into();
+        assert!(!answer_in_place(kv.range(long_request)).await.1);
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chunks_stay_bounded_when_large_values_follow_small_ones() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.fill("a", 10, 0).await;
     fixture.fill("b", 20, 1_000_000).await;
     let mut kv = fixture.kv().max_decoding_message_size(12 << 20);
@@ -123,7 +126,7 @@ async fn chunks_stay_bounded_when_large_values_follow_small_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_snapshot_does_not_hold_up_the_next() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.fill("a", 10, 100_000).await;
     let mut maintenance = fixture.maintenance();
     let stalled = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
@@ -137,4 +140,41 @@ async fn a_stalled_snapshot_does_not_hold_up_the_next() {
         }
         assert_eq!(remaining_bytes, Some(0));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_range_streams_reserve_only_their_chunks() {
+    let fixture = Fixture::alone();
+    fixture.fill("a", 30, 100).await;
+    let mut unread = Vec::new();
+    for _ in 0..100 {
+        unread.push(fixture.kv().range_stream(range("a", "b", 0)).await.unwrap());
+    }
+    let memory = &fixture.services.api.kv.reader.memory;
+    assert!(memory.try_reserve(usize::MAX).is_some());
+    fixture.fill("b", 30, 200_000).await;
+    unread.push(fixture.kv().range_stream(range("b", "c", 0)).await.unwrap());
+    assert!(memory.try_reserve(usize::MAX).is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_list_of_leases_holds_memory() {
+    let fixture = Fixture::alone();
+    for id in -9999..0 {
+        fixture.lessor.granted(crate::lease::table::GrantedLease {
+            id,
+            ttl_seconds: 60,
+            term: 1,
+        });
+    }
+    let listed = fixture.lease().lease_leases(LeaseLeasesRequest {}).await;
+    let memory = &fixture.services.api.kv.reader.memory;
+    let free_mib = || {
+        std::iter::from_fn(|| memory.try_reserve(1 << 20))
+            .collect::<Vec<_>>()
+            .len()
+    };
+    let while_held = free_mib();
+    assert_eq!(listed.unwrap().into_inner().leases.len(), 9999);
+    assert_eq!(free_mib(), while_held + 1);
 }

@@ -1,11 +1,12 @@
-//! Calls as bytes: what a client must not send, and what it is told then. All
-//! codes and texts are recorded from etcd 3.7.3, except where it says so.
+//! Calls as raw bytes, mostly invalid. Codes and texts are recorded from etcd 3.7.3. Texts
+//! are compared only where a client library can provoke them.
 
 use std::io::Write as _;
 
 use bytes::Bytes;
-use http::Version;
-use http_body_util::{BodyExt as _, Full, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
+use tokio_stream::StreamExt as _;
+use tonic::body::Body;
 use tower::Service as _;
 
 use super::*;
@@ -23,7 +24,7 @@ const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
 /// A `RangeRequest` for the key `a`.
 const KEY: &[u8] = &[0x0a, 1, b'a'];
 
-/// A request that cannot be decoded, whichever it is meant to be.
+/// Cannot be decoded as any request.
 const GARBAGE: &[u8] = &[0x0a, 9];
 
 fn message(flag: u8, content: &[u8]) -> Vec<u8> {
@@ -31,23 +32,6 @@ fn message(flag: u8, content: &[u8]) -> Vec<u8> {
     [&[flag][..], &length, content].concat()
 }
 
-fn request(path: &str, headers: &[(&str, &str)]) -> http::request::Builder {
-    let mut request = http::Request::builder()
-        .method("POST")
-        .version(Version::HTTP_2)
-        .uri(format!("http://a{path}"));
-    let is_given = |name: &str| headers.iter().any(|header| header.0 == name);
-    if !is_given("content-type") {
-        request = request.header("content-type", "application/grpc");
-    }
-    for (name, value) in headers {
-        request = request.header(*name, *value);
-    }
-    request
-}
-
-/// What a call has come to.
-#[derive(Debug)]
 struct Outcome {
     http: u16,
     head: http::HeaderMap,
@@ -56,28 +40,39 @@ struct Outcome {
 }
 
 impl Fixture {
-    async fn outcome<B>(&self, request: http::Request<B>) -> Outcome
-    where
-        B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: std::error::Error + Send + Sync + 'static,
-    {
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Outcome {
+        // Two bytes at a time, so that prefixes and messages arrive in pieces.
+        let pieces: Vec<_> = body.chunks(2).map(Bytes::copy_from_slice).collect();
+        self.stream(path, headers, tokio_stream::iter(pieces)).await
+    }
+
+    async fn stream(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl tokio_stream::Stream<Item = Bytes> + Send + 'static,
+    ) -> Outcome {
+        let mut request = http::Request::post(format!("http://a{path}"));
+        for &header in headers
+            .iter()
+            .chain(&[("content-type", "application/grpc")])
+        {
+            request = match header {
+                (":method", verb) => request.method(verb),
+                (name, value) => request.header(name, value),
+            };
+        }
+        let frames = body.map(|data| Ok::<_, Status>(http_body::Frame::data(data)));
+        let request = request.body(Body::new(StreamBody::new(frames))).unwrap();
         let response = self.services.clone().call(request).await.unwrap();
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap();
-        let trailers = body.trailers().unwrap_or(&head.headers);
-        let status = Status::from_header_map(trailers).expect("a status");
         Outcome {
             http: head.status.as_u16(),
-            status,
+            status: Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap(),
             body: body.to_bytes(),
             head: head.headers,
         }
-    }
-
-    async fn send(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Outcome {
-        let body = Full::new(Bytes::copy_from_slice(body));
-        self.outcome(request(path, headers).body(body).unwrap())
-            .await
     }
 
     async fn check(&self, path: &str, headers: &[(&str, &str)], body: &[u8], says: (Code, &str)) {
@@ -99,15 +94,25 @@ fn gzip(content: &[u8]) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_are_refused_by_their_head() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     let body = message(0, KEY);
-    let refused = fixture.send(RANGE, &[("content-type", "application/json")], &body);
-    let refused = refused.await;
-    assert_eq!(
-        (refused.http, refused.status.code()),
-        (415, Code::InvalidArgument)
-    );
-    assert!(refused.body.is_empty());
+    let (get, bad_timeout) = ((":method", "GET"), ("grpc-timeout", "5s"));
+    let of_type = |name| [("content-type", name)];
+    for (headers, http, code) in [
+        (&of_type("application/json")[..], 415, Code::InvalidArgument),
+        (&of_type("application/grpcx"), 415, Code::InvalidArgument),
+        (&of_type("application/grpc;charset=utf-8"), 200, Code::Ok),
+        (&[get], 405, Code::Internal),
+        (&[get, bad_timeout], 400, Code::Internal),
+        (&[("host", "a"), ("host", "b")], 400, Code::Internal),
+        (&[("x-bin", "AA=A")], 400, Code::Internal),
+        (&[("x-bin", "AB"), ("y-bin", "AA==")], 200, Code::Ok),
+        (&[("grpc-timeout", "1n")], 200, Code::DeadlineExceeded),
+    ] {
+        let outcome = fixture.send(RANGE, headers, &body).await;
+        let found = (outcome.http, outcome.status.code());
+        assert_eq!(found, (http, code), "{headers:?}");
+    }
 
     let proto = [("content-type", "application/grpc+proto")];
     let answered = fixture.send(RANGE, &proto, &body).await;
@@ -115,15 +120,12 @@ async fn calls_are_refused_by_their_head() {
     assert_eq!(answered.head["content-type"], proto[0].1);
     let refused = fixture.send("/a.B/C", &proto, &body).await;
     assert_eq!(refused.head["content-type"], proto[0].1);
-
-    let late = fixture.send(RANGE, &[("grpc-timeout", "5s")], &body).await;
-    assert_eq!((late.http, late.status.code()), (400, Code::Internal));
+    assert_eq!(refused.status.message(), "unknown service a.B");
     let query = format!("{RANGE}?x=1");
     let text = "unknown method Range?x=1 for service etcdserverpb.KV";
     fixture
         .check(&query, &[], &body, (Code::Unimplemented, text))
         .await;
-    // Before the service is looked at, and whatever it would say.
     let snappy = [("grpc-encoding", "snappy")];
     let text = "grpc: Decompressor is not installed for grpc-encoding \"snappy\"";
     for path in [RANGE, WATCH] {
@@ -134,8 +136,8 @@ async fn calls_are_refused_by_their_head() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_that_are_none() {
-    let fixture = Fixture::new(&[member(1, false)]);
+async fn undecodable_messages_are_refused() {
+    let fixture = Fixture::alone();
     let garbage = message(0, GARBAGE);
     let unary = "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
     let stream = "grpc: failed to unmarshal the received message: proto: cannot parse invalid \
@@ -157,6 +159,13 @@ async fn messages_that_are_none() {
         let bad = message(0, bad);
         fixture.check(PUT, &[], &bad, (Code::Internal, unary)).await;
     }
+    let mut nested = Vec::new();
+    for field in [4, 2].repeat(200) {
+        prost::encoding::bytes::encode(field, &std::mem::take(&mut nested), &mut nested);
+    }
+    let too_deep = (Code::InvalidArgument, status::TOO_MANY_OPS.text);
+    let nested = message(0, &nested);
+    fixture.check(TXN, &[], &nested, too_deep).await;
     let name = message(0, &[0x0a, 1, 0xff]);
     let text = "grpc: error unmarshalling request: string field contains invalid UTF-8";
     for path in [USER_ADD, health] {
@@ -167,8 +176,8 @@ async fn messages_that_are_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fields_that_do_not_fit_are_passed_over() {
-    let fixture = Fixture::new(&[member(1, false)]);
+async fn fields_of_the_wrong_wire_type_are_skipped() {
+    let fixture = Fixture::alone();
     let no_key = (Code::InvalidArgument, "etcdserver: key is not provided");
     let put = message(0, &[0x08, 5, 0x12, 1, b'v']);
     fixture.check(PUT, &[], &put, no_key).await;
@@ -185,27 +194,26 @@ async fn fields_that_do_not_fit_are_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_that_do_not_end() {
-    let fixture = Fixture::new(&[member(1, false)]);
+async fn framing_errors_have_the_codes_of_grpc_go() {
+    let fixture = Fixture::alone();
     let (whole, half) = (message(0, KEY), &message(0, KEY)[..7]);
-    fixture.check(RANGE, &[], &[], (Code::Unknown, "EOF")).await;
-    let cut = "unexpected EOF";
-    fixture.check(RANGE, &[], half, (Code::Unknown, cut)).await;
-    for path in [RANGE_STREAM, WATCH, KEEP_ALIVE] {
-        fixture.check(path, &[], half, (Code::Internal, cut)).await;
+    for (path, body, code) in [
+        (RANGE, &[][..], Code::Unknown),
+        (RANGE, half, Code::Unknown),
+        (RANGE, &whole.repeat(2), Code::Ok),
+        (RANGE, &message(1, KEY), Code::Internal),
+        (RANGE_STREAM, &[], Code::Internal),
+        (RANGE_STREAM, half, Code::Internal),
+        (RANGE_STREAM, &whole.repeat(2), Code::Internal),
+        (WATCH, half, Code::Internal),
+        (WATCH, &message(7, KEY), Code::Internal),
+        (KEEP_ALIVE, &[], Code::Ok),
+        (KEEP_ALIVE, &whole[..4], Code::Ok),
+        (KEEP_ALIVE, &whole.repeat(100), Code::Ok),
+    ] {
+        let outcome = fixture.send(path, &[], body).await;
+        assert_eq!(outcome.status.code(), code, "{path} {body:?}");
     }
-    let none = "cardinality violation: received no request message from non-client-streaming RPC";
-    fixture
-        .check(RANGE_STREAM, &[], &[], (Code::Internal, none))
-        .await;
-    fixture.check(KEEP_ALIVE, &[], &[], (Code::Ok, "")).await;
-    let two = [&whole[..], &whole].concat();
-    fixture.check(RANGE, &[], &two, (Code::Ok, "")).await;
-    let many = "cardinality violation: received multiple request messages for \
-                non-client-streaming RPC";
-    fixture
-        .check(RANGE_STREAM, &[], &two, (Code::Internal, many))
-        .await;
     let large = [0, 0, 0x40, 0, 0];
     let text = "grpc: received message larger than max (4194304 vs. 1572864)";
     for path in [RANGE, WATCH] {
@@ -215,61 +223,39 @@ async fn messages_that_do_not_end() {
     }
 }
 
-/// Whoever has sent its one message is answered, though it might say more.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_unary_call_waits_for_nothing_else() {
-    let fixture = Fixture::new(&[member(1, false)]);
-    let frame = http_body::Frame::data(Bytes::from(message(0, KEY)));
-    let first = tokio_stream::once(Ok::<_, std::io::Error>(frame));
-    let body = StreamBody::new(tokio_stream::StreamExt::chain(
-        first,
-        tokio_stream::pending(),
-    ));
-    let call = fixture.outcome(request(RANGE, &[]).body(body).unwrap());
-    let outcome = tokio::time::timeout(Duration::from_secs(10), call).await;
-    assert_eq!(outcome.unwrap().status.code(), Code::Ok);
+async fn an_open_request_ends_with_its_unary_response_or_its_deadline() {
+    let fixture = Fixture::alone();
+    let open = || tokio_stream::once(message(0, KEY).into()).chain(tokio_stream::pending());
+    let timeout = [("grpc-timeout", "20m")];
+    let outcome = fixture.stream(RANGE, &[], open()).await;
+    assert_eq!(outcome.status.code(), Code::Ok);
+    for path in [RANGE_STREAM, KEEP_ALIVE] {
+        let outcome = fixture.stream(path, &timeout, open()).await;
+        assert_eq!(outcome.status.code(), Code::DeadlineExceeded);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broken_gzip_is_told_as_go_does() {
-    let fixture = Fixture::new(&[member(1, false)]);
+async fn gzip_is_answered_with_gzip_and_has_limits() {
+    let fixture = Fixture::alone();
     let gzipped = [("grpc-encoding", "gzip")];
     let good = gzip(&KEY.repeat(10));
     let answered = fixture.send(RANGE, &gzipped, &message(1, &gzip(KEY))).await;
     assert_eq!(answered.status.code(), Code::Ok);
     assert_eq!(answered.head["grpc-encoding"], "gzip");
     assert_eq!(answered.body[0], 1);
-    // Not because it could be read.
+    // Accepting gzip is not enough.
     let could = [("grpc-accept-encoding", "gzip")];
     let answered = fixture.send(RANGE, &could, &message(0, KEY)).await;
     assert_eq!(answered.body[0], 0);
 
-    let check = async |content: &[u8], text: &str| {
-        let text = format!("grpc: {text}");
-        let body = message(1, content);
-        for path in [RANGE, WATCH] {
-            fixture
-                .check(path, &gzipped, &body, (Code::Internal, &text))
-                .await;
-        }
-    };
-    let header = "failed to decompress the message: gzip: invalid header";
-    check(b"garbage that is long enough", header).await;
-    for cut in [15, good.len() - 9, good.len() - 8, good.len() - 1] {
-        let text = "failed to read decompressed data: unexpected EOF";
-        check(&good[..cut], text).await;
+    let mut bad_checksum = good.clone();
+    bad_checksum[good.len() - 8] ^= 1;
+    for bad in [GARBAGE, &good[..15], &good[..good.len() - 1], &bad_checksum] {
+        let outcome = fixture.send(RANGE, &gzipped, &message(1, bad)).await;
+        assert_eq!(outcome.status.code(), Code::Internal);
     }
-    let mut bad = good.clone();
-    let sum = bad.len() - 8;
-    bad[sum] ^= 1;
-    let text = "failed to read decompressed data: gzip: invalid checksum";
-    check(&bad, text).await;
-    // etcd adds the offset, which depends on its own decoder.
-    let mut bad = good.clone();
-    bad[10] = 0xff;
-    let text = "failed to read decompressed data: flate: corrupt input";
-    check(&bad, text).await;
-
     let bomb = message(1, &gzip(&vec![0; 5 << 20]));
     let text = "grpc: received message after decompression larger than max 1572864";
     fixture
@@ -279,7 +265,7 @@ async fn broken_gzip_is_told_as_go_does() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_is_of_the_whole_server_only() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     let mut health = HealthClient::new(fixture.services.clone());
     let of = |service: &str| HealthCheckRequest {
         service: service.to_owned(),
@@ -306,7 +292,7 @@ async fn health_is_of_the_whole_server_only() {
         let next = tokio::time::timeout(Duration::from_millis(50), watch.message());
         assert!(next.await.is_err(), "nothing changes");
         if status == 3 {
-            // Ours; etcd just closes the connection.
+            // etcd just closes the connection.
             fixture.shutdown.cancel();
             let end = watch.message().await.unwrap_err();
             assert_eq!(end.message(), status::STOPPED.text);
@@ -317,7 +303,7 @@ async fn health_is_of_the_whole_server_only() {
 /// Unlike etcd's: compressing them would stop the thread that serves other calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_answers_are_not_compressed() {
-    let fixture = Fixture::new(&[member(1, false)]);
+    let fixture = Fixture::alone();
     fixture.fill("a", 1, 100_000).await;
     let get = &[0x0a, 2, b'a', b'0'][..];
     let put_with_prev_kv = &[get, &[0x20, 1]].concat()[..];

@@ -1,0 +1,301 @@
+//! One call, from its headers to its status.
+//!
+//! A call waits for its request message, runs its method, and sends the [`Reply`]. A get
+//! does all of that in one poll. The client's deadline can end it in any stage.
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::message::{self, MessageReader};
+use super::metadata::Metadata;
+use super::record::{CallRecord, Tally};
+use super::{BoxFuture, Cardinality, RawMessage, Streaming};
+use crate::http::Connection;
+use crate::rpc::api::Api;
+use crate::rpc::caller::Caller;
+use crate::rpc::memory::Reservation;
+use crate::rpc::status::{self, Refusal};
+
+pub(super) type Fields<'a> = [(&'static str, &'a [u8])];
+
+/// The HTTP stream of a call. See [`crate::h2::Stream`] for the rules.
+pub(super) trait Transport {
+    fn now(&self) -> Instant;
+    fn received(&self) -> &[u8];
+    fn is_request_complete(&self) -> bool;
+    fn want(&mut self, len: usize);
+    fn take_received(&mut self, len: usize) -> Bytes;
+    /// Sends a response that has only headers.
+    fn refuse(&mut self, http_status: u16, fields: &Fields<'_>);
+    /// Sends the headers of a response with a body.
+    fn begin(&mut self, fields: &Fields<'_>);
+    /// Drops the response, which holds `memory`, at the deadline or if the client stops reading.
+    fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
+    fn is_writable(&self) -> bool;
+    fn send(&mut self, data: Bytes);
+    fn finish(&mut self, trailers: &Fields<'_>);
+}
+
+/// The result of a method, ready to be sent.
+pub(in crate::rpc) enum Reply {
+    /// One message with its prefix.
+    Encoded(Vec<u8>),
+    Streaming(Streaming),
+}
+
+/// The types that a method may return.
+pub(in crate::rpc) trait IntoReply: Any + Sized {
+    fn into_reply(self) -> Result<Reply, Status>;
+
+    /// The response message, for the audit log.
+    fn message(&self) -> &dyn Any {
+        self
+    }
+}
+
+impl<M: Message + 'static> IntoReply for M {
+    fn into_reply(self) -> Result<Reply, Status> {
+        let mut encoded = Vec::new();
+        message::encode(&self, self.encoded_len(), &mut encoded)?;
+        Ok(Reply::Encoded(encoded))
+    }
+}
+
+/// A call that was admitted. Dropping it cancels its method.
+pub struct ActiveCall {
+    pub(super) record: CallRecord,
+    stage: Stage,
+    reader: MessageReader,
+    content_type: Cow<'static, [u8]>,
+    deadline: Option<Instant>,
+    /// For streams that require a leader (GEN-19).
+    leader_lost: Option<BoxFuture<()>>,
+    /// Released when the last byte has left.
+    memory: Option<Arc<Reservation>>,
+}
+
+enum Stage {
+    Receiving(Caller),
+    Running(BoxFuture<Result<Reply, Status>>),
+    Sending(Streaming),
+    Finished,
+}
+
+impl ActiveCall {
+    /// Admits a call, or sends its refusal.
+    pub(super) fn open(
+        api: &Api,
+        metadata: &Metadata<'_>,
+        connection: Option<Arc<Connection>>,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+    ) -> Option<ActiveCall> {
+        let content_type = metadata.response_type();
+        let method = match metadata.check() {
+            Ok(method) => method,
+            // As in etcd, no metric counts these.
+            Err((http_status, status)) => {
+                refuse(transport, http_status, &content_type, &status);
+                return None;
+            }
+        };
+        let now = transport.now();
+        let caller = Caller {
+            token: metadata.token.map(Box::from),
+            connection,
+            is_proxied: metadata.is_proxied,
+        };
+        let mut record = CallRecord::start(method, now.into_std(), caller.remote(), tally);
+        if let Err(refusal) = admit(api, metadata, &record, tally) {
+            record.finish(refusal.code, tally);
+            refuse(transport, 200, &content_type, &refusal.into());
+            return None;
+        }
+        record.begin_span(api, metadata.traceparent);
+        let follows_leader = metadata.requires_leader && !method.is_unary();
+        Some(ActiveCall {
+            record,
+            stage: Stage::Receiving(caller),
+            reader: MessageReader {
+                method,
+                max_bytes: api.max_message_bytes,
+                is_gzip: metadata.is_gzip(),
+            },
+            content_type,
+            deadline: metadata
+                .timeout
+                .and_then(|timeout| now.checked_add(timeout)),
+            leader_lost: follows_leader.then(|| api.leadership.lost()),
+            memory: None,
+        })
+    }
+
+    /// The call must be polled at this time.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        api: &Arc<Api>,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) {
+        if matches!(self.stage, Stage::Finished) {
+            return;
+        }
+        let outcome = match self.advance(api, transport, tally, cx) {
+            Poll::Ready(outcome) => outcome,
+            Poll::Pending => match self.interruption(transport, cx) {
+                Some(refusal) => Err(refusal.into()),
+                None => return,
+            },
+        };
+        match &outcome {
+            Ok(()) => transport.finish(&[("grpc-status", b"0")]),
+            Err(status) if matches!(self.stage, Stage::Sending(_)) => {
+                with_fields(status, |fields| transport.finish(&fields));
+            }
+            Err(status) => {
+                self.record.answered(api, status.code());
+                refuse(transport, 200, &self.content_type, status);
+            }
+        }
+        self.record.finish(
+            outcome.err().map_or(Code::Ok, |status| status.code()),
+            tally,
+        );
+        self.stage = Stage::Finished;
+        self.deadline = None;
+    }
+
+    fn advance(
+        &mut self,
+        api: &Arc<Api>,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        let method = self.record.method;
+        loop {
+            self.stage = match &mut self.stage {
+                Stage::Receiving(caller) => {
+                    let request = match method.cardinality {
+                        Cardinality::BidiStream => RawMessage::empty(self.reader),
+                        _ => ready!(self.reader.only(transport, tally))?,
+                    };
+                    Stage::Running((method.run)(
+                        Arc::clone(api),
+                        std::mem::take(caller),
+                        request,
+                    ))
+                }
+                Stage::Running(running) => {
+                    let now = transport.now().into_std();
+                    let reply =
+                        ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
+                    self.record.answered(api, Code::Ok);
+                    match reply {
+                        Reply::Encoded(encoded) => {
+                            self.send_encoded(encoded, transport, tally);
+                            Stage::Finished
+                        }
+                        Reply::Streaming(mut streaming) => {
+                            transport.begin(&[("content-type", &self.content_type)]);
+                            self.memory = streaming.memory.take().map(Arc::new);
+                            if let Some(memory) = &self.memory {
+                                transport.expire(memory, self.deadline);
+                            }
+                            Stage::Sending(streaming)
+                        }
+                    }
+                }
+                Stage::Sending(streaming) => {
+                    return streaming.poll(self.reader, transport, tally, cx);
+                }
+                Stage::Finished => return Poll::Ready(Ok(())),
+            };
+        }
+    }
+
+    /// As in grpc-go, a response is compressed only if the request may be.
+    fn send_encoded(
+        &self,
+        mut encoded: Vec<u8>,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+    ) {
+        let content_type = ("content-type", &*self.content_type);
+        if self.reader.is_gzip {
+            encoded = message::compress_if_small(encoded);
+            transport.begin(&[content_type, ("grpc-encoding", b"gzip")]);
+        } else {
+            transport.begin(&[content_type]);
+        }
+        tally.sent(self.record.method, 1, encoded.len());
+        transport.send(encoded.into());
+    }
+
+    fn interruption(
+        &mut self,
+        transport: &impl Transport,
+        cx: &mut Context<'_>,
+    ) -> Option<Refusal> {
+        if self
+            .deadline
+            .is_some_and(|deadline| deadline <= transport.now())
+        {
+            return Some(status::DEADLINE_EXCEEDED);
+        }
+        let lost = self.leader_lost.as_mut()?.as_mut().poll(cx);
+        lost.is_ready().then_some(status::NO_LEADER)
+    }
+}
+
+/// CLU-11, GEN-20 and GEN-18, in etcd's order.
+fn admit(
+    api: &Api,
+    metadata: &Metadata<'_>,
+    record: &CallRecord,
+    tally: &mut Tally,
+) -> Result<(), Refusal> {
+    let group = api.consensus.status();
+    if group.is_learner && !record.method.is_served_by_learners() {
+        return Err(status::NOT_SUPPORTED_FOR_LEARNER);
+    }
+    tally.client_version(record.method, metadata.client_api_version)?;
+    if metadata.requires_leader && group.leader == 0 {
+        return Err(status::NO_LEADER);
+    }
+    Ok(())
+}
+
+fn refuse(transport: &mut impl Transport, http_status: u16, content_type: &[u8], status: &Status) {
+    with_fields(status, |[code, text]| {
+        transport.refuse(http_status, &[("content-type", content_type), code, text]);
+    });
+}
+
+/// Passes the code and the escaped text of a status to `send`.
+fn with_fields(status: &Status, send: impl FnOnce([(&'static str, &[u8]); 2])) {
+    let mut headers = HeaderMap::new();
+    status
+        .add_header(&mut headers)
+        .expect("escaped text is a valid header value");
+    let field = |name| {
+        (
+            name,
+            headers.get(name).map_or(&[][..], |value| value.as_bytes()),
+        )
+    };
+    send(["grpc-status", "grpc-message"].map(field));
+}

@@ -1,0 +1,123 @@
+//! The gRPC calls of one HTTP/2 connection.
+//!
+//! At the end of each pass, the calls' proposals and read barriers go to consensus
+//! together, and their counts go to the metrics.
+
+use std::sync::Arc;
+use std::task::Context;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::Services;
+use super::call::{ActiveCall, Fields, Transport};
+use super::metadata::Metadata;
+use super::record::Tally;
+use crate::consensus::Batch;
+use crate::h2::{End, Head, STALL_LIMIT, Service, Stream};
+use crate::http::Connection;
+use crate::rpc::api::Api;
+use crate::rpc::memory::Reservation;
+
+/// Answers the gRPC calls of one connection.
+pub struct GrpcConnection {
+    api: Arc<Api>,
+    connection: Arc<Connection>,
+    batch: Batch,
+    tally: Tally,
+}
+
+impl Services {
+    /// Returns the service for a new connection.
+    pub fn connect(&self, connection: Arc<Connection>) -> GrpcConnection {
+        GrpcConnection {
+            api: Arc::clone(&self.api),
+            connection,
+            batch: Batch::new(self.api.consensus.clone()),
+            tally: Tally::default(),
+        }
+    }
+}
+
+impl Service for GrpcConnection {
+    /// `None`: refused because of its headers.
+    type Call = Option<ActiveCall>;
+
+    fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
+        let metadata = Metadata::read(head.method(), head.path(), head.fields());
+        let connection = Some(Arc::clone(&self.connection));
+        ActiveCall::open(&self.api, &metadata, connection, stream, &mut self.tally)
+    }
+
+    fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        let Some(call) = call else { return };
+        let timeout = self.batch.collect(stream.now(), || {
+            call.poll(&self.api, stream, &mut self.tally, cx);
+        });
+        if let Some(time) = timeout.into_iter().chain(call.deadline()).min() {
+            stream.wake_at(time);
+        }
+    }
+
+    fn close(&mut self, call: Self::Call, end: End) {
+        if let (Some(mut call), End::Deadline) = (call, end) {
+            call.record
+                .finish(Code::DeadlineExceeded, &mut Tally::default());
+        }
+    }
+
+    fn end_pass(&mut self) {
+        self.batch.flush();
+        self.tally.flush();
+    }
+}
+
+impl Transport for Stream<'_> {
+    fn now(&self) -> Instant {
+        self.now()
+    }
+
+    fn received(&self) -> &[u8] {
+        self.received()
+    }
+
+    fn is_request_complete(&self) -> bool {
+        self.is_request_complete()
+    }
+
+    fn want(&mut self, len: usize) {
+        self.want(len);
+    }
+
+    fn take_received(&mut self, len: usize) -> Bytes {
+        self.take(len)
+    }
+
+    fn refuse(&mut self, http_status: u16, fields: &Fields<'_>) {
+        self.send_headers_only(http_status, fields.iter().copied());
+    }
+
+    fn begin(&mut self, fields: &Fields<'_>) {
+        self.send_headers(200, fields.iter().copied());
+    }
+
+    fn expire(&mut self, _: &Arc<Reservation>, deadline: Option<Instant>) {
+        self.set_stall_limit(STALL_LIMIT);
+        if let Some(deadline) = deadline {
+            self.set_deadline(deadline);
+        }
+    }
+
+    fn is_writable(&self) -> bool {
+        self.is_writable()
+    }
+
+    fn send(&mut self, data: Bytes) {
+        self.send_bytes(data);
+    }
+
+    fn finish(&mut self, trailers: &Fields<'_>) {
+        self.finish(trailers.iter().copied());
+    }
+}

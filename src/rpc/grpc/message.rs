@@ -1,0 +1,219 @@
+//! Messages on the wire: a compression flag, a length of four bytes, and protobuf.
+//!
+//! Codes are grpc-go's, and so are the texts that a client library can provoke. Requests
+//! that would take long to decompress or decode leave the serving thread.
+
+use std::io::Read as _;
+use std::sync::{Arc, LazyLock};
+use std::task::{Poll, ready};
+
+use bytes::{Buf as _, Bytes};
+use flate2::Compression;
+use flate2::bufread::{GzDecoder, GzEncoder};
+use prost::{Message, Name};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::call::Transport;
+use super::record::Tally;
+use super::{Cardinality, Method};
+use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
+use crate::proto::cost::is_quick_to_decode;
+use crate::rpc::blocking::{in_turn, max_readers};
+use crate::rpc::status;
+
+const PREFIX_BYTES: usize = 5;
+
+/// gzip handles this much in less than a millisecond. Larger responses are sent
+/// uncompressed, which gRPC allows for each message.
+const QUICK_GZIP_BYTES: usize = 64 << 10;
+
+/// Few slow requests are decoded at a time: 2 MB of empty operations become 150 MB.
+static DECODING_TURNS: LazyLock<Arc<Semaphore>> =
+    LazyLock::new(|| Arc::new(Semaphore::new(max_readers())));
+
+/// Cuts the request bytes of a call into messages.
+#[derive(Clone, Copy)]
+pub(super) struct MessageReader {
+    pub(super) method: &'static Method,
+    /// LIM-2.
+    pub(super) max_bytes: usize,
+    pub(super) is_gzip: bool,
+}
+
+impl MessageReader {
+    /// The message of a call that takes exactly one.
+    pub(super) fn only(
+        self,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+    ) -> Poll<Result<RawMessage, Status>> {
+        let message = ready!(self.next(transport, tally))?;
+        Poll::Ready(message.ok_or_else(|| self.ended_early("EOF")))
+    }
+
+    /// The next message, or `None` after the last one.
+    pub(super) fn next(
+        self,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+    ) -> Poll<Result<Option<RawMessage>, Status>> {
+        let (received, is_complete) = (transport.received().len(), transport.is_request_complete());
+        let Some(&[flag, ref length @ ..]) = transport.received().first_chunk::<PREFIX_BYTES>()
+        else {
+            if is_complete {
+                return Poll::Ready(Ok(None));
+            }
+            if received > 0 {
+                transport.want(PREFIX_BYTES);
+            }
+            return Poll::Pending;
+        };
+        let (length, limit) = (u32::from_be_bytes(*length) as usize, self.max_bytes);
+        if length > limit {
+            let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+            return Poll::Ready(Err(Status::resource_exhausted(text)));
+        }
+        let end = PREFIX_BYTES + length;
+        // A server stream waits for the end of the request, to refuse a second message.
+        let is_server_stream = self.method.cardinality == Cardinality::ServerStream;
+        let wanted = end + if is_server_stream { PREFIX_BYTES } else { 0 };
+        if received < wanted && !is_complete {
+            transport.want(wanted);
+            return Poll::Pending;
+        }
+        Poll::Ready(if received < end {
+            Err(self.ended_early("unexpected EOF"))
+        } else if flag > u8::from(self.is_gzip) {
+            Err(Status::internal(format!(
+                "grpc: the compression flag {flag} does not match grpc-encoding"
+            )))
+        } else if is_server_stream && received >= wanted {
+            Err(Status::internal("grpc: this method takes only one message"))
+        } else {
+            tally.received(self.method, end);
+            let mut bytes = transport.take_received(end);
+            bytes.advance(PREFIX_BYTES);
+            Ok(Some(RawMessage {
+                bytes,
+                is_compressed: flag == 1,
+                reader: self,
+            }))
+        })
+    }
+
+    fn ended_early(self, text: &str) -> Status {
+        match self.method.is_unary() {
+            true => Status::unknown(text),
+            false => Status::internal(text),
+        }
+    }
+}
+
+/// A request message that is not decoded yet.
+pub(in crate::rpc) struct RawMessage {
+    bytes: Bytes,
+    is_compressed: bool,
+    reader: MessageReader,
+}
+
+impl RawMessage {
+    pub(super) fn empty(reader: MessageReader) -> RawMessage {
+        RawMessage {
+            bytes: Bytes::new(),
+            is_compressed: false,
+            reader,
+        }
+    }
+
+    pub(in crate::rpc) fn method(&self) -> &'static Method {
+        self.reader.method
+    }
+
+    pub(in crate::rpc) async fn decode<M: Message + Name + Default + 'static>(
+        mut self,
+    ) -> Result<M, Status> {
+        if self.is_compressed && self.bytes.len() <= QUICK_GZIP_BYTES {
+            self.decompress(QUICK_GZIP_BYTES)?;
+        }
+        if !self.is_compressed && is_quick_to_decode::<M>(&self.bytes) {
+            return self.decode_here();
+        }
+        // Boxed, to keep the futures of ordinary calls small.
+        Box::pin(in_turn(&DECODING_TURNS, || self.decode_here())).await
+    }
+
+    /// Decompresses the message if necessary.
+    pub(in crate::rpc) fn into_plain(mut self) -> Result<Bytes, Status> {
+        let limit = self.reader.max_bytes;
+        if self.is_compressed && !self.decompress(limit)? {
+            let text =
+                format!("grpc: received message after decompression larger than max {limit}");
+            return Err(Status::resource_exhausted(text));
+        }
+        Ok(self.bytes)
+    }
+
+    fn decode_here<M: Message + Name + Default>(self) -> Result<M, Status> {
+        let is_unary = self.reader.method.is_unary();
+        let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
+            Ok(message) => return Ok(message),
+            // Only transactions nest.
+            Err(DecodeFailure::TooDeep) => return Err(status::TOO_MANY_OPS.into()),
+            Err(DecodeFailure::NotUtf8) => "string field contains invalid UTF-8",
+            Err(DecodeFailure::Malformed) => "proto: cannot parse invalid wire-format data",
+        };
+        Err(Status::internal(match is_unary {
+            true => format!("grpc: error unmarshalling request: {reason}"),
+            false => format!("grpc: failed to unmarshal the received message: {reason}"),
+        }))
+    }
+
+    /// Returns false, and changes nothing, if the result would exceed `max_bytes`.
+    fn decompress(&mut self, max_bytes: usize) -> Result<bool, Status> {
+        let mut plain = Vec::new();
+        let mut decoder = GzDecoder::new(&*self.bytes).take((max_bytes as u64).saturating_add(1));
+        let failed =
+            |error| Status::internal(format!("grpc: failed to decompress the message: {error}"));
+        if decoder.read_to_end(&mut plain).map_err(failed)? <= max_bytes {
+            (self.bytes, self.is_compressed) = (plain.into(), false);
+        }
+        Ok(!self.is_compressed)
+    }
+}
+
+/// Appends a message with its prefix. `len` must be its encoded length.
+pub(in crate::rpc) fn encode(
+    message: &impl Message,
+    len: usize,
+    buffer: &mut Vec<u8>,
+) -> Result<(), Status> {
+    debug_assert_eq!(len, message.encoded_len());
+    let prefix = prefix(len)?;
+    buffer.reserve(PREFIX_BYTES + len);
+    buffer.extend_from_slice(&prefix);
+    message.encode_raw(buffer);
+    Ok(())
+}
+
+/// The prefix of an uncompressed message. Fails if no message can be that long (LIM-4).
+pub(in crate::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    if len > MAX_MESSAGE_BYTES {
+        return Err(status::too_large(len));
+    }
+    let [a, b, c, d] = (len as u32).to_be_bytes();
+    Ok([0, a, b, c, d])
+}
+
+/// Takes and returns a message with its prefix.
+pub(super) fn compress_if_small(encoded: Vec<u8>) -> Vec<u8> {
+    let plain = &encoded[PREFIX_BYTES..];
+    if plain.len() > QUICK_GZIP_BYTES {
+        return encoded;
+    }
+    let mut compressed = vec![1; PREFIX_BYTES];
+    let len = GzEncoder::new(plain, Compression::fast()).read_to_end(&mut compressed);
+    let len = len.expect("a slice can be read") as u32;
+    compressed[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    compressed
+}

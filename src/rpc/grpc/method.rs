@@ -1,0 +1,86 @@
+//! A row of the method table, with its counters.
+//!
+//! Every method appears in the metrics from the start, with a zero for each code, so
+//! rates are right from the first call.
+
+use std::sync::{Arc, OnceLock};
+
+use prometheus::{Histogram, IntCounter};
+use tonic::{Code, Status};
+
+use super::{BoxFuture, RawMessage, Reply};
+use crate::metrics;
+use crate::rpc::api::Api;
+use crate::rpc::caller::Caller;
+use crate::rpc::status;
+
+/// The number of gRPC status codes.
+const CODES: usize = 17;
+
+/// Decodes a request and answers it.
+type Run = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply, Status>>;
+
+/// Which sides send more than one message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::rpc) enum Cardinality {
+    Unary,
+    ServerStream,
+    BidiStream,
+}
+
+pub(in crate::rpc) struct Method {
+    /// `/package.Service/Method`.
+    pub(in crate::rpc) path: &'static str,
+    pub(in crate::rpc) cardinality: Cardinality,
+    pub(super) service: &'static str,
+    pub(super) run: Run,
+    pub(super) started: IntCounter,
+    pub(super) handled: [IntCounter; CODES],
+    pub(super) received: IntCounter,
+    pub(super) sent: IntCounter,
+    labels: [&'static str; 3],
+    seconds: OnceLock<Histogram>,
+}
+
+impl Method {
+    pub(in crate::rpc) fn new(path: &'static str, cardinality: Cardinality, run: Run) -> Method {
+        let (service, name) = path[1..].split_once('/').expect("a path has two parts");
+        let kind = match cardinality {
+            Cardinality::Unary => "unary",
+            Cardinality::ServerStream => "server_stream",
+            Cardinality::BidiStream => "bidi_stream",
+        };
+        let labels = [kind, service, name];
+        Method {
+            path,
+            cardinality,
+            service,
+            run,
+            started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
+            handled: std::array::from_fn(|code| {
+                let code = status::code_name(Code::from_i32(code as i32));
+                metrics::GRPC_SERVER_HANDLED_TOTAL.with_label_values(&[kind, service, name, code])
+            }),
+            received: metrics::GRPC_SERVER_MSG_RECEIVED_TOTAL.with_label_values(&labels),
+            sent: metrics::GRPC_SERVER_MSG_SENT_TOTAL.with_label_values(&labels),
+            labels,
+            seconds: OnceLock::new(),
+        }
+    }
+
+    /// The histogram of durations, which exists only with `--metrics extensive`.
+    pub(in crate::rpc) fn seconds(&self) -> Option<&Histogram> {
+        let register = || metrics::GRPC_SERVER_HANDLING_SECONDS.with_label_values(&self.labels);
+        metrics::is_extensive().then(|| self.seconds.get_or_init(register))
+    }
+
+    pub(super) fn is_unary(&self) -> bool {
+        self.cardinality == Cardinality::Unary
+    }
+
+    /// CLU-11. `Range` itself refuses linearizable reads. Reflection shows no data.
+    pub(super) fn is_served_by_learners(&self) -> bool {
+        let [_, _, name] = self.labels;
+        ["Range", "Status", "Snapshot", "ServerReflectionInfo"].contains(&name)
+    }
+}

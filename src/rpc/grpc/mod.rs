@@ -1,0 +1,46 @@
+//! gRPC on top of HTTP/2: everything around a call that is the same for all methods.
+//!
+//! A call is a value inside its connection's task. It has no task or timer of its own.
+//!
+//! ```text
+//! connection   the calls of an HTTP/2 connection
+//! bridge       the same calls as a tower service, for the JSON gateway and gRPC-Web
+//! call         one call, from its headers to its status
+//! metadata     request headers
+//! message      framing, compression and decoding
+//! streaming    responses that are sent over time, and streams of requests
+//! method       a row of the method table, with its counters
+//! record       a call's metrics, span and slow-request line
+//! leadership   ends streams that require a leader
+//! ```
+
+mod bridge;
+mod call;
+mod connection;
+mod leadership;
+mod message;
+mod metadata;
+mod method;
+mod record;
+mod streaming;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use super::api::Api;
+pub(super) use call::{IntoReply, Reply};
+pub use connection::GrpcConnection;
+pub(super) use leadership::Leadership;
+pub(super) use message::{RawMessage, encode, prefix};
+pub(super) use method::{Cardinality, Method};
+#[cfg(test)]
+pub(super) use streaming::capture;
+pub(super) use streaming::{Pipe, Streaming};
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// All gRPC services. Cheap to clone.
+#[derive(Clone)]
+pub struct Services {
+    pub(super) api: Arc<Api>,
+}

@@ -1,0 +1,214 @@
+//! Responses that are sent over time: streams, and single messages that are long.
+//!
+//! Such a response is an async block that writes to a [`Pipe`] and may read requests from
+//! it. Its call polls the block and moves bytes between the pipe and the transport. Both
+//! run in one task, so the pipe needs no waker, and must not move to another task.
+
+use std::future::poll_fn;
+use std::mem::take;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::{Message, Name};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::call::Transport;
+use super::message::{MessageReader, encode};
+use super::record::Tally;
+use super::{BoxFuture, IntoReply, RawMessage, Reply};
+use crate::rpc::memory::Reservation;
+
+/// Small messages that are ready together are sent together, up to this size.
+const GATHER_BYTES: usize = 32 << 10;
+
+/// After this many requests or writes in one poll, other calls get a turn.
+const ROUNDS_PER_POLL: usize = 32;
+
+pub(in crate::rpc) struct Streaming {
+    task: BoxFuture<Result<(), Status>>,
+    state: Arc<Mutex<PipeState>>,
+    pub(super) memory: Option<Reservation>,
+}
+
+/// A method's end of a [`Streaming`] response.
+pub(in crate::rpc) struct Pipe {
+    state: Arc<Mutex<PipeState>>,
+}
+
+#[derive(Default)]
+struct PipeState {
+    /// The output is all of `chunks`, then `tail`.
+    chunks: Vec<Bytes>,
+    tail: Vec<u8>,
+    messages: usize,
+    is_transport_writable: bool,
+    wants_to_write: bool,
+    wants_request: bool,
+    request: Option<Result<Option<RawMessage>, Status>>,
+}
+
+impl Streaming {
+    /// The call ends with the result of `task`.
+    pub(in crate::rpc) fn new<F>(task: impl FnOnce(Pipe) -> F) -> Streaming
+    where
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let state = Arc::<Mutex<PipeState>>::default();
+        let task = Box::pin(task(Pipe {
+            state: state.clone(),
+        }));
+        Streaming {
+            task,
+            state,
+            memory: None,
+        }
+    }
+
+    /// Sends the messages that another thread produces.
+    pub(in crate::rpc) fn forward<M: Message + 'static>(
+        mut messages: mpsc::Receiver<Result<M, Status>>,
+    ) -> Streaming {
+        Streaming::new(|pipe| async move {
+            while let Some(message) = messages.recv().await {
+                pipe.send(&message?).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Keeps `memory` until the call ends, and ends the call if the client stops reading.
+    pub(in crate::rpc) fn holding(mut self, memory: Reservation) -> Streaming {
+        self.memory = Some(memory);
+        self
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        reader: MessageReader,
+        transport: &mut impl Transport,
+        tally: &mut Tally,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        for _ in 0..ROUNDS_PER_POLL {
+            self.state.lock().is_transport_writable = transport.is_writable();
+            let polled = self.task.as_mut().poll(cx);
+            let state = &mut *self.state.lock();
+            state.close_tail();
+            for chunk in state.chunks.drain(..) {
+                tally.sent(reader.method, take(&mut state.messages), chunk.len());
+                transport.send(chunk);
+            }
+            let mut can_continue = take(&mut state.wants_to_write) && transport.is_writable();
+            if take(&mut state.wants_request)
+                && let Poll::Ready(request) = reader.next(transport, tally)
+            {
+                state.request = Some(request);
+                can_continue = true;
+            }
+            if polled.is_ready() || !can_continue {
+                return polled;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl IntoReply for Streaming {
+    fn into_reply(self) -> Result<Reply, Status> {
+        Ok(Reply::Streaming(self))
+    }
+}
+
+impl Pipe {
+    /// The next request, or `None` when the client has closed its side.
+    pub(in crate::rpc) async fn receive<M: Message + Name + Default + 'static>(
+        &self,
+    ) -> Result<Option<M>, Status> {
+        match self.receive_raw().await? {
+            Some(request) => request.decode().await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    pub(in crate::rpc) fn receive_raw(
+        &self,
+    ) -> impl Future<Output = Result<Option<RawMessage>, Status>> {
+        poll_fn(|_| {
+            let mut state = self.state.lock();
+            state.wants_request = state.request.is_none();
+            state.request.take().map_or(Poll::Pending, Poll::Ready)
+        })
+    }
+
+    /// Sends a small message, then waits until there is room for more.
+    pub(in crate::rpc) async fn send(&self, message: &impl Message) -> Result<(), Status> {
+        self.begin_message(|buffer| encode(message, message.encoded_len(), buffer))?;
+        self.writable().await;
+        Ok(())
+    }
+
+    /// Lets `write` append a prefix, and any part of the message after it.
+    pub(in crate::rpc) fn begin_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let mut state = self.state.lock();
+        state.messages += 1;
+        write(&mut state.tail)
+    }
+
+    /// Continues a message, without copying or waiting.
+    pub(in crate::rpc) fn write(&self, chunk: Bytes) {
+        let mut state = self.state.lock();
+        state.close_tail();
+        state.chunks.extend((!chunk.is_empty()).then_some(chunk));
+    }
+
+    /// Waits until the connection has taken all large writes and has room for more.
+    pub(in crate::rpc) fn writable(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| {
+            let mut state = self.state.lock();
+            if state.is_transport_writable
+                && state.chunks.is_empty()
+                && state.tail.len() < GATHER_BYTES
+            {
+                return Poll::Ready(());
+            }
+            state.wants_to_write = true;
+            Poll::Pending
+        })
+    }
+}
+
+impl PipeState {
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.chunks.push(take(&mut self.tail).into());
+        }
+    }
+}
+
+/// Returns all that `task` writes to a pipe whose client is always or never ready.
+#[cfg(test)]
+pub(in crate::rpc) async fn capture(
+    is_writable: bool,
+    task: impl AsyncFnOnce(&Pipe) -> Result<(), Status>,
+) -> Vec<u8> {
+    let state = Arc::default();
+    let (pipe, mut sent) = (Pipe { state }, Vec::new());
+    pipe.state.lock().is_transport_writable = is_writable;
+    let mut task = std::pin::pin!(task(&pipe));
+    let running = poll_fn(|cx| {
+        let polled = task.as_mut().poll(cx);
+        let mut state = pipe.state.lock();
+        state.close_tail();
+        for chunk in state.chunks.drain(..) {
+            sent.extend_from_slice(&chunk);
+            cx.waker().wake_by_ref();
+        }
+        polled
+    });
+    running.await.unwrap();
+    sent
+}

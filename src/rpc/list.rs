@@ -1,0 +1,399 @@
+//! Responses that may be long, because they contain a list.
+//!
+//! A short one is encoded at once. A long one is split into parts: some fields, a list of
+//! records that are already encoded, more fields. The records are copied as the client
+//! reads, so the response is never in memory twice. Large values may even stay in the
+//! store until their turn, since their stubs give the length of the message.
+
+use std::any::Any;
+use std::mem::take;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tokio::runtime::Handle;
+use tonic::Status;
+
+use super::blocking::spawn_on;
+use super::grpc::{self, IntoReply, Pipe, Reply, Streaming};
+use super::memory::{LARGE_BYTES, Reservation};
+use crate::mvcc::Unread;
+use crate::proto::etcdserverpb::response_op::Response as OpResponse;
+use crate::proto::etcdserverpb::{
+    DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
+    RangeStreamResponse, TxnResponse, WatchResponse,
+};
+
+/// Records are copied into slices of this size. Those above a quarter of it are sent as they are.
+const SLICE_BYTES: usize = 64 << 10;
+
+/// Large values are read in blocks of this size, which take a few milliseconds each.
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// A view keeps the store from removing old data. It is released when a client needs
+/// longer than this for one block or chunk.
+pub(super) const MAX_VIEW_WAIT: Duration =
+    Duration::from_millis(if cfg!(test) { 10 } else { 5000 });
+
+pub(super) struct ListResponse<M> {
+    pub(super) message: M,
+    /// The encoded size, including the deferred records.
+    pub(super) bytes: usize,
+    pub(super) memory: Reservation,
+    deferred: Option<Box<Deferred>>,
+}
+
+/// The records of a message's only list, still in the store.
+struct Deferred {
+    unread: Unread,
+    long_reads: Handle,
+}
+
+impl<M: Message> ListResponse<M> {
+    pub(super) fn new(message: M) -> ListResponse<M> {
+        ListResponse {
+            bytes: message.encoded_len(),
+            message,
+            memory: Reservation::default(),
+            deferred: None,
+        }
+    }
+
+    /// A response whose `list` comes from `unread`. Visits every record, so it blocks.
+    pub(super) fn with_unread(
+        mut message: M,
+        list: fn(&mut M) -> &mut Vec<Bytes>,
+        unread: Unread,
+        long_reads: Handle,
+    ) -> Result<ListResponse<M>, Status> {
+        let list_bytes: usize = unread.lens().map(field_bytes).sum();
+        if list_bytes < LARGE_BYTES || !unread.has_large() {
+            *list(&mut message) = unread.read_all()?;
+            return Ok(ListResponse::new(message));
+        }
+        let mut response = ListResponse::new(message);
+        response.bytes += list_bytes;
+        response.deferred = Some(Box::new(Deferred { unread, long_reads }));
+        Ok(response)
+    }
+}
+
+impl ListResponse<RangeResponse> {
+    /// Reads the deferred records into the message.
+    pub(super) async fn whole(mut self) -> Result<Self, Status> {
+        if let Some(deferred) = self.deferred.take() {
+            let Deferred { unread, long_reads } = *deferred;
+            self.message.kvs = spawn_on(&long_reads, || Ok(unread.read_all()?)).await?;
+        }
+        Ok(self)
+    }
+}
+
+impl<M: Split> ListResponse<M> {
+    /// Sends the message, and keeps its memory until the connection has taken it.
+    pub(super) async fn send(self, pipe: &Pipe) -> Result<(), Status> {
+        if self.bytes < LARGE_BYTES {
+            pipe.begin_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
+        } else {
+            let prefix = grpc::prefix(self.bytes)?;
+            pipe.begin_message(|buffer| buffer.extend(prefix));
+            let mut parts = Parts::default();
+            self.message.split(&mut parts);
+            // Boxed, to keep idle watch streams small.
+            Box::pin(parts.send(self.deferred, pipe)).await?;
+        }
+        pipe.writable().await;
+        Ok(())
+    }
+}
+
+impl<M: Split> IntoReply for ListResponse<M> {
+    fn into_reply(mut self) -> Result<Reply, Status> {
+        if self.bytes < LARGE_BYTES {
+            let mut encoded = Vec::new();
+            grpc::encode(&self.message, self.bytes, &mut encoded)?;
+            return Ok(Reply::Encoded(encoded));
+        }
+        let memory = take(&mut self.memory);
+        let streaming = Streaming::new(|pipe| async move { self.send(&pipe).await });
+        streaming.holding(memory).into_reply()
+    }
+
+    fn message(&self) -> &dyn Any {
+        &self.message
+    }
+}
+
+/// An encoded message: lists with the fields before each, then the remaining fields.
+#[derive(Default)]
+pub(super) struct Parts {
+    lists: Vec<List>,
+    fields: Vec<u8>,
+}
+
+struct List {
+    fields_before: Vec<u8>,
+    field: u32,
+    records: Box<dyn Iterator<Item = Bytes> + Send>,
+}
+
+impl Parts {
+    /// Appends the fields of `before`, then `records` as elements of `field`.
+    fn list(
+        &mut self,
+        field: u32,
+        records: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>,
+        before: &impl Message,
+    ) {
+        before.encode_raw(&mut self.fields);
+        self.lists.push(List {
+            fields_before: take(&mut self.fields),
+            field,
+            records: Box::new(records.into_iter()),
+        });
+    }
+
+    fn nested(&mut self, field: u32, message: impl Split) {
+        put_field_head(&mut self.fields, field, message.encoded_len());
+        message.split(self);
+    }
+
+    async fn send(self, mut deferred: Option<Box<Deferred>>, pipe: &Pipe) -> Result<(), Status> {
+        let mut slice = Vec::new();
+        for list in self.lists {
+            slice.extend(list.fields_before);
+            for record in list.records {
+                put_field_head(&mut slice, list.field, record.len());
+                if record.len() > SLICE_BYTES / 4 || slice.len() + record.len() > SLICE_BYTES {
+                    pipe.write(take(&mut slice).into());
+                    pipe.write(record);
+                    pipe.writable().await;
+                } else {
+                    // With room for the head of the next record.
+                    slice.reserve_exact(SLICE_BYTES + 8 - slice.len());
+                    slice.extend_from_slice(&record);
+                }
+            }
+            if let Some(deferred) = deferred.take() {
+                pipe.write(take(&mut slice).into());
+                deferred.send(list.field, pipe).await?;
+            }
+        }
+        slice.extend(self.fields);
+        pipe.write(slice.into());
+        Ok(())
+    }
+}
+
+impl Deferred {
+    /// Reads ahead by one block. For a slow client it reads all the rest, to release the
+    /// view. The response has reserved the memory for that.
+    async fn send(self, field: u32, pipe: &Pipe) -> Result<(), Status> {
+        let read = |unread| spawn_on(&self.long_reads, move || read_block(unread, field));
+        let mut next = Some(read(self.unread));
+        let mut is_slow = false;
+        while let Some(reading) = next {
+            let (block, rest) = reading.await?;
+            next = (!rest.is_empty()).then(|| read(rest));
+            is_slow = is_slow
+                || tokio::time::timeout(MAX_VIEW_WAIT, pipe.writable())
+                    .await
+                    .is_err();
+            pipe.write(block);
+        }
+        Ok(())
+    }
+}
+
+fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread), Status> {
+    let (mut count, mut bytes) = (0, 0);
+    for len in unread.lens() {
+        (count, bytes) = (count + 1, bytes + field_bytes(len));
+        if bytes >= BLOCK_BYTES {
+            break;
+        }
+    }
+    let mut block = Vec::with_capacity(bytes);
+    unread.visit(count, &mut |record| {
+        put_field_head(&mut block, field, record.len());
+        block.extend_from_slice(record);
+    })?;
+    Ok((block.into(), unread))
+}
+
+/// The size of a record in a list. The tag takes one byte, since field numbers are below 16.
+pub(super) fn field_bytes(len: usize) -> usize {
+    1 + prost::length_delimiter_len(len) + len
+}
+
+fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
+    encode_key(field, WireType::LengthDelimited, buffer);
+    encode_varint(len as u64, buffer);
+}
+
+/// A message that consists mostly of lists.
+pub(super) trait Split: Message + 'static {
+    /// Appends its fields to `parts`, in the order of their numbers.
+    fn split(self, parts: &mut Parts);
+}
+
+/// For messages whose last field is the list.
+macro_rules! split_last_field {
+    ($($message:ident.$list:ident = $field:literal;)*) => {$(
+        impl Split for $message {
+            fn split(mut self, parts: &mut Parts) {
+                parts.list($field, take(&mut self.$list), &self);
+            }
+        }
+    )*};
+}
+
+split_last_field! {
+    DeleteRangeResponse.prev_kvs = 3;
+    LeaseTimeToLiveResponse.keys = 5;
+    WatchResponse.events = 11;
+}
+
+impl Split for RangeResponse {
+    fn split(mut self, parts: &mut Parts) {
+        let before = RangeResponse {
+            header: self.header.take(),
+            ..RangeResponse::default()
+        };
+        parts.list(2, take(&mut self.kvs), &before);
+        self.encode_raw(&mut parts.fields);
+    }
+}
+
+impl Split for RangeStreamResponse {
+    fn split(self, parts: &mut Parts) {
+        if let Some(chunk) = self.range_response {
+            parts.nested(1, chunk);
+        }
+    }
+}
+
+impl Split for PutResponse {
+    fn split(mut self, parts: &mut Parts) {
+        let previous = Some(take(&mut self.prev_kv)).filter(|record| !record.is_empty());
+        parts.list(2, previous, &self);
+    }
+}
+
+impl Split for LeaseLeasesResponse {
+    fn split(mut self, parts: &mut Parts) {
+        let leases = take(&mut self.leases).into_iter();
+        parts.list(2, leases.map(|lease| lease.encode_to_vec().into()), &self);
+    }
+}
+
+impl Split for TxnResponse {
+    fn split(mut self, parts: &mut Parts) {
+        let ops = take(&mut self.responses);
+        self.encode_raw(&mut parts.fields);
+        for op in ops {
+            put_field_head(&mut parts.fields, 3, op.encoded_len());
+            match op.response {
+                Some(OpResponse::ResponseRange(range)) => parts.nested(1, range),
+                Some(OpResponse::ResponsePut(put)) => parts.nested(2, put),
+                Some(OpResponse::ResponseDeleteRange(deletion)) => parts.nested(3, deletion),
+                Some(OpResponse::ResponseTxn(txn)) => parts.nested(4, txn),
+                None => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb::{LeaseStatus, RangeRequest, ResponseHeader, ResponseOp};
+    use crate::rpc::reader::stop_if;
+    use crate::rpc::tests::filled_store;
+
+    async fn assert_sends<M: Split>(response: ListResponse<M>, expected: &M) {
+        let sent = grpc::capture(true, async |pipe| response.send(pipe).await).await;
+        assert_eq!(sent[..5], grpc::prefix(sent.len() - 5).unwrap());
+        assert!(sent[5..] == expected.encode_to_vec());
+    }
+
+    async fn check(message: impl Split + Clone) {
+        assert_sends(ListResponse::new(message.clone()), &message).await;
+    }
+
+    #[tokio::test]
+    async fn a_message_in_parts_has_the_same_bytes() {
+        let header = Some(ResponseHeader::default());
+        let sizes = (0..1000).chain([SLICE_BYTES - 20, SLICE_BYTES, 1, 3 * SLICE_BYTES, 0]);
+        let records: Vec<Bytes> = sizes.map(|size| vec![size as u8; size].into()).collect();
+        let range = RangeResponse {
+            header,
+            kvs: records.clone(),
+            more: true,
+            count: 1 << 40,
+        };
+        let deletion = DeleteRangeResponse {
+            header,
+            deleted: 7,
+            prev_kvs: records.clone(),
+        };
+        let put = |prev_kv| OpResponse::ResponsePut(PutResponse { header, prev_kv });
+        let txn = |ops: [OpResponse; 3]| {
+            let ops = ops.into_iter().map(Some).chain([None]);
+            TxnResponse {
+                header,
+                succeeded: true,
+                responses: ops.map(|response| ResponseOp { response }).collect(),
+            }
+        };
+        let ranges = [range.clone(), RangeResponse::default()];
+        let [long, empty] = ranges.map(OpResponse::ResponseRange);
+        let inner = OpResponse::ResponseTxn(txn([long, put("abc".into()), empty]));
+        let deletion = OpResponse::ResponseDeleteRange(deletion);
+        check(txn([deletion, inner, put(Bytes::new())])).await;
+        let range_response = Some(range);
+        check(RangeStreamResponse { range_response }).await;
+        let leases = (0..20_000).map(|id| LeaseStatus { id }).collect();
+        check(LeaseLeasesResponse { header, leases }).await;
+        check(LeaseTimeToLiveResponse {
+            granted_ttl: 3,
+            keys: records.clone(),
+            ..Default::default()
+        })
+        .await;
+        check(WatchResponse {
+            fragment: true,
+            events: records,
+            ..Default::default()
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn large_values_are_read_while_sending_or_at_once_for_a_slow_client() {
+        let (_dir, store) = filled_store(2000, 2000);
+        let request = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let respond = |kvs, count| RangeResponse {
+            kvs,
+            count,
+            ..RangeResponse::default()
+        };
+        let read = || {
+            let (view, go_on) = (store.view().unwrap(), &mut |_| stop_if(false));
+            let (_, unread) = view.range_unread(&request, go_on).unwrap();
+            let (range, runtime) = (respond(Vec::new(), 7), Handle::current());
+            ListResponse::with_unread(range, |range| &mut range.kvs, unread, runtime).unwrap()
+        };
+        let whole = respond(store.range(&request).unwrap().kvs, 7);
+        assert_sends(read(), &whole).await;
+        assert!(read().whole().await.unwrap().message == whole);
+        let deferred = read().deferred.unwrap();
+        let sent = grpc::capture(false, async |pipe| deferred.send(2, pipe).await).await;
+        assert!(sent == respond(whole.kvs, 0).encode_to_vec());
+    }
+}

@@ -1,0 +1,249 @@
+//! The memory budget for large responses (`--stele-max-inflight-bytes`).
+//!
+//! A large read waits for a turn, then for as much memory as it will probably need. Its
+//! response keeps the reservation until the last byte has left or the client stops
+//! reading. A read that holds memory never waits for more, so there is no deadlock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use super::blocking::max_readers;
+use super::list::ListResponse;
+use super::status;
+
+/// Smaller responses are not counted. Each connection limits how many of them may wait.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+
+/// A quarter of the budget is kept for responses up to this size, so that they never wait
+/// behind lists of the whole store.
+const MEDIUM_BYTES: usize = 1 << 20;
+
+const BYTES_PER_PERMIT: usize = 1 << 10;
+
+pub(super) struct MemoryBudget {
+    medium: Portion,
+    huge: Portion,
+    /// How long a read waits for a turn, and then for memory.
+    max_wait: Duration,
+}
+
+struct Portion {
+    turns: Semaphore,
+    free: Arc<Semaphore>,
+    permits: usize,
+}
+
+/// A part of the budget, released on drop. The default is empty.
+#[derive(Default)]
+pub(super) struct Reservation(Option<OwnedSemaphorePermit>);
+
+impl Reservation {
+    /// Reserves the same amount again, or all that is left.
+    pub(super) fn duplicate(&self) -> Reservation {
+        let again = |held: &OwnedSemaphorePermit| take_up_to(held.semaphore(), held.num_permits());
+        Reservation(self.0.as_ref().map(again))
+    }
+}
+
+impl MemoryBudget {
+    pub(super) fn new(bytes: usize, max_wait: Duration) -> MemoryBudget {
+        let portion = |bytes: usize| {
+            let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
+            Portion {
+                turns: Semaphore::new(max_readers()),
+                free: Arc::new(Semaphore::new(permits)),
+                permits,
+            }
+        };
+        MemoryBudget {
+            medium: portion(bytes / 4),
+            huge: portion(bytes - bytes / 4),
+            max_wait,
+        }
+    }
+
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let (portion, permits) = self.portion(bytes);
+        let held = portion.free.clone().try_acquire_many_owned(permits as u32);
+        Some(Reservation(Some(held.ok()?)))
+    }
+
+    /// Reserves the memory of a response without waiting. If there is none, drops the
+    /// response and returns its size.
+    pub(super) fn try_hold<M>(
+        &self,
+        mut response: ListResponse<M>,
+    ) -> Result<ListResponse<M>, usize> {
+        if !self.fit(&mut response) {
+            response.memory = self.try_reserve(response.bytes).ok_or(response.bytes)?;
+        }
+        Ok(response)
+    }
+
+    /// Runs `reading` once there is memory for about `expected_bytes`.
+    ///
+    /// # Errors
+    /// `TOO_MANY_REQUESTS` if the wait is too long.
+    pub(super) async fn hold<M>(
+        &self,
+        expected_bytes: usize,
+        reading: impl Future<Output = Result<ListResponse<M>, Status>>,
+    ) -> Result<ListResponse<M>, Status> {
+        let (portion, _) = self.portion(expected_bytes);
+        let _turn = self.in_time(portion.turns.acquire()).await?;
+        let memory = self.reserve(expected_bytes).await?;
+        let mut response = reading.await?;
+        response.memory = memory;
+        if !self.fit(&mut response) {
+            response.memory = self.reserve(response.bytes).await?;
+        }
+        Ok(response)
+    }
+
+    /// For a response whose size is unknown until it is read. If there is no memory, the
+    /// response is dropped and read again later, so a waiting caller holds nothing.
+    pub(super) async fn hold_or_repeat<M, Reading>(
+        &self,
+        read: impl Fn() -> Reading,
+    ) -> Result<ListResponse<M>, Status>
+    where
+        Reading: Future<Output = Result<ListResponse<M>, Status>>,
+    {
+        match self.try_hold(read().await?) {
+            Ok(response) => Ok(response),
+            Err(bytes) => Box::pin(self.hold(bytes, read())).await,
+        }
+    }
+
+    /// For the response to a write, which can be neither refused nor repeated. If it does
+    /// not fit, it takes all that is left.
+    pub(super) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
+        if response.bytes >= LARGE_BYTES {
+            let (portion, permits) = self.portion(response.bytes);
+            response.memory = Reservation(Some(take_up_to(&portion.free, permits)));
+        }
+        response
+    }
+
+    /// Shrinks a response's reservation to its size. If it is too small, releases all of
+    /// it and returns false: two responses that wait to grow could wait for each other.
+    fn fit<M>(&self, response: &mut ListResponse<M>) -> bool {
+        let held = response.memory.0.take();
+        if response.bytes < LARGE_BYTES {
+            return true;
+        }
+        let (_, permits) = self.portion(response.bytes);
+        response.memory.0 = held.and_then(|mut held| held.split(permits));
+        response.memory.0.is_some()
+    }
+
+    async fn reserve(&self, bytes: usize) -> Result<Reservation, Status> {
+        let (portion, permits) = self.portion(bytes);
+        let waiting = portion.free.clone().acquire_many_owned(permits as u32);
+        Ok(Reservation(Some(self.in_time(waiting).await?)))
+    }
+
+    /// Also returns the permits needed. A response larger than its portion takes all of it.
+    fn portion(&self, bytes: usize) -> (&Portion, usize) {
+        let portion = match bytes {
+            ..=MEDIUM_BYTES => &self.medium,
+            _ => &self.huge,
+        };
+        (
+            portion,
+            bytes.div_ceil(BYTES_PER_PERMIT).min(portion.permits),
+        )
+    }
+
+    async fn in_time<T>(
+        &self,
+        waiting: impl Future<Output = Result<T, AcquireError>>,
+    ) -> Result<T, Status> {
+        match tokio::time::timeout(self.max_wait, waiting).await {
+            Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
+            Err(_) => Err(status::TOO_MANY_REQUESTS.into()),
+        }
+    }
+}
+
+fn take_up_to(free: &Arc<Semaphore>, mut permits: usize) -> OwnedSemaphorePermit {
+    loop {
+        match Arc::clone(free).try_acquire_many_owned(permits as u32) {
+            Ok(held) => return held,
+            // Asking for none always succeeds.
+            Err(_) => permits = (permits - 1).min(free.available_permits()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// 12 MiB for huge responses and 4 MiB for medium ones. Reads do not wait.
+    fn budget() -> MemoryBudget {
+        MemoryBudget::new(16 * MIB, Duration::ZERO)
+    }
+
+    fn response(mib: usize) -> ListResponse<()> {
+        let mut response = ListResponse::new(());
+        response.bytes = mib * MIB;
+        response
+    }
+
+    async fn read(budget: &MemoryBudget, expected_mib: usize, mib: usize) -> Option<Reservation> {
+        let reading = async {
+            tokio::task::yield_now().await;
+            Ok(response(mib))
+        };
+        let outcome = budget.hold(expected_mib * MIB, reading).await;
+        let check = |error: Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
+        Some(outcome.map_err(check).ok()?.memory)
+    }
+
+    #[tokio::test]
+    async fn a_response_takes_its_real_size_whatever_was_expected() {
+        let budget = budget();
+        for expected in [0, 4, 8, 40] {
+            let _held = read(&budget, expected, 8).await.unwrap();
+            assert!(read(&budget, expected, 5).await.is_none());
+            assert!(read(&budget, 4, 4).await.is_some());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_larger_than_the_budget_excludes_only_huge_ones() {
+        let budget = budget();
+        let held = read(&budget, 40, 40).await.unwrap();
+        assert!(read(&budget, 2, 2).await.is_none());
+        assert!(read(&budget, 1, 1).await.is_some());
+        drop(held);
+        let _other = read(&budget, 2, 2).await.unwrap();
+        assert!(read(&budget, 40, 40).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn reads_that_outgrow_their_estimates_do_not_deadlock() {
+        for turns in [1, 3] {
+            let mut budget = MemoryBudget::new(16 * MIB, Duration::from_secs(60));
+            budget.huge.turns = Semaphore::new(turns);
+            let grow = async || assert!(read(&budget, 4, 8).await.is_some());
+            tokio::join!(grow(), grow(), grow(), grow());
+        }
+    }
+
+    #[test]
+    fn finished_reads_need_no_turn_and_writes_are_never_refused() {
+        let mut budget = budget();
+        budget.huge.turns = Semaphore::new(0);
+        let _read = budget.try_hold(response(8)).unwrap();
+        assert_eq!(budget.try_hold(response(8)).err(), Some(8 * MIB));
+        let _written = [8, 8].map(|mib| budget.hold_anyway(response(mib)));
+        assert_eq!(budget.huge.free.available_permits(), 0);
+    }
+}

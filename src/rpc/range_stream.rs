@@ -1,0 +1,259 @@
+//! RangeStream: a range at one revision, sent in chunks.
+//!
+//! Each chunk is read off the serving threads while the previous one is sent, and reserves
+//! its own size in the memory budget. The stream of a client that stops reading keeps one
+//! chunk and no view. Reading ends when the client leaves (RNG-27).
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use prost::Message as _;
+use tonic::Status;
+
+use super::authorizer::Principal;
+use super::blocking::{run_blocking, spawn_on};
+use super::grpc::{Pipe, Streaming};
+use super::list::{ListResponse, MAX_VIEW_WAIT};
+use super::memory::Reservation;
+use super::reader::{Reader, stop_if};
+use super::status;
+use crate::mvcc::{Progress, RangeResult, ReadError, Reads as _, View};
+use crate::proto::etcdserverpb::range_request::SortTarget;
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::proto::mvccpb::KeyValue;
+
+/// RST-5.
+const FIRST_CHUNK_KEYS: i64 = 10;
+
+/// Only the last chunk has a header.
+type Chunk = ListResponse<RangeStreamResponse>;
+
+/// Reads the first chunk. The sizes of later ones tend towards `target_bytes`.
+pub(super) async fn start(
+    reader: Reader,
+    request: RangeRequest,
+    principal: Principal,
+    target_bytes: usize,
+) -> Result<Streaming, Status> {
+    if request.sort_target() != SortTarget::Key {
+        let whole = reader.range(request).await?.whole().await?;
+        let send = |pipe| send_sorted(whole.message, principal, target_bytes, pipe);
+        return Ok(Streaming::new(send).holding(whole.memory));
+    }
+    let view = reader.store.view()?;
+    let cursor = Cursor {
+        reader,
+        store_revision: view.revision(),
+        view: Some(Arc::new(view)),
+        rest: RangeRequest {
+            sort_order: 0,
+            ..request
+        },
+        sent_keys: 0,
+        chunk_keys: FIRST_CHUNK_KEYS,
+        target_bytes,
+    };
+    let first = cursor.wait_and_read().await?;
+    let send = |pipe| cursor.send_all(first, principal, pipe);
+    // The chunks have their own reservations.
+    Ok(Streaming::new(send).holding(Reservation::default()))
+}
+
+/// A position in a range, in ascending key order.
+#[derive(Clone)]
+struct Cursor {
+    reader: Reader,
+    /// Without it, chunks are read from the history, which is slower.
+    view: Option<Arc<View>>,
+    /// The store's revision when the stream began, for the header (GEN-7).
+    store_revision: i64,
+    /// The request for the keys that are left.
+    rest: RangeRequest,
+    sent_keys: i64,
+    chunk_keys: i64,
+    target_bytes: usize,
+}
+
+impl Cursor {
+    async fn send_all(
+        mut self,
+        mut chunk: Chunk,
+        principal: Principal,
+        pipe: Pipe,
+    ) -> Result<(), Status> {
+        loop {
+            // etcd checks only at the end, but the permission may be gone already.
+            principal.confirm()?;
+            match &chunk.message.range_response {
+                Some(range) if range.header.is_none() => self.advance(range)?,
+                _ => break,
+            }
+            let next = self.clone();
+            let read = move || Ok(next.reader.memory.try_hold(next.read()?).ok());
+            let reading = spawn_on(&self.reader.long_reads, read);
+            let mut sending = pin!(chunk.send(&pipe));
+            let next = if let Ok(sent) = tokio::time::timeout(MAX_VIEW_WAIT, &mut sending).await {
+                sent?;
+                reading.await?
+            } else {
+                drop(reading);
+                self.view = None;
+                sending.await?;
+                None
+            };
+            if self.reader.store.compacted_revision() > self.revision() {
+                return Err(status::COMPACTED.into());
+            }
+            chunk = match next {
+                Some(next) => next,
+                None => self.resume().await?,
+            };
+        }
+        drop(self);
+        chunk.send(&pipe).await
+    }
+
+    /// A stream that has begun is not refused. It waits for memory until its client leaves.
+    async fn resume(&mut self) -> Result<Chunk, Status> {
+        loop {
+            match self.wait_and_read().await {
+                Err(error) if error.message() == status::TOO_MANY_REQUESTS.text => self.view = None,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn wait_and_read(&self) -> Result<Chunk, Status> {
+        let read = || async {
+            let cursor = self.clone();
+            match self.sent_keys {
+                // Short streams must not queue behind long reads.
+                0 => run_blocking(move || cursor.read()).await,
+                _ => spawn_on(&self.reader.long_reads, move || cursor.read()).await,
+            }
+        };
+        self.reader.memory.hold_or_repeat(read).await
+    }
+
+    fn advance(&mut self, sent: &RangeResponse) -> Result<(), Status> {
+        let last = sent
+            .kvs
+            .last()
+            .and_then(|record| KeyValue::decode(record.clone()).ok());
+        let last = last.ok_or(status::RECORD_DAMAGED)?;
+        self.rest.key = [&last.key[..], &[0]].concat().into();
+        self.sent_keys += sent.kvs.len() as i64;
+        if self.rest.limit > 0 {
+            self.rest.limit -= sent.kvs.len() as i64;
+        }
+        self.chunk_keys = next_chunk_keys(self.chunk_keys, sent.encoded_len(), self.target_bytes);
+        Ok(())
+    }
+
+    fn revision(&self) -> i64 {
+        match self.rest.revision {
+            ..=0 => self.store_revision,
+            revision => revision,
+        }
+    }
+
+    fn read(&self) -> Result<Chunk, Status> {
+        let found = self.read_bounded()?;
+        let is_last =
+            !found.more || found.kvs.len() as i64 == self.rest.limit || self.rest.count_only;
+        let mut range = RangeResponse {
+            kvs: found.kvs,
+            ..RangeResponse::default()
+        };
+        if is_last {
+            range.header = self.reader.header.header(self.store_revision);
+            range.more = found.more;
+            range.count = self.sent_keys + found.count;
+        }
+        Ok(to_chunk(range))
+    }
+
+    /// Reads again with fewer keys if the chunk is too large: large values may follow
+    /// thousands of small ones.
+    fn read_bounded(&self) -> Result<RangeResult, ReadError> {
+        // The first chunk has ten keys, even of the largest size (RST-5).
+        let max_bytes = self.target_bytes.saturating_mul(FIRST_CHUNK_KEYS as usize);
+        let mut request = self.rest.clone();
+        request.revision = self.revision();
+        if !(1..self.chunk_keys).contains(&request.limit) {
+            request.limit = self.chunk_keys;
+        }
+        loop {
+            let mut records = 0;
+            let on_progress = &mut |so_far: Progress| {
+                records = so_far.records;
+                stop_if(so_far.bytes > max_bytes)
+            };
+            let result = match &self.view {
+                Some(view) => view.range_while(&request, on_progress)?,
+                None => self.reader.store.range_while(&request, on_progress)?,
+            };
+            if !result.is_cut {
+                return Ok(result);
+            }
+            request.limit = records as i64;
+        }
+    }
+}
+
+/// Sends a range that had to be read whole to be sorted (RST-4).
+async fn send_sorted(
+    mut whole: RangeResponse,
+    principal: Principal,
+    target_bytes: usize,
+    pipe: Pipe,
+) -> Result<(), Status> {
+    let mut records = std::mem::take(&mut whole.kvs).into_iter();
+    let mut keys = FIRST_CHUNK_KEYS;
+    loop {
+        principal.confirm()?;
+        let kvs = records.by_ref().take(keys as usize).collect();
+        if records.len() == 0 {
+            return to_chunk(RangeResponse { kvs, ..whole }).send(&pipe).await;
+        }
+        let range = RangeResponse {
+            kvs,
+            ..RangeResponse::default()
+        };
+        keys = next_chunk_keys(keys, range.encoded_len(), target_bytes);
+        to_chunk(range).send(&pipe).await?;
+    }
+}
+
+fn to_chunk(range: RangeResponse) -> Chunk {
+    let range_response = Some(range);
+    ListResponse::new(RangeStreamResponse { range_response })
+}
+
+/// RST-5. A key takes at least one byte, so the target also bounds the number of keys.
+fn next_chunk_keys(keys: i64, chunk_bytes: usize, target_bytes: usize) -> i64 {
+    if chunk_bytes < target_bytes / 2 {
+        (keys * 2).min(target_bytes.try_into().unwrap_or(i64::MAX / 2))
+    } else if chunk_bytes > target_bytes.saturating_mul(2) {
+        (keys / 2).max(1)
+    } else {
+        keys
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RST-5, RST-11.
+    #[test]
+    fn chunks_follow_their_size() {
+        assert_eq!(next_chunk_keys(10, 400, 1000), 20);
+        assert_eq!(next_chunk_keys(10, 500, 1000), 10);
+        assert_eq!(next_chunk_keys(10, 2000, 1000), 10);
+        assert_eq!(next_chunk_keys(10, 2001, 1000), 5);
+        assert_eq!(next_chunk_keys(1, 2001, 1000), 1);
+        assert_eq!(next_chunk_keys(800, 0, 1000), 1000);
+        assert_eq!(next_chunk_keys(10, 100, usize::MAX), 20);
+    }
+}
