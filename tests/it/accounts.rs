@@ -1,4 +1,4 @@
-//! Commands about users, roles and logins, and as whom a script speaks.
+//! Script commands for users, roles and logins.
 //!
 //! ```text
 //! user add NAME PASSWORD [no_password hashed=]
@@ -9,15 +9,15 @@
 //! role grant NAME [read|write|readwrite|NUMBER KEY [END]]     without a permission: none is sent
 //! role revoke NAME KEY [END]
 //! auth enable | auth disable | auth status
-//! login NAME PASSWORD         prints what kind of token came; `as NAME` uses it
-//! as NAME | as nobody         whose token goes with all that follows
-//! as NAME:PASSWORD COMMAND    or with one command; logs in if there is no token yet
-//! as token:TEXT               a token that no login has given
+//! login NAME PASSWORD         prints the kind of token; `as NAME` uses it
+//! as NAME | as nobody         sets the token for all later commands
+//! as NAME:PASSWORD COMMAND    sets it for one command; logs in if there is no token yet
+//! as token:TEXT               uses TEXT as the token
 //! ```
 //!
-//! Tokens are never printed: of a simple one its form is checked, of a signed one
-//! its claims are shown. Once a script has turned auth on, it must leave a user
-//! `root` who can log in: the servers are asked whether they agree at the end.
+//! Tokens are never printed. A simple token's format is checked, and a JWT's claims are shown.
+//! A script that enables auth must leave a user `root` who can log in, because the members are
+//! compared at the end.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -35,8 +35,8 @@ use stele::proto::client::etcdserverpb::{
 };
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::script::{Line, Mistake};
-use crate::session::{Answer, Session};
+use crate::script::{Line, ScriptError};
+use crate::session::{CallOutput, Session};
 use crate::words::{self, Arguments, Word, shown};
 
 const PERMISSIONS: [&str; 3] = ["read", "write", "readwrite"];
@@ -45,11 +45,11 @@ const PERMISSIONS: [&str; 3] = ["read", "write", "readwrite"];
 #[derive(Default)]
 pub(crate) struct Tokens {
     by_user: BTreeMap<String, MetadataValue<Ascii>>,
-    /// What goes with every call.
+    /// The token that is sent with every call.
     pub(crate) present: Option<MetadataValue<Ascii>>,
 }
 
-/// A call whose answer is nothing but a header.
+/// Makes a call whose response has only a header.
 macro_rules! header {
     ($session:ident, $client:ident.$method:ident($request:expr)) => {{
         let answer = $client.$method($session.request($request)).await;
@@ -60,7 +60,7 @@ macro_rules! header {
     }};
 }
 
-/// A call whose answer is a header and a list.
+/// Makes a call whose response has a header and a list.
 macro_rules! list {
     ($session:ident, $client:ident.$method:ident($request:expr), $field:ident) => {{
         let answer = $client.$method($session.request($request)).await;
@@ -77,7 +77,7 @@ impl Session {
         &mut self,
         verb: &str,
         words: &[Word],
-    ) -> Result<Option<Answer>, Mistake> {
+    ) -> Result<Option<CallOutput>, ScriptError> {
         Ok(Some(match verb {
             "user" => self.user(words).await?,
             "role" => self.role(words).await?,
@@ -87,7 +87,7 @@ impl Session {
         }))
     }
 
-    async fn user(&mut self, words: &[Word]) -> Result<Answer, Mistake> {
+    async fn user(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
         let mut client = AuthClient::new(self.channel.clone());
         let mut given = Arguments::new(words, &["no_password", "hashed"]);
         let action = given.need("action")?.text()?.to_owned();
@@ -101,7 +101,7 @@ impl Session {
         let options = given
             .flag("no_password")
             .then_some(UserAddOptions { no_password: true });
-        let mut rest = || Ok::<_, Mistake>(given.need("one more word")?.text()?.to_owned());
+        let mut rest = || Ok::<_, ScriptError>(given.need("one more word")?.text()?.to_owned());
         let mut new_password = None;
         let answer = match action.as_str() {
             "add" => {
@@ -145,7 +145,7 @@ impl Session {
                 };
                 header!(self, client.user_revoke_role(request))
             }
-            other => return Err(Mistake::new(format!("no such command: user {other}"))),
+            other => return Err(ScriptError::new(format!("no such command: user {other}"))),
         };
         given.done()?;
         if let Some((user, password)) = new_password
@@ -157,7 +157,7 @@ impl Session {
         Ok(answer)
     }
 
-    async fn role(&mut self, words: &[Word]) -> Result<Answer, Mistake> {
+    async fn role(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
         let mut client = AuthClient::new(self.channel.clone());
         let mut given = Arguments::new(words, &[]);
         let action = given.need("action")?.text()?.to_owned();
@@ -200,13 +200,13 @@ impl Session {
                 };
                 header!(self, client.role_revoke_permission(request))
             }
-            other => return Err(Mistake::new(format!("no such command: role {other}"))),
+            other => return Err(ScriptError::new(format!("no such command: role {other}"))),
         };
         given.done()?;
         Ok(answer)
     }
 
-    async fn auth(&mut self, words: &[Word]) -> Result<Answer, Mistake> {
+    async fn auth(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
         let mut client = AuthClient::new(self.channel.clone());
         let mut given = Arguments::new(words, &[]);
         let action = given.need("action")?;
@@ -225,11 +225,11 @@ impl Session {
                     )]
                 })
             }
-            other => return Err(Mistake::new(format!("no such command: auth {other}"))),
+            other => return Err(ScriptError::new(format!("no such command: auth {other}"))),
         })
     }
 
-    async fn login(&mut self, words: &[Word]) -> Result<Answer, Mistake> {
+    async fn login(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
         let mut client = AuthClient::new(self.channel.clone());
         let mut given = Arguments::new(words, &[]);
         let name = given.need("user")?.text()?.to_owned();
@@ -250,8 +250,8 @@ impl Session {
         Ok(Ok(vec![format!("{header} {kind}")]))
     }
 
-    /// `as ...`: with a command behind the name, only that one is meant.
-    pub(crate) async fn speak_as(&mut self, line: &Line) -> Result<Vec<String>, Mistake> {
+    /// Runs `as NAME`. If a command follows the name, the token applies only to that command.
+    pub(crate) async fn speak_as(&mut self, line: &Line) -> Result<Vec<String>, ScriptError> {
         let rest = line.text.trim_start_matches("as").trim_start();
         let (name, command) = rest.split_once(' ').unwrap_or((rest, ""));
         let (name, password) = name.split_once(':').unwrap_or((name, ""));
@@ -278,22 +278,22 @@ impl Session {
         &mut self,
         name: &str,
         password: &str,
-    ) -> Result<MetadataValue<Ascii>, Mistake> {
+    ) -> Result<MetadataValue<Ascii>, ScriptError> {
         if !self.tokens.by_user.contains_key(name) {
             let words = [name, password].map(|text| Word {
                 bytes: text.to_owned().into(),
                 is_quoted: true,
             });
             let answer = self.login(&words).await?;
-            answer.map_err(|status| Mistake::new(format!("{name} cannot log in: {status}")))?;
+            answer.map_err(|status| ScriptError::new(format!("{name} cannot log in: {status}")))?;
         }
         Ok(self.tokens.by_user[name].clone())
     }
 }
 
-fn sendable(token: &str) -> Result<MetadataValue<Ascii>, Mistake> {
+fn sendable(token: &str) -> Result<MetadataValue<Ascii>, ScriptError> {
     let token = MetadataValue::try_from(token);
-    token.map_err(|_| Mistake::new("no such token can be sent"))
+    token.map_err(|_| ScriptError::new("no such token can be sent"))
 }
 
 fn permission(permission: &Permission) -> String {
@@ -309,8 +309,8 @@ fn permission(permission: &Permission) -> String {
     text
 }
 
-/// What must be the same with every server. The number in a simple token is the
-/// index of an entry, of which different servers need different many.
+/// Describes the parts of a token that all servers share. The number in a simple token is a
+/// raft index, which differs between servers.
 fn described(token: &str) -> String {
     let parts: Vec<&str> = token.split('.').collect();
     match parts[..] {
@@ -331,7 +331,7 @@ fn json(part: &str) -> serde_json::Value {
     serde_json::from_slice(&decoded).unwrap_or_default()
 }
 
-/// The claims, and in the place of `exp` how many minutes are left.
+/// Shows the claims, with `exp` as the remaining minutes.
 fn claims_of(part: &str) -> String {
     let mut claims = json(part);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -1,11 +1,10 @@
-//! Scripts that a member of a cluster need not answer as recorded from a server
-//! that is alone, each with the reason. `scripts_against_a_cluster_of_etcd` shows
-//! that real etcd does not either.
+//! Lists the scripts whose output may differ in a cluster, with the reasons.
+//! `scripts_against_a_cluster_of_etcd` checks the list against real etcd.
 
 use crate::member::Program;
 use crate::server::{Kind, Role};
 
-/// Where no follower of any server can.
+/// These differ on any follower.
 const AT_A_FOLLOWER: [(&str, &str); 2] = [
     (
         "lease/list_follows_renewals",
@@ -14,14 +13,14 @@ const AT_A_FOLLOWER: [(&str, &str); 2] = [
     ("maintenance/move_leader", "only the leader can hand over"),
 ];
 
-/// Where a follower of etcd does not, and one of ours does.
+/// These differ on etcd's followers, but not on ours.
 const AT_A_FOLLOWER_OF_ETCD: [(&str, &str); 3] = [
     ("lease/grants_survive", NO_ORDER),
     ("lease/list", NO_ORDER),
     ("lease/vector_grants", NO_ORDER),
 ];
 
-/// Where nobody can ask the members of a cluster whether they agree.
+/// After these, the members' data cannot be compared.
 const IN_A_CLUSTER: [(&str, &str); 1] = [(
     "auth/jwt_verify_only",
     "no server of this script lets anybody log in",

@@ -1,14 +1,11 @@
-//! What is asked again before it counts, so that no run fails by chance.
+//! Decides when a failed script runs again, so that no test fails by chance.
 //!
-//! Real etcd is another program on a busy machine: an answer that differs from
-//! its record once says nothing yet. Only if it differs in every one of
-//! [`RUNS`] runs is the record stale. What our own server answers is never
-//! repeated: a wrong answer now and then is a fault. The one thing that is
-//! nobody's answer is an election that a machine standing still has caused;
-//! after one the script runs again, whoever the server is.
+//! Real etcd sometimes responds differently on a busy machine, so a recording counts as stale
+//! only if all [`RUNS`] runs differ. A wrong response from our server always fails the test.
+//! The exception for both servers is an election caused by a stalled machine.
 //!
-//! Each repetition is announced on stderr itself, past the test runner's
-//! capture, with what had come out before.
+//! Each retry and its cause are written directly to stderr, bypassing the test runner's
+//! capture.
 
 use std::io::Write as _;
 
@@ -17,9 +14,9 @@ pub(crate) const RUNS: usize = 3;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The answers are not those expected; or something else is wrong.
+    /// The output differs, or the script failed in another way.
     Wrong(String),
-    /// The same, and another member leads than at the start.
+    /// The script failed, and the leader changed while it ran.
     RoleLost(String),
 }
 
@@ -38,8 +35,7 @@ impl From<String> for Failure {
     }
 }
 
-/// Runs `attempt` until its outcome counts, and calls `announce` with the
-/// failure before each repetition.
+/// Runs `attempt` until its outcome is final. Calls `announce` before each retry.
 pub(crate) async fn certain<F>(
     is_reference: bool,
     mut attempt: impl FnMut() -> F,
@@ -65,7 +61,7 @@ pub(crate) fn announce(name: &str, failure: &Failure) {
         Failure::Wrong(report) => ("etcd has answered otherwise than recorded", report),
         Failure::RoleLost(report) => ("an election came in between", report),
     };
-    // A runner without stderr still has the outcome.
+    // The outcome does not depend on this message.
     let _ = writeln!(
         std::io::stderr(),
         "\nREPEATED {name}: {reason}; it runs again. What differed:\n{report}"
@@ -76,8 +72,7 @@ pub(crate) fn announce(name: &str, failure: &Failure) {
 mod tests {
     use super::*;
 
-    /// Feeds `outcomes` one a run; answers the last one that was asked for, and
-    /// how many repetitions were announced.
+    /// Supplies one of `outcomes` per run. Returns the final outcome and the number of retries.
     async fn run(is_reference: bool, outcomes: &[Result<(), Failure>]) -> (bool, usize) {
         let (mut runs, mut announced) = (0, 0);
         let attempt = || {

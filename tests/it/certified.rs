@@ -1,4 +1,4 @@
-//! Connections over TLS that show a certificate of `tests/data/tls`.
+//! TLS connections that present a certificate from `tests/data/tls`.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tower::{Service, service_fn};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls");
 
-/// Connects to `address`, whatever it is asked for, as the client that `name` is.
+/// Connects to `address` with the certificate `name`, and ignores the requested URI.
 pub(crate) fn connector(
     address: String,
     name: &str,

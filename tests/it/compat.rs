@@ -1,11 +1,9 @@
 //! COMPAT.md: each call, flag, feature gate, endpoint and metric of etcd, and
 //! what stele does with it.
 //!
-//! The names come from etcd's tables in `tests/data`, deliberate differences
-//! from `differences.tsv`. What is not there yet is found out: a call is sent
-//! to a running node, a path is asked for, a metric is looked for in a scrape.
-//! So the page needs no care but being written again, which `make compat-page`
-//! does.
+//! The names come from etcd's tables in `tests/data`, and deliberate differences from
+//! `differences.tsv`. Support is detected on a running node, by making each call, requesting
+//! each path and scraping the metrics. `make compat-page` regenerates the page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -28,18 +26,19 @@ const ENDPOINTS: &str = include_str!("../data/endpoints.tsv");
 const METRICS: &str = include_str!("../data/metrics.tsv");
 const DIFFERENCES: &str = include_str!("../data/differences.tsv");
 
-/// Within this time a method that is not there is refused.
+/// An unimplemented method is refused within this time.
 const REFUSAL: Duration = Duration::from_secs(5);
 
 const NOT_YET: &str = "**not yet**";
 
-/// What differences belong to that concern no single name.
+/// Headings for differences that do not belong to a single name.
 const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
 
-/// Refused like by etcd 3.7, unlike other flags that it has dropped.
+/// Both etcd 3.7 and stele refuse this flag. stele accepts the other flags that etcd has
+/// dropped.
 const REFUSED: &str = "--discovery";
 
-/// Made by whoever scrapes, not by etcd.
+/// The scraper creates these metrics, not etcd.
 const METRICS_OF_OTHERS: [&str; 1] = ["up"];
 
 const HEAD: &str = "\
@@ -56,11 +55,10 @@ Each call, flag, feature gate, endpoint and metric of etcd, and what stele does 
 <!-- Written by `make compat-page`, from tests/data and from what a running server answers. -->
 ";
 
-/// Compares the page with what is found now, or writes it.
+/// Compares the page with the detected support, or writes it.
 ///
-/// The page must name everything and promise nothing that is not there. What is
-/// there by now although the page says "not yet" is only told: then it is time
-/// to write the page again.
+/// The page must list everything and claim nothing that is unsupported. A supported item that
+/// the page marks "not yet" only prints a reminder.
 pub(crate) async fn check(is_written: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("COMPAT.md");
     let page = Page::find().await;
@@ -89,7 +87,7 @@ pub(crate) async fn check(is_written: bool) {
     );
 }
 
-/// Headings with their columns, and below each the rows: name, remark, state.
+/// The page's sections. Each row has a name, a remark and a state.
 struct Page {
     sections: Vec<Section>,
     differences: Differences,
@@ -97,7 +95,7 @@ struct Page {
 
 struct Section {
     heading: &'static str,
-    /// Of the two columns before the last.
+    /// The titles of the first two columns.
     columns: [&'static str; 2],
     rows: Vec<Row>,
 }
@@ -106,7 +104,7 @@ struct Row {
     name: String,
     remark: String,
     is_there: bool,
-    /// Found out, not written down.
+    /// A detected difference, as opposed to one from `differences.tsv`.
     difference: Option<String>,
 }
 
@@ -132,7 +130,7 @@ impl Page {
         };
         for section in &mut page.sections {
             for row in &mut section.rows {
-                // What is left out for good is a difference, not a promise.
+                // A permanent omission is listed as a difference instead of "not yet".
                 row.is_there |= page.differences.are_for_good(&row.name);
             }
         }
@@ -201,13 +199,13 @@ fn line(text: &mut String, cells: &[&str]) {
     writeln!(text, "| {} |", cells.join(" | ")).expect("a String takes any text");
 }
 
-/// The rows of a table below its heading; lines with `#` are remarks.
+/// The rows of a table, without its heading and `#` comments.
 fn rows(table: &'static str) -> impl Iterator<Item = Vec<&'static str>> {
     let lines = table.lines().filter(|line| !line.starts_with('#'));
     lines.skip(1).map(|line| line.split('\t').collect())
 }
 
-/// Item, what differs, why.
+/// Each row has the item, the difference and the reason.
 struct Differences(Vec<[&'static str; 3]>);
 
 impl Differences {
@@ -243,7 +241,7 @@ fn is_named(item: &str, name: &str) -> bool {
     }
 }
 
-/// Sends nothing but an empty message to each method.
+/// Sends an empty message to each method.
 async fn calls(channel: Channel) -> Section {
     let mut fields: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for row in rows(API).filter(|row| row[0] == "field") {
@@ -288,14 +286,14 @@ async fn is_implemented(channel: &Channel, method: &str, has_stream: bool) -> bo
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let call = async {
         if has_stream {
-            // The answer's head is enough, and what follows may take for ever.
+            // Wait only for the response headers, since a stream may never end.
             let requests = Request::new(tokio_stream::once(()));
             client.streaming(requests, path, codec).await.err()
         } else {
             client.unary(Request::new(()), path, codec).await.err()
         }
     };
-    // What is not there is refused at once; a call that waits is there.
+    // An unimplemented method fails at once, so a call that waits is implemented.
     match timeout(REFUSAL, call).await {
         Ok(Some(status)) => status.code() != Code::Unimplemented,
         Ok(None) | Err(_) => true,
@@ -328,7 +326,7 @@ fn flags_of_etcd() -> Section {
     }
 }
 
-/// A gate that does nothing is named in a notice when it is moved.
+/// Setting a gate that has no effect produces a notice.
 fn gates() -> Section {
     let rows = config_of(&[]).features.into_iter().map(|feature| {
         let switch = format!("--feature-gates={}={}", feature.name, !feature.is_on);
@@ -388,7 +386,7 @@ async fn metrics(server: &Server) -> Section {
         .filter_map(|line| line.strip_prefix("# TYPE "));
     let typed = typed.filter_map(|line| line.split(' ').next());
     let mut names: BTreeSet<String> = typed.map(str::to_owned).collect();
-    // A family without samples is in no scrape yet.
+    // A scrape omits families that have no samples yet.
     names.extend(stele::metrics::names().map(str::to_owned));
     let rows = rows(METRICS).filter(|row| !METRICS_OF_OTHERS.contains(&row[1]));
     let rows = rows.map(|row| Row {
@@ -404,7 +402,7 @@ async fn metrics(server: &Server) -> Section {
     }
 }
 
-/// The whole answer to a plain HTTP request without a body.
+/// Sends an HTTP request without a body and returns the whole response.
 async fn ask(server: &Server, method: &str, path: &str) -> String {
     let address = server.address();
     let exchange = async {

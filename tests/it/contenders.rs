@@ -1,15 +1,15 @@
-//! Commands of the services Lock and Election, whose calls may wait for others.
+//! Script commands for the Lock and Election services, whose calls can block.
 //!
 //! ```text
 //! lock NAME [lease=]     unlock KEY
 //! campaign NAME VALUE [lease=]
-//! proclaim NAME VALUE [rev= nobody]     as the last campaign under this name has
-//! resign NAME [rev= nobody]             won; with another revision, with no leader
+//! proclaim NAME VALUE [rev= nobody]     both use the leader key of the last campaign;
+//! resign NAME [rev= nobody]             rev= changes its revision, nobody omits it
 //! leader NAME
-//! begin CALL lock|campaign ...          goes on beside the script
+//! begin CALL lock|campaign ...          runs in the background
 //! finish CALL            waits for its answer
-//! waits CALL             says whether it still has none, after 400 ms
-//! abandon CALL           the client goes away
+//! waits CALL             prints whether it is still blocked after 400 ms
+//! abandon CALL           cancels the call
 //! ```
 
 use std::collections::BTreeMap;
@@ -29,24 +29,24 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::script::Mistake;
+use crate::script::ScriptError;
 use crate::show::{self, Names};
 use crate::words::{Arguments, Word, shown};
 
-/// A call that has no answer after this time waits for somebody.
+/// A call without a response after this time counts as blocked.
 const SILENCE: Duration = Duration::from_millis(400);
-/// An answer that does not come within this time is reported as missing.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// A response that takes longer is reported as missing.
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
-/// The answer of a call that may wait.
-enum Turn {
+/// The response of a call that can block.
+enum Acquired {
     Lock(LockResponse),
     Campaign(CampaignResponse),
 }
 
-type Call = JoinHandle<Result<Turn, Status>>;
+type Call = JoinHandle<Result<Acquired, Status>>;
 
-/// What a script knows of its locks and elections.
+/// The state of a script's locks and elections.
 #[derive(Default)]
 pub(crate) struct Contenders {
     calls: BTreeMap<String, Call>,
@@ -54,7 +54,7 @@ pub(crate) struct Contenders {
 }
 
 impl Contenders {
-    /// Runs one command; `None` if it is none of these.
+    /// Runs one command. Returns `None` if the command is not from this file.
     pub(crate) async fn run(
         &mut self,
         verb: &str,
@@ -62,7 +62,7 @@ impl Contenders {
         channel: Channel,
         metadata: &mut MetadataMap,
         names: &mut Names,
-    ) -> Result<Option<Vec<String>>, Mistake> {
+    ) -> Result<Option<Vec<String>>, ScriptError> {
         let mut given = Arguments::new(words, &["lease", "rev", "nobody"]);
         let lines = match verb {
             "begin" => {
@@ -84,7 +84,7 @@ impl Contenders {
                 tokio::time::sleep(SILENCE).await;
                 let name = given.need("name of the call")?;
                 let call = self.calls.get(name.text()?);
-                let call = call.ok_or_else(|| Mistake::new("no such call"))?;
+                let call = call.ok_or_else(|| ScriptError::new("no such call"))?;
                 vec![
                     if call.is_finished() {
                         "answered"
@@ -123,7 +123,7 @@ impl Contenders {
         channel: Channel,
         metadata: &mut MetadataMap,
         names: &mut Names,
-    ) -> Result<Option<Vec<String>>, Mistake> {
+    ) -> Result<Option<Vec<String>>, ScriptError> {
         let mut client = ElectionClient::new(channel);
         let answer = match verb {
             "leader" => {
@@ -156,12 +156,12 @@ impl Contenders {
         &self,
         name: &Bytes,
         given: &mut Arguments,
-    ) -> Result<Option<LeaderKey>, Mistake> {
+    ) -> Result<Option<LeaderKey>, ScriptError> {
         if given.flag("nobody") {
             return Ok(None);
         }
         let known = self.leaders.get(name).cloned();
-        let mut leader = known.ok_or_else(|| Mistake::new("nobody has won that election"))?;
+        let mut leader = known.ok_or_else(|| ScriptError::new("nobody has won that election"))?;
         match given.number("rev")? {
             0 => {}
             revision => leader.rev = revision,
@@ -169,23 +169,23 @@ impl Contenders {
         Ok(Some(leader))
     }
 
-    fn take(&mut self, given: &mut Arguments) -> Result<Call, Mistake> {
+    fn take(&mut self, given: &mut Arguments) -> Result<Call, ScriptError> {
         let name = given.need("name of the call")?;
         let call = self.calls.remove(name.text()?);
-        call.ok_or_else(|| Mistake::new("no such call"))
+        call.ok_or_else(|| ScriptError::new("no such call"))
     }
 
-    async fn finish(&mut self, call: Call, names: &mut Names) -> Result<Vec<String>, Mistake> {
-        let Ok(ended) = timeout(PATIENCE, call).await else {
+    async fn finish(&mut self, call: Call, names: &mut Names) -> Result<Vec<String>, ScriptError> {
+        let Ok(ended) = timeout(TIME_LIMIT, call).await else {
             return Ok(vec!["no answer came".to_owned()]);
         };
-        let ended = ended.map_err(|error| Mistake::new(format!("the call: {error}")))?;
+        let ended = ended.map_err(|error| ScriptError::new(format!("the call: {error}")))?;
         Ok(lines(ended.map(|turn| match turn {
-            Turn::Lock(answer) => {
+            Acquired::Lock(answer) => {
                 let header = names.header(answer.header.as_ref());
                 vec![format!("{header} key={}", key(names, &answer.key))]
             }
-            Turn::Campaign(answer) => {
+            Acquired::Campaign(answer) => {
                 let header = names.header(answer.header.as_ref());
                 let Some(leader) = answer.leader else {
                     return vec![format!("{header} no leader")];
@@ -209,7 +209,7 @@ fn begin(
     words: &[Word],
     channel: Channel,
     metadata: &mut MetadataMap,
-) -> Result<Call, Mistake> {
+) -> Result<Call, ScriptError> {
     let mut given = Arguments::new(words, &["lease"]);
     let name = given.need("name")?.bytes;
     let lease = given.number("lease")?;
@@ -218,7 +218,7 @@ fn begin(
             let request = request(LockRequest { name, lease }, metadata);
             tokio::spawn(async move {
                 let answer = LockClient::new(channel).lock(request).await?;
-                Ok(Turn::Lock(answer.into_inner()))
+                Ok(Acquired::Lock(answer.into_inner()))
             })
         }
         "campaign" => {
@@ -226,10 +226,10 @@ fn begin(
             let request = request(CampaignRequest { name, lease, value }, metadata);
             tokio::spawn(async move {
                 let answer = ElectionClient::new(channel).campaign(request).await?;
-                Ok(Turn::Campaign(answer.into_inner()))
+                Ok(Acquired::Campaign(answer.into_inner()))
             })
         }
-        other => return Err(Mistake::new(format!("{other} does not wait"))),
+        other => return Err(ScriptError::new(format!("{other} does not wait"))),
     };
     given.done()?;
     Ok(call)
@@ -245,8 +245,7 @@ fn lines(answer: Result<Vec<String>, Status>) -> Vec<String> {
     answer.unwrap_or_else(|status| vec![show::error(&status)])
 }
 
-/// A key under a name ends with the number of its lease, which the server may have
-/// picked.
+/// A lock or election key ends with its lease ID, which the server may have chosen.
 fn key(names: &mut Names, key: &[u8]) -> String {
     let text = shown(key);
     let Some((name, lease)) = text.rsplit_once('/') else {
@@ -255,7 +254,7 @@ fn key(names: &mut Names, key: &[u8]) -> String {
     let Ok(id) = i64::from_str_radix(lease, 16) else {
         return text;
     };
-    // Those that scripts grant have small numbers.
+    // Scripts choose small lease IDs.
     if id > i64::from(u32::MAX) {
         names.name_lease(id);
         return format!("{name}/{}", names.lease(id));

@@ -13,10 +13,10 @@ const CONNECTION: &str = "concerns connections, not calls: the tests of the list
 const NO_SNAPSHOT: &str = "a file comes out of it: tests/snapshots, beside etcd and its tools";
 const NOT_COPIED: &str = "a fault of etcd's that is not copied";
 
-/// Groups none of whose statements needs a script, and why.
+/// Groups of statements that need no script, with the reasons.
 const GROUPS: &[(&str, &str)] = &[("CLU", NEEDS_CLUSTER), ("CLI", CLIENTS)];
 
-/// Statements without script, and why.
+/// Statements that have no script, with the reasons.
 const EXEMPT: &[(&str, &str)] = &[
     ("GEN-11a", NEEDS_CLUSTER),
     ("GEN-12", NEEDS_CLUSTER),
@@ -68,7 +68,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("VEC-12", "needs ports 23800; tested where IDs are made"),
 ];
 
-/// Further ones, without a line each.
+/// Statements that share a reason.
 const EXEMPT_GROUPS: &[(&[&str], &str)] = &[(
     &[
         "LIM-6", "LIM-7", "LIM-8", "LIM-9", "LIM-10", "LIM-11", "LIM-12",

@@ -1,10 +1,11 @@
-//! Many events of a watch stream at once: what is promised about them however
-//! they are spread over responses, checked and summed up in a line per watcher.
+//! Checks many watch events and summarises them in one line per watcher, regardless of how they
+//! were split into responses.
 //!
-//! Checked are the order of revisions, that no revision is split over responses
-//! except as fragments, that a header is never below the events under it, and
-//! that no event comes after a progress response at its revision or above. What
-//! does not hold is printed as FAULT, which no recorded output contains.
+//! A violation of these rules is printed as FAULT, which no recording contains:
+//! - Revisions are in order.
+//! - Only fragments split a revision.
+//! - A header's revision is at least that of its events.
+//! - No event follows a progress response that covers its revision.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +13,22 @@ use stele::proto::client::etcdserverpb::WatchResponse;
 
 use crate::words::shown;
 
-/// Everything that came, until the caller has enough.
+/// The events received so far.
 #[derive(Default)]
-pub(crate) struct Gathered {
+pub(crate) struct EventSummary {
     watchers: BTreeMap<i64, Watcher>,
     events: i64,
     /// Highest revision a progress response for the whole stream has named.
     progress_revision: i64,
 }
 
-impl Gathered {
+impl EventSummary {
     pub(crate) fn events(&self) -> i64 {
         self.events
     }
 
-    /// Takes a response with events, or with progress for the whole stream;
-    /// others are not meant here and left to the caller.
+    /// Records a response with events or with progress for the whole stream. Returns false for
+    /// other responses.
     pub(crate) fn takes(&mut self, response: &WatchResponse) -> bool {
         let is_progress = response.watch_id == -1 && !response.created && !response.canceled;
         if response.events.is_empty() && !is_progress {
@@ -44,8 +45,8 @@ impl Gathered {
         true
     }
 
-    /// A line for each watcher. How many events come before a cancellation
-    /// depends on timing, so a cut summary says only what is always true.
+    /// Returns one line per watcher. After a cancellation (`is_cut`) the number of events
+    /// depends on timing, so it is left out.
     pub(crate) fn summary(&self, is_cut: bool) -> Vec<String> {
         let watchers = self.watchers.iter();
         watchers
@@ -60,7 +61,7 @@ struct Watcher {
     revisions: usize,
     first: Option<(i64, String)>,
     last: (i64, String),
-    /// Whether the last response was a part with more parts to follow.
+    /// Whether more fragments must follow the last response.
     is_inside_fragments: bool,
     is_fragmented: bool,
     faults: Vec<String>,

@@ -1,5 +1,4 @@
-//! The server as a value of this process: the whole node, listener included, on
-//! a directory and ports of its own.
+//! Runs a whole node inside the test process, with its own directory and ports.
 
 use stele::config::{self, Request};
 

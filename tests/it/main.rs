@@ -1,7 +1,6 @@
-//! The scripts of `tests/scripts`, run in four places: against a node inside
-//! this process, against a child process of the built binary, against a member
-//! of a cluster of three such processes, and against real etcd that is alone.
-//! The expected output in a script is only ever recorded from the last.
+//! Runs the scripts of `tests/scripts` against four servers: a node inside this process, a
+//! child process, a member of a three-member cluster, and a single real etcd. Expected output
+//! is recorded only from etcd.
 //!
 //! - `STELE_SCRIPTS=watch/*` runs some of them;
 //! - `-- --ignored against_etcd` runs real etcd (`STELE_REFERENCE_ETCD` or `etcd` in
@@ -11,8 +10,8 @@
 //! - `-- --ignored a_cluster_of_etcd` runs a leader and a follower of real etcd,
 //!   which checks the list of scripts for a single server.
 //!
-//! `script.rs` describes the file format, `session.rs`, `requests.rs`,
-//! `streams.rs`, `accounts.rs` and `web.rs` the commands, `show.rs` what is printed.
+//! `script.rs` describes the file format and `show.rs` the output. The commands are in
+//! `session.rs`, `requests.rs`, `streams.rs`, `accounts.rs`, `contenders.rs` and `web.rs`.
 
 mod accounts;
 mod alone;

@@ -1,6 +1,5 @@
-//! One member on a fresh directory, in one of three ways: a node inside this
-//! process, a child process of our binary, a child process of etcd. All three
-//! are told what to do by the same flags, since ours are etcd's.
+//! Runs one member on a fresh directory: a node inside this process, our binary, or etcd. All
+//! three take the same flags.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,7 +17,7 @@ use crate::in_process::Node;
 use crate::ports::{Port, free_port};
 
 /// A start or stop that takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIME_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug)]
 pub(crate) enum Program {
@@ -37,7 +36,7 @@ pub(crate) struct Member {
     program: Program,
     name: String,
     port: Port,
-    /// Where it speaks TLS, if the flags of the script name a certificate.
+    /// The TLS port, used if the script's flags name a certificate.
     tls_port: Port,
     peer_port: Port,
     running: Running,
@@ -45,7 +44,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// One that does not run yet, with a directory and ports of its own.
+    /// Reserves a directory and ports, but does not start the member.
     pub(crate) fn create(program: &Program, name: &str) -> Result<Member, String> {
         Ok(Member {
             program: program.clone(),
@@ -58,7 +57,7 @@ impl Member {
         })
     }
 
-    /// Its part of `--initial-cluster`.
+    /// The member's entry in `--initial-cluster`.
     pub(crate) fn introduction(&self) -> String {
         format!("{}=http://127.0.0.1:{}", self.name, self.peer_port)
     }
@@ -67,19 +66,19 @@ impl Member {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// A connection of its own, which connects when it is first used.
+    /// A new channel, which connects on first use.
     pub(crate) fn channel(&self) -> Channel {
         endpoint(&self.address()).connect_lazy()
     }
 
-    /// One over TLS, with a certificate of `tests/data/tls`.
+    /// A new TLS channel with a certificate from `tests/data/tls`.
     pub(crate) fn certified_channel(&self, certificate: &str) -> Channel {
         let address = format!("127.0.0.1:{}", self.tls_port);
         let connector = certified::connector(address.clone(), certificate);
         endpoint(&address).connect_with_connector_lazy(connector)
     }
 
-    /// Warnings and errors our own server has logged as a process of its own.
+    /// The warnings and errors that our binary has logged.
     pub(crate) fn complaints(&self) -> Vec<String> {
         if !matches!(self.program, Program::Child(_)) {
             return Vec::new();
@@ -100,7 +99,7 @@ impl Member {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    /// Starts on the directory as it is; `ready` waits until it serves.
+    /// Starts the member on its existing directory. `ready` waits until it serves.
     pub(crate) async fn run(&mut self, cluster: &str, flags: &[String]) -> Result<(), String> {
         let is_certified = flags.iter().any(|flag| flag.starts_with("--cert-file="));
         let mut arguments = self.arguments(cluster, is_certified);
@@ -109,8 +108,7 @@ impl Member {
             Program::InProcess => Running::Node(Node::start(arguments).await?),
             Program::Child(binary) => Running::Process(spawn(binary, &arguments, self.dir.path())?),
             Program::Etcd(binary) => {
-                // What etcd answers does not depend on syncing, and without it
-                // a run takes a third of the time.
+                // etcd responds the same without fsync, and a run takes a third of the time.
                 arguments.push("--unsafe-no-fsync".to_owned());
                 Running::Process(spawn(binary, &arguments, self.dir.path())?)
             }
@@ -126,7 +124,7 @@ impl Member {
         }
         let peer_url = format!("http://127.0.0.1:{}", self.peer_port);
         vec![
-            // A slow machine is no reason for a warning here.
+            // A slow machine must not cause warnings.
             "--warning-apply-duration=1h".to_owned(),
             "--warning-unary-request-duration=1h".to_owned(),
             format!("--name={}", self.name),
@@ -140,7 +138,7 @@ impl Member {
     }
 
     pub(crate) async fn ready(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIME_LIMIT;
         let probe = RangeRequest {
             key: "probe".into(),
             count_only: true,
@@ -154,7 +152,7 @@ impl Member {
             };
             let error = match answer {
                 Ok(_) if exited.is_none() => return Ok(()),
-                // With auth on, it wants to know who asks.
+                // With auth enabled, a ready server refuses this anonymous call.
                 Err(error) if exited.is_none() && error.code() == Code::InvalidArgument => {
                     return Ok(());
                 }
@@ -173,7 +171,7 @@ impl Member {
         }
     }
 
-    /// Tells a process to end: without warning, or as an init system would.
+    /// Sends SIGKILL or SIGTERM to a child process.
     pub(crate) fn signal(&mut self, kill: bool) -> Result<(), String> {
         let Running::Process(child) = &mut self.running else {
             return Ok(());
@@ -194,8 +192,8 @@ impl Member {
         Ok(())
     }
 
-    /// After `signal`: waits until the process has ended. A node inside this
-    /// process is stopped in order.
+    /// Waits for the process to exit after `signal`. A node inside this process stops
+    /// gracefully.
     pub(crate) async fn stopped(&mut self) -> Result<(), String> {
         match std::mem::replace(&mut self.running, Running::Stopped) {
             Running::Stopped => Ok(()),
@@ -208,8 +206,7 @@ impl Member {
 impl Drop for Member {
     fn drop(&mut self) {
         if let Running::Process(child) = &mut self.running {
-            // Nothing to be done about a failure here: the process is ours and
-            // its directory is about to be removed.
+            // A failure means that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -219,8 +216,8 @@ impl Drop for Member {
 fn endpoint(address: &str) -> Endpoint {
     Endpoint::from_shared(format!("http://{address}"))
         .expect("a host and port make an address")
-        // As small as HTTP/2 allows without asking for less, so that a
-        // reader that stops reading is soon felt by the server.
+        // HTTP/2's default window is small, so the server soon notices a client that stops
+        // reading.
         .initial_stream_window_size(65_535)
 }
 
@@ -234,7 +231,7 @@ fn spawn(binary: &Path, arguments: &[String], dir: &Path) -> Result<Child, Strin
             .map_err(|error| error.to_string())
     };
     let mut command = Command::new(binary);
-    // Variables named ETCD_ are settings; those of whoever runs the tests are not meant.
+    // The server must not inherit `ETCD_` settings from the user's environment.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD_") {
             command.env_remove(name);
@@ -250,7 +247,7 @@ fn spawn(binary: &Path, arguments: &[String], dir: &Path) -> Result<Child, Strin
 }
 
 async fn ended(mut child: Child) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIME_LIMIT;
     while child
         .try_wait()
         .map_err(|error| error.to_string())?

@@ -1,6 +1,5 @@
-//! From the words of a command to the request that goes over the wire. Every
-//! field of every request can be said, and nothing is checked: what a server
-//! makes of a nonsensical request is what many scripts are about.
+//! Builds requests from script commands. A script can set every field, and nothing is
+//! validated, because many scripts test invalid requests.
 //!
 //! ```text
 //! get KEY [END] [limit= revision= order= target= serializable keys_only count_only
@@ -15,7 +14,7 @@
 //!     ...
 //! ```
 //!
-//! Enums are given by name or, to leave the enum, by number.
+//! An enum value is a name or a number. The number may be out of range.
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::compare::TargetUnion;
@@ -24,7 +23,7 @@ use stele::proto::client::etcdserverpb::{
     WatchCreateRequest, request_op,
 };
 
-use crate::script::{Line, Mistake};
+use crate::script::{Line, ScriptError};
 use crate::words::{self, Arguments, Word};
 
 const RANGE_OPTIONS: [&str; 13] = [
@@ -57,16 +56,16 @@ const COMPARE_TARGETS: [&str; 5] = ["version", "create", "mod", "value", "lease"
 const COMPARE_RESULTS: [&str; 4] = ["=", ">", "<", "!="];
 const ALARMS: [&str; 3] = ["none", "nospace", "corrupt"];
 
-/// How an answer to a read is to be printed.
+/// How to print the response to a read.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct PrintOptions {
     /// First and last key only.
     pub(crate) brief: bool,
-    /// Of a stream: whether it came in one message or several.
+    /// Print whether a stream had one message or several.
     pub(crate) parts: bool,
 }
 
-pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, Wanted), Mistake> {
+pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, PrintOptions), ScriptError> {
     let mut given = Arguments::new(words, &RANGE_OPTIONS);
     let request = RangeRequest {
         key: given.need("key")?.bytes,
@@ -83,7 +82,7 @@ pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, Wanted), Mistake> {
         min_create_revision: given.number("min_create")?,
         max_create_revision: given.number("max_create")?,
     };
-    let wanted = Wanted {
+    let wanted = PrintOptions {
         brief: given.flag("brief"),
         parts: given.flag("parts"),
     };
@@ -91,7 +90,7 @@ pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, Wanted), Mistake> {
     Ok((request, wanted))
 }
 
-pub(crate) fn put(words: &[Word]) -> Result<PutRequest, Mistake> {
+pub(crate) fn put(words: &[Word]) -> Result<PutRequest, ScriptError> {
     let mut given = Arguments::new(words, &PUT_OPTIONS);
     let request = PutRequest {
         key: given.need("key")?.bytes,
@@ -105,7 +104,7 @@ pub(crate) fn put(words: &[Word]) -> Result<PutRequest, Mistake> {
     Ok(request)
 }
 
-pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest, Mistake> {
+pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest, ScriptError> {
     let mut given = Arguments::new(words, &["prev_kv"]);
     let request = DeleteRangeRequest {
         key: given.need("key")?.bytes,
@@ -116,7 +115,7 @@ pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest, Mistake> {
     Ok(request)
 }
 
-pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest, Mistake> {
+pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest, ScriptError> {
     let mut request = TxnRequest::default();
     for line in lines {
         let words = words::split(&line.text)?;
@@ -128,13 +127,13 @@ pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest, Mistake> {
                 let mut repeated = txn(&unrolled(line)?)?;
                 request.compare.append(&mut repeated.compare);
             }
-            other => return Err(Mistake::new(format!("a txn has no part {other}"))),
+            other => return Err(ScriptError::new(format!("a txn has no part {other}"))),
         }
     }
     Ok(request)
 }
 
-fn operations(lines: &[Line]) -> Result<Vec<RequestOp>, Mistake> {
+fn operations(lines: &[Line]) -> Result<Vec<RequestOp>, ScriptError> {
     let mut operations = Vec::new();
     for line in lines {
         let words = words::split(&line.text)?;
@@ -149,21 +148,21 @@ fn operations(lines: &[Line]) -> Result<Vec<RequestOp>, Mistake> {
                 operations.append(&mut self::operations(&unrolled(line)?)?);
                 continue;
             }
-            other => return Err(Mistake::new(format!("a txn has no operation {other}"))),
+            other => return Err(ScriptError::new(format!("a txn has no operation {other}"))),
         };
         operations.push(RequestOp { request });
     }
     Ok(operations)
 }
 
-fn unrolled(line: &Line) -> Result<Vec<Line>, Mistake> {
+fn unrolled(line: &Line) -> Result<Vec<Line>, ScriptError> {
     line.unrolled()?
-        .ok_or_else(|| Mistake::new("a loop is: for NAME FROM TO"))
+        .ok_or_else(|| ScriptError::new("a loop is: for NAME FROM TO"))
 }
 
 /// `TARGET KEY [END] RESULT VALUE`. The value goes into the oneof field that
 /// belongs to the target; `union=` names another one, or `none`.
-fn compare(words: &[Word]) -> Result<Compare, Mistake> {
+fn compare(words: &[Word]) -> Result<Compare, ScriptError> {
     let mut given = Arguments::new(words, &["union"]);
     let target = words::choice(given.need("target")?.text()?, &COMPARE_TARGETS)?;
     let key = given.need("key")?.bytes;
@@ -178,7 +177,7 @@ fn compare(words: &[Word]) -> Result<Compare, Mistake> {
         range_end = word.bytes;
         word = given.need("result")?;
     }
-    // `?9` is the number 9 in place of a result of the enum.
+    // `?9` sends the invalid enum value 9 as the result.
     let result = words::choice(word.text()?.trim_start_matches('?'), &COMPARE_RESULTS)?;
     let value = given.need("value")?;
     let union = match given.value("union")? {
@@ -194,7 +193,7 @@ fn compare(words: &[Word]) -> Result<Compare, Mistake> {
         Some(2) => Some(TargetUnion::ModRevision(value.number()?)),
         Some(3) => Some(TargetUnion::Value(value.bytes)),
         Some(4) => Some(TargetUnion::Lease(value.number()?)),
-        Some(other) => return Err(Mistake::new(format!("target {other} needs union="))),
+        Some(other) => return Err(ScriptError::new(format!("target {other} needs union="))),
     };
     Ok(Compare {
         result,
@@ -205,7 +204,7 @@ fn compare(words: &[Word]) -> Result<Compare, Mistake> {
     })
 }
 
-pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest, Mistake> {
+pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest, ScriptError> {
     let mut given = Arguments::new(words, &WATCH_OPTIONS);
     let mut request = WatchCreateRequest {
         key: given.need("key")?.bytes,
@@ -229,7 +228,7 @@ pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest, Mistake> {
 }
 
 /// `alarm get|activate|deactivate [none|nospace|corrupt] [member=]`.
-pub(crate) fn alarm(words: &[Word], own_member_id: u64) -> Result<AlarmRequest, Mistake> {
+pub(crate) fn alarm(words: &[Word], own_member_id: u64) -> Result<AlarmRequest, ScriptError> {
     let mut given = Arguments::new(words, &["member"]);
     let action = words::choice(
         given.need("action")?.text()?,

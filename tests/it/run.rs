@@ -13,20 +13,19 @@ use tokio::time::timeout;
 use crate::alone;
 use crate::certainty::{Failure, announce, certain};
 use crate::member::Program;
-use crate::script::{Line, Mistake, Script};
+use crate::script::{Line, Script, ScriptError};
 use crate::server::{Kind, Server};
 use crate::session::Session;
 
-/// No command takes as long, nor does stopping a server. A command may be a loop
-/// of thousands of calls, each of which three members write down, on a machine
-/// that runs a dozen servers at the same time.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// The time limit for one command or for stopping a server. A command may be a loop of
+/// thousands of replicated writes, on a machine that runs a dozen servers.
+const TIME_LIMIT: Duration = Duration::from_secs(240);
 
 /// How many servers run at a time; starting one is mostly waiting.
 const SERVERS_AT_A_TIME: usize = 4;
 
-/// Scripts are chosen by `STELE_SCRIPTS`, a pattern over `area/name` in which
-/// `*` stands for anything; all of them without it.
+/// Selects scripts by `STELE_SCRIPTS`, a pattern for `area/name` with the wildcard `*`. The
+/// default is all scripts.
 pub(crate) fn chosen_scripts() -> Vec<PathBuf> {
     let pattern = std::env::var("STELE_SCRIPTS").unwrap_or_else(|_| "*".to_owned());
     let mut scripts: Vec<PathBuf> = all_scripts();
@@ -68,8 +67,8 @@ fn matches(pattern: &str, name: &str) -> bool {
     (0..=rest.len()).any(|at| rest.is_char_boundary(at) && matches(after, &rest[at..]))
 }
 
-/// Runs the chosen scripts; panics with a report if any failed. `record`
-/// writes what the server answered into the scripts instead.
+/// Runs the selected scripts and panics with a report if any fails. With `record`, it writes
+/// the output into the scripts instead.
 pub(crate) fn run_all(kind: &Kind, record: bool) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     let failures = runtime.block_on(async {
@@ -145,7 +144,7 @@ async fn run_file(kind: &Kind, path: &Path, record: bool) -> Result<(), Failure>
     if report.is_empty() {
         report.extend(session.members_agree().await.err());
     }
-    let stopped = timeout(PATIENCE, session.stop()).await;
+    let stopped = timeout(TIME_LIMIT, session.stop()).await;
     let complaints = stopped
         .unwrap_or_else(|_| Err("the server does not stop".to_owned()))
         .map_err(|error| format!("{report}{error}"))?;
@@ -168,21 +167,22 @@ async fn run_file(kind: &Kind, path: &Path, record: bool) -> Result<(), Failure>
     }
 }
 
-async fn run_block(session: &mut Session, commands: &[String]) -> Result<Vec<String>, Mistake> {
+async fn run_block(session: &mut Session, commands: &[String]) -> Result<Vec<String>, ScriptError> {
     let mut output = Vec::new();
     for line in Line::tree(commands)? {
-        let printed = match timeout(PATIENCE, session.run(&line)).await {
+        let printed = match timeout(TIME_LIMIT, session.run(&line)).await {
             Ok(printed) => printed,
-            Err(_) => Err(Mistake::new("hangs")),
+            Err(_) => Err(ScriptError::new("hangs")),
         };
-        output
-            .extend(printed.map_err(|mistake| Mistake::new(format!("{}: {mistake}", line.text)))?);
+        output.extend(
+            printed.map_err(|mistake| ScriptError::new(format!("{}: {mistake}", line.text)))?,
+        );
     }
     Ok(output)
 }
 
-/// The commands, and below them what was expected and came: lines in common
-/// plain, lines missing with `-`, lines too many with `+`.
+/// Prints the commands and a diff of their output: `-` marks missing lines and `+` unexpected
+/// ones.
 fn difference(commands: &[String], expected: &[String], actual: &[String]) -> String {
     let mut text: String = commands
         .iter()

@@ -5,9 +5,9 @@
 //!
 //! server --max-txn-ops=10                                     flags, if any
 //!
-//! logs raised an alarm                                        a warning to come
+//! logs raised an alarm                                        an expected warning
 //!
-//! etcd-crashes                                                not for the reference
+//! etcd-crashes                                                skipped on etcd
 //!
 //! put a 1                                                     commands ...
 //! del b
@@ -16,27 +16,26 @@
 //! rev=2 deleted=0
 //! ```
 //!
-//! A paragraph of commands runs from its first line to `---`; what it printed
-//! on real etcd stands below. A paragraph without `---` has not been recorded
-//! yet. Our own server may log no warning and no error in a script but those
-//! announced by `logs`. The rare script that etcd itself does not survive says so; its output is
-//! what a server should answer. Commands may have lines of their own, indented below them (the
-//! operations of a txn, the body of a loop); a line that begins with `#` inside
-//! a paragraph is a comment. This file knows nothing of what commands mean,
-//! except for `for`, which repeats lines.
+//! - Commands end at `---`, and etcd's recorded output follows. A paragraph without `---` has
+//!   not been recorded yet.
+//! - Our server may log only the warnings and errors that `logs` announces.
+//! - `etcd-crashes` marks a script that crashes etcd. Its output is the correct response.
+//! - Indented lines belong to the command above, such as a txn or a loop.
+//! - A line that begins with `#` is a comment.
+//! - `for` repeats lines. It is the only command that this file interprets.
 
 use std::fmt::Write as _;
 
-/// Something wrong with a script itself (never with the server's answer).
+/// An error in the script itself, as opposed to a wrong response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Mistake {
+pub(crate) struct ScriptError {
     pub(crate) text: String,
 }
 
-impl Mistake {
-    pub(crate) fn new(text: impl Into<String>) -> Mistake {
-        Mistake { text: text.into() }
+impl ScriptError {
+    pub(crate) fn new(text: impl Into<String>) -> ScriptError {
+        ScriptError { text: text.into() }
     }
 }
 
@@ -58,7 +57,7 @@ pub(crate) enum Paragraph {
 }
 
 pub(crate) struct Block {
-    /// Line of the file the paragraph begins at, counted from 1.
+    /// The paragraph's first line in the file, counted from 1.
     pub(crate) line: usize,
     pub(crate) commands: Vec<String>,
     pub(crate) expected: Option<Vec<String>>,
@@ -90,7 +89,7 @@ impl Script {
             .collect()
     }
 
-    /// What warnings and errors in our own log must contain to be expected.
+    /// Substrings of the warnings and errors that our server may log.
     pub(crate) fn expected_logs(&self) -> Vec<&str> {
         let lines = self
             .paragraphs
@@ -182,19 +181,21 @@ pub(crate) struct Line {
 
 impl Line {
     /// The commands of a paragraph as a tree by indentation, comments left out.
-    pub(crate) fn tree(lines: &[String]) -> Result<Vec<Line>, Mistake> {
+    pub(crate) fn tree(lines: &[String]) -> Result<Vec<Line>, ScriptError> {
         let lines: Vec<&String> = lines
             .iter()
             .filter(|line| !line.trim_start().starts_with('#'))
             .collect();
         let (tree, rest) = Line::siblings(&lines)?;
         if !rest.is_empty() {
-            return Err(Mistake::new(format!("odd indentation: {}", rest[0])));
+            return Err(ScriptError::new(format!("odd indentation: {}", rest[0])));
         }
         Ok(tree)
     }
 
-    fn siblings<'a>(mut lines: &'a [&'a String]) -> Result<(Vec<Line>, &'a [&'a String]), Mistake> {
+    fn siblings<'a>(
+        mut lines: &'a [&'a String],
+    ) -> Result<(Vec<Line>, &'a [&'a String]), ScriptError> {
         let mut tree = Vec::new();
         let Some(first) = lines.first() else {
             return Ok((tree, lines));
@@ -205,7 +206,7 @@ impl Line {
                 break;
             }
             if indentation(line) > level {
-                return Err(Mistake::new(format!("odd indentation: {line}")));
+                return Err(ScriptError::new(format!("odd indentation: {line}")));
             }
             lines = rest;
             let mut children = Vec::new();
@@ -220,9 +221,9 @@ impl Line {
         Ok((tree, lines))
     }
 
-    /// `for NAME FROM TO` with its lines: the lines once for each number from
-    /// FROM up to and without TO, `$NAME` and `${NAME:03}` replaced by it.
-    pub(crate) fn unrolled(&self) -> Result<Option<Vec<Line>>, Mistake> {
+    /// Expands `for NAME FROM TO`. The body is repeated for each number in `FROM..TO`, which
+    /// replaces `$NAME` and `${NAME:03}`.
+    pub(crate) fn unrolled(&self) -> Result<Option<Vec<Line>>, ScriptError> {
         let words: Vec<&str> = self.text.split_whitespace().collect();
         let ["for", name, from, to] = words[..] else {
             return Ok(None);
@@ -238,7 +239,7 @@ impl Line {
     fn with(&self, name: &str, number: i64) -> Line {
         self.replaced(&|text| {
             let mut text = text.to_owned();
-            // `${n:03}`: padded with zeroes to a width of one digit's number.
+            // `${n:03}` pads with zeros. The width is a single digit.
             while let Some(start) = text.find(&format!("${{{name}:0")) {
                 let digit_at = start + name.len() + 4;
                 let digit = text[digit_at..].chars().next();
@@ -250,7 +251,7 @@ impl Line {
         })
     }
 
-    /// The line and all below it, with every text replaced.
+    /// Applies `replace` to this line and the lines indented below it.
     pub(crate) fn replaced(&self, replace: &dyn Fn(&str) -> String) -> Line {
         Line {
             text: replace(&self.text),

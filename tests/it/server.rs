@@ -1,10 +1,8 @@
-//! What a script talks to: a server that is alone, or one member of a cluster
-//! of three, which leads or follows. The cluster is there to be indistinguishable:
-//! whatever a script asks of a member is answered as by a server that is alone.
+//! The server that a script talks to: a single member, or the leader or a follower of a
+//! three-member cluster. All must give the same responses.
 //!
-//! In a cluster the script talks to the first member throughout. Who leads is
-//! decided by the cluster's first election, so leadership is moved if it came
-//! out otherwise, at the start and after each restart.
+//! In a cluster the script always talks to the first member. After every start, leadership is
+//! moved if necessary to give that member its role.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +17,11 @@ use tonic::{Code, Request, Status};
 use crate::member::{Member, Program};
 use crate::show::Cluster;
 
-/// What takes longer to settle in a cluster has failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The time limit for a cluster to settle.
+const TIME_LIMIT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Of what our server warns because the machine is busy, which no script can help.
+/// Warnings that a busy machine can cause in any script.
 const BUSY_MACHINE: [&str; 3] = [
     "heartbeats leave late",
     "the log has not been written for an election timeout",
@@ -33,7 +31,7 @@ const BUSY_MACHINE: [&str; 3] = [
 /// Enough for a majority without the member that a script talks to.
 const CLUSTER_SIZE: usize = 3;
 
-/// What the server of a script is to its cluster.
+/// The role of the member that the script talks to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Alone,
@@ -52,10 +50,10 @@ pub(crate) struct Server {
     flags: Vec<String>,
     /// The first is the one that scripts talk to.
     members: Vec<Member>,
-    /// Of a cluster: the members' IDs, and the number of the leader.
+    /// In a cluster, the members' IDs and the leader's index.
     ids: Vec<u64>,
     leader: usize,
-    /// With which the servers are asked once auth is on.
+    /// Used to query the members once auth is enabled.
     root_password: Option<String>,
 }
 
@@ -79,7 +77,7 @@ impl Server {
             tries += 1;
             match server.run().await {
                 Ok(()) => return Ok(server),
-                // Somebody else was quicker, see free_port.
+                // Another process took one of the ports first.
                 Err(error)
                     if tries < 3 && error.to_lowercase().contains("address already in use") => {}
                 Err(error) => return Err(error),
@@ -87,9 +85,8 @@ impl Server {
         }
     }
 
-    /// Stops and starts again on the same directories, all members at a time.
-    /// `kill` ends processes without warning; a node inside this process is
-    /// always stopped in order.
+    /// Restarts all members together on the same directories. `kill` uses SIGKILL; a node
+    /// inside this process always stops gracefully.
     pub(crate) async fn restart(&mut self, kill: bool) -> Result<(), String> {
         self.stop(kill).await?;
         self.run().await
@@ -109,7 +106,7 @@ impl Server {
         self.root_password = Some(password.to_owned());
     }
 
-    /// A question to a member, with the token of root if auth is on.
+    /// Builds a request for a member, with root's token if auth is enabled.
     async fn signed<T>(&self, member: &Member, message: T) -> Result<Request<T>, Status> {
         let mut request = Request::new(message);
         if let Some(password) = &self.root_password {
@@ -135,25 +132,24 @@ impl Server {
         self.members[0].address()
     }
 
-    /// A connection of its own, which connects when it is first used.
+    /// A new channel, which connects on first use.
     pub(crate) fn channel(&self) -> Channel {
         self.members[0].channel()
     }
 
-    /// One over TLS, with a certificate of `tests/data/tls`.
+    /// A new TLS channel with a certificate from `tests/data/tls`.
     pub(crate) fn certified_channel(&self, certificate: &str) -> Channel {
         self.members[0].certified_channel(certificate)
     }
 
-    /// Warnings and errors our own servers have logged as processes of their
-    /// own, without those that every start and stop of a cluster brings.
+    /// The warnings and errors that our binaries have logged, except those that are normal when
+    /// a cluster starts or stops.
     pub(crate) fn complaints(&self) -> Vec<String> {
         let mut complaints: Vec<_> = self.members.iter().flat_map(Member::complaints).collect();
         complaints.retain(|line| !BUSY_MACHINE.iter().any(|text| line.contains(text)));
         if self.role != Role::Alone {
-            // Members warn of each other while not all of them run and when the
-            // machine is busy; what a server that is alone must not warn of is
-            // seen there.
+            // Members warn about peers that are down or slow. The runs with a single member
+            // check warnings.
             complaints.retain(|line| !line.contains("\"level\":\"warn\""));
         }
         complaints
@@ -174,7 +170,7 @@ impl Server {
         Ok(())
     }
 
-    /// What answers tell of the cluster; nothing of a server that is alone.
+    /// The cluster as responses should describe it. `None` for a single member.
     pub(crate) fn cluster(&self) -> Option<Cluster> {
         Some(Cluster {
             leader: *self.ids.get(self.leader)?,
@@ -182,14 +178,14 @@ impl Server {
         })
     }
 
-    /// Whether the same member leads as after the start, in the eyes of all.
-    /// An election that nobody asked for is not the script's fault.
+    /// Whether all members still report the expected leader. An unplanned election is not the
+    /// script's fault.
     pub(crate) async fn has_kept_role(&self) -> bool {
         self.role == Role::Alone
             || matches!(self.ask().await, Ok((_, Some(leader))) if leader == self.leader)
     }
 
-    /// Makes the first member what it shall be.
+    /// Gives the first member its role.
     async fn take_role(&mut self) -> Result<(), String> {
         let leads = self.role == Role::Leader;
         let target = usize::from(!leads);
@@ -197,8 +193,7 @@ impl Server {
             .await
     }
 
-    /// Has another member lead than now, if there is one. The first one never comes to
-    /// lead by this.
+    /// In a cluster, moves leadership to another member, but never to the first one.
     pub(crate) async fn change_leader(&mut self) -> Result<(), String> {
         let target = if self.leader == 1 { 2 } else { 1 };
         match self.role {
@@ -207,8 +202,8 @@ impl Server {
         }
     }
 
-    /// Makes `target` the leader unless the present one is as good, and waits until all
-    /// members know who leads.
+    /// Makes `target` the leader unless the current leader is acceptable. Waits until all
+    /// members agree.
     async fn move_leader(
         &mut self,
         target: usize,
@@ -216,7 +211,7 @@ impl Server {
     ) -> Result<(), String> {
         let started = Instant::now();
         let mut last = String::new();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < TIME_LIMIT {
             let outcome = match self.ask().await {
                 Ok((ids, Some(leader))) if is_good(leader) => {
                     (self.ids, self.leader) = (ids, leader);
@@ -236,7 +231,7 @@ impl Server {
         ))
     }
 
-    /// The members' IDs, and the number of the one that all take for the leader.
+    /// Returns the members' IDs, and the leader's index if all members agree on it.
     async fn ask(&self) -> Result<(Vec<u64>, Option<usize>), Status> {
         let (mut ids, mut leaders) = (Vec::new(), Vec::new());
         for member in &self.members {
@@ -259,8 +254,8 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until all members of a cluster hold the same data; says how they
-    /// differ if they never do.
+    /// Waits until all members hold the same data. On timeout, the error describes the
+    /// difference.
     pub(crate) async fn members_agree(&self) -> Result<(), String> {
         if self.role == Role::Alone {
             return Ok(());
@@ -283,7 +278,7 @@ impl Server {
             if hashes.iter().all(|hash| *hash == hashes[0]) {
                 return Ok(());
             }
-            if started.elapsed() > PATIENCE {
+            if started.elapsed() > TIME_LIMIT {
                 return Err(format!(
                     "the members differ (revision, compacted, hash): {hashes:?}"
                 ));

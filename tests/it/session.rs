@@ -1,6 +1,6 @@
-//! One script's conversation with one server: the commands that are a single
-//! call, and those that concern the server or the script itself. Streams are
-//! in `streams`, requests are made in `requests`, answers printed by `show`.
+//! Runs one script against one server. This file has the commands for unary calls and those
+//! that control the server or the script. `streams` handles streams, `requests` builds
+//! requests, and `show` prints responses.
 //!
 //! ```text
 //! get put del txn        see requests.rs
@@ -14,7 +14,7 @@
 //! call /service/Method            an empty message to any method
 //! open NAME watch [slow] | open NAME keepalive | close NAME
 //! open NAME observe ELECTION      lock campaign ...   see contenders.rs
-//! metadata NAME=VALUE ...         goes with the next call or opened stream
+//! metadata NAME=VALUE ...         is sent with the next call or stream
 //! for NAME FROM TO                the lines below, repeated; prints the last round
 //! await-key KEY                   until a get finds it
 //! await-gone KEY                  until a get finds nothing
@@ -23,7 +23,7 @@
 //! http PATH                       a plain GET
 //! post, request, follow, socket   see web.rs
 //! sleep MILLISECONDS              restart [kill]
-//! certificate NAME | certificate none     shown by all that follows, over TLS
+//! certificate NAME | certificate none     later commands use TLS with it
 //! change-leader                   another member leads, in a cluster
 //! ```
 
@@ -48,36 +48,36 @@ use tonic::{Request, Status};
 
 use crate::accounts::Tokens;
 use crate::contenders::Contenders;
-use crate::requests::{self, Wanted};
-use crate::script::{Line, Mistake};
+use crate::requests::{self, PrintOptions};
+use crate::script::{Line, ScriptError};
 use crate::server::Server;
 use crate::show::{self, Names};
 use crate::streams::{self, AnyStream};
-use crate::web::{self, Exchange};
+use crate::web::{self, WebStream};
 use crate::words::{self, Arguments, Word};
 
 /// A call that takes longer is an error, so that a script cannot hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often an `await-...` command looks, each 50 ms after the last: a minute.
+/// How often an `await-...` command polls. At 50 ms each, that is a minute.
 const LOOKS: usize = 1200;
 
 pub(crate) struct Session {
     pub(crate) server: Server,
     pub(crate) channel: Channel,
-    /// Which certificate is shown, over TLS; without one there is none.
+    /// The client certificate. Without one, connections do not use TLS.
     certificate: Option<String>,
     pub(crate) names: Names,
     pub(crate) tokens: Tokens,
     streams: BTreeMap<String, AnyStream>,
-    exchanges: BTreeMap<String, Exchange>,
+    exchanges: BTreeMap<String, WebStream>,
     contenders: Contenders,
     metadata: MetadataMap,
     last_hash: Option<u32>,
 }
 
-/// What a call came to: lines to print, or the status that is printed.
-pub(crate) type Answer = Result<Vec<String>, Status>;
+/// The outcome of a call: lines or a status to print.
+pub(crate) type CallOutput = Result<Vec<String>, Status>;
 
 impl Session {
     pub(crate) fn new(server: Server) -> Session {
@@ -105,7 +105,7 @@ impl Session {
         self.server.members_agree().await
     }
 
-    /// Ends the server; returns what it has complained of in its log.
+    /// Stops the server and returns the warnings and errors from its log.
     pub(crate) async fn stop(mut self) -> Result<Vec<String>, String> {
         self.streams.clear();
         self.exchanges.clear();
@@ -114,7 +114,7 @@ impl Session {
     }
 
     /// Runs one command and returns what it prints.
-    pub(crate) async fn run(&mut self, line: &Line) -> Result<Vec<String>, Mistake> {
+    pub(crate) async fn run(&mut self, line: &Line) -> Result<Vec<String>, ScriptError> {
         if let Some(round) = line.unrolled()? {
             return self.repeat(&round, line.children.len()).await;
         }
@@ -169,7 +169,7 @@ impl Session {
         match answer {
             Some(Ok(lines)) => Ok(lines),
             Some(Err(status)) => Ok(vec![show::error(&status)]),
-            None => Err(Mistake::new(format!("no such command: {verb}"))),
+            None => Err(ScriptError::new(format!("no such command: {verb}"))),
         }
     }
 
@@ -178,7 +178,7 @@ impl Session {
         &mut self,
         lines: &[Line],
         lines_per_round: usize,
-    ) -> Result<Vec<String>, Mistake> {
+    ) -> Result<Vec<String>, ScriptError> {
         let mut printed = Vec::new();
         for (position, line) in lines.iter().enumerate() {
             let is_last_round = position + lines_per_round >= lines.len();
@@ -192,8 +192,12 @@ impl Session {
         Ok(printed)
     }
 
-    /// Commands that are no calls.
-    async fn local(&mut self, verb: &str, words: &[Word]) -> Result<Option<Vec<String>>, Mistake> {
+    /// Runs the commands that are not unary calls.
+    async fn local(
+        &mut self,
+        verb: &str,
+        words: &[Word],
+    ) -> Result<Option<Vec<String>>, ScriptError> {
         let mut given = Arguments::new(words, &["kill", "slow"]);
         let mut printed = Vec::new();
         match verb {
@@ -201,14 +205,14 @@ impl Session {
                 let name = given.need("name")?.text()?.to_owned();
                 let kind = given.need("watch, keepalive or observe")?;
                 let metadata = self.take_metadata();
-                // Connections of their own: a stream that is not read must not
-                // hold up the calls beside it.
+                // Each stream has its own connection, so that an unread stream cannot block
+                // other calls.
                 let channel = self.new_channel();
                 let stream = match kind.text()? {
                     "watch" => streams::watch(channel, metadata, given.flag("slow")),
                     "keepalive" => streams::keep_alive(channel, metadata),
                     "observe" => streams::observe(channel, metadata, given.need("election")?.bytes),
-                    other => return Err(Mistake::new(format!("no such stream: {other}"))),
+                    other => return Err(ScriptError::new(format!("no such stream: {other}"))),
                 };
                 self.streams.insert(name, stream);
             }
@@ -216,7 +220,7 @@ impl Session {
                 let name = given.need("name")?;
                 self.streams
                     .remove(name.text()?)
-                    .ok_or_else(|| Mistake::new("no such stream"))?;
+                    .ok_or_else(|| ScriptError::new("no such stream"))?;
             }
             "metadata" => return self.set_metadata(words).map(Some),
             "sleep" => {
@@ -227,7 +231,7 @@ impl Session {
                 self.streams.clear();
                 self.exchanges.clear();
                 let outcome = self.server.restart(given.flag("kill")).await;
-                outcome.map_err(|text| Mistake::new(format!("restart: {text}")))?;
+                outcome.map_err(|text| ScriptError::new(format!("restart: {text}")))?;
                 self.channel = self.new_channel();
                 self.names.meet(self.server.cluster());
             }
@@ -237,7 +241,10 @@ impl Session {
                 self.channel = self.new_channel();
             }
             "change-leader" => {
-                self.server.change_leader().await.map_err(Mistake::new)?;
+                self.server
+                    .change_leader()
+                    .await
+                    .map_err(ScriptError::new)?;
                 self.names.meet_new_leader(self.server.cluster());
             }
             "await-key" => printed.push(self.await_key(given.need("key")?, true).await),
@@ -264,21 +271,21 @@ impl Session {
         }
     }
 
-    fn set_metadata(&mut self, words: &[Word]) -> Result<Vec<String>, Mistake> {
+    fn set_metadata(&mut self, words: &[Word]) -> Result<Vec<String>, ScriptError> {
         for word in words {
             let at = word.bytes.iter().position(|&b| b == b'=');
-            let at = at.ok_or_else(|| Mistake::new("metadata is given as NAME=VALUE"))?;
+            let at = at.ok_or_else(|| ScriptError::new("metadata is given as NAME=VALUE"))?;
             let name = MetadataKey::<Ascii>::from_bytes(&word.bytes[..at]);
             let value = MetadataValue::try_from(&word.bytes[at + 1..]);
             match (name, value) {
                 (Ok(name), Ok(value)) => self.metadata.insert(name, value),
-                _ => return Err(Mistake::new("no such metadata can be sent")),
+                _ => return Err(ScriptError::new("no such metadata can be sent")),
             };
         }
         Ok(Vec::new())
     }
 
-    /// What goes with the next call: what was given for it, and a token.
+    /// The metadata of the next call: the fields set by `metadata`, and the token.
     fn take_metadata(&mut self) -> MetadataMap {
         let mut metadata = std::mem::take(&mut self.metadata);
         if let Some(token) = &self.tokens.present {
@@ -303,7 +310,7 @@ impl Session {
         verb: &str,
         words: &[Word],
         line: &Line,
-    ) -> Result<Option<Answer>, Mistake> {
+    ) -> Result<Option<CallOutput>, ScriptError> {
         let mut kv = self.kv();
         Ok(Some(match verb {
             "get" => {
@@ -368,9 +375,9 @@ impl Session {
     async fn range_stream(
         &mut self,
         message: RangeRequest,
-        wanted: Wanted,
+        wanted: PrintOptions,
         meanwhile: &[Line],
-    ) -> Result<Answer, Mistake> {
+    ) -> Result<CallOutput, ScriptError> {
         let mut stream = match self.kv().range_stream(self.request(message)).await {
             Ok(response) => response.into_inner(),
             Err(status) => return Ok(Err(status)),
@@ -413,7 +420,11 @@ impl Session {
         Ok(Ok(lines))
     }
 
-    async fn lease(&mut self, verb: &str, words: &[Word]) -> Result<Option<Answer>, Mistake> {
+    async fn lease(
+        &mut self,
+        verb: &str,
+        words: &[Word],
+    ) -> Result<Option<CallOutput>, ScriptError> {
         let mut given = Arguments::new(words, &["id", "keys"]);
         let mut client = LeaseClient::new(self.channel.clone());
         let answer = match verb {
@@ -479,7 +490,11 @@ impl Session {
         Ok(Some(answer))
     }
 
-    async fn hashes(&mut self, verb: &str, words: &[Word]) -> Result<Option<Answer>, Mistake> {
+    async fn hashes(
+        &mut self,
+        verb: &str,
+        words: &[Word],
+    ) -> Result<Option<CallOutput>, ScriptError> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         Ok(Some(match verb {
             "hashkv" => {
@@ -516,7 +531,11 @@ impl Session {
         }))
     }
 
-    async fn maintenance(&mut self, verb: &str, words: &[Word]) -> Result<Option<Answer>, Mistake> {
+    async fn maintenance(
+        &mut self,
+        verb: &str,
+        words: &[Word],
+    ) -> Result<Option<CallOutput>, ScriptError> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         let first = words.first();
         Ok(Some(match verb {
@@ -530,7 +549,7 @@ impl Session {
                 let answer = client.alarm(self.request(message)).await;
                 answer.map(|response| {
                     let response = response.into_inner();
-                    // etcd lists them in the order of a hash map, which is none.
+                    // etcd lists alarms in random order.
                     let mut alarms: Vec<_> = response
                         .alarms
                         .iter()
@@ -546,7 +565,7 @@ impl Session {
                 answer.map(|response| vec![header_or_none(response.into_inner().header)])
             }
             "downgrade" => {
-                let action = first.ok_or_else(|| Mistake::new("which action?"))?;
+                let action = first.ok_or_else(|| ScriptError::new("which action?"))?;
                 let action = match DowngradeAction::from_str_name(&action.text()?.to_uppercase()) {
                     Some(action) => action.into(),
                     None => action.number()? as i32,
@@ -561,7 +580,7 @@ impl Session {
             }
             "move_leader" => {
                 self.learn_member_id().await;
-                let target = first.ok_or_else(|| Mistake::new("move it where?"))?;
+                let target = first.ok_or_else(|| ScriptError::new("move it where?"))?;
                 let target_id = match target.text()? {
                     "self" => self.names.member_id,
                     _ => target.number()?.cast_unsigned(),
@@ -585,7 +604,7 @@ impl Session {
             }
             "call" => {
                 let path = first
-                    .ok_or_else(|| Mistake::new("call what?"))?
+                    .ok_or_else(|| ScriptError::new("call what?"))?
                     .text()?
                     .to_owned();
                 self.call(path).await
@@ -594,7 +613,7 @@ impl Session {
         }))
     }
 
-    /// The member's own ID, for commands that name it before any answer did.
+    /// Fetches the member's ID, for commands that need it before any response has shown it.
     async fn learn_member_id(&mut self) {
         if self.names.member_id == 0 {
             let request = RangeRequest {
@@ -608,7 +627,7 @@ impl Session {
         }
     }
 
-    async fn call(&mut self, path: String) -> Answer {
+    async fn call(&mut self, path: String) -> CallOutput {
         let path = path.parse().map_err(|_| Status::internal("not a path"))?;
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client
@@ -623,7 +642,7 @@ impl Session {
             .map(|_| vec!["ok".to_owned()])
     }
 
-    /// Asks until the key is there, or until it is gone.
+    /// Polls until the key exists, or until it is gone.
     async fn await_key(&mut self, key: Word, there: bool) -> String {
         let request = RangeRequest {
             key: key.bytes,
@@ -658,7 +677,7 @@ impl Session {
         "still there".to_owned()
     }
 
-    async fn await_metric(&mut self, name: &str, value: &str) -> Result<String, Mistake> {
+    async fn await_metric(&mut self, name: &str, value: &str) -> Result<String, ScriptError> {
         let mut shown = String::new();
         for _ in 0..100 {
             let lines = self.get_http("/metrics").await?;
@@ -675,7 +694,7 @@ impl Session {
     }
 
     /// Status code and body of a plain HTTP/1.1 GET.
-    async fn get_http(&mut self, path: &str) -> Result<Vec<String>, Mistake> {
+    async fn get_http(&mut self, path: &str) -> Result<Vec<String>, ScriptError> {
         let address = self.server.address();
         let exchange = async {
             let mut stream = tokio::net::TcpStream::connect(&address).await?;
@@ -688,7 +707,7 @@ impl Session {
         };
         let answer = exchange
             .await
-            .map_err(|error| Mistake::new(format!("http: {error}")))?;
+            .map_err(|error| ScriptError::new(format!("http: {error}")))?;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let mut lines = vec![
             head.split_whitespace()
@@ -705,7 +724,7 @@ impl Session {
     }
 }
 
-/// The header of an answer that on etcd has none.
+/// Prints the header of a response in which etcd sends none.
 fn header_or_none(header: Option<ResponseHeader>) -> String {
     match header {
         None => "no-header".to_owned(),

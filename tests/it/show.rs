@@ -1,15 +1,13 @@
-//! Responses as text. Every field that two correct servers must agree on is
-//! printed; what each server chooses for itself is named or checked instead:
+//! Prints responses. Fields on which all correct servers agree are printed as they are. Values
+//! that a server chooses are checked or replaced by names:
 //!
-//! - a header's IDs and term are left out while they are what they should be
-//!   (the same IDs throughout a script, a term that never falls), and spelt out
-//!   when not, so `rev=2` says that the header is complete;
-//! - a lease ID the server picked is `$lease1`, `$lease2` ... in order of
-//!   granting, and can be used under that name in later commands;
-//! - the member's own ID is `self`;
-//! - what a cluster adds to a server that is alone is checked and left out: a
-//!   leader that is the right other one is `self` too, and the other members
-//!   are not listed if all of them are there as they should be.
+//! - A header's IDs and term are printed only if the IDs change or the term decreases. So
+//!   `rev=2` means that the header is complete.
+//! - Lease IDs that the server chose are `$lease1`, `$lease2` and so on. Later commands can use
+//!   these names.
+//! - The member's own ID is `self`.
+//! - A cluster prints like a single member. The expected leader is `self`, and the other
+//!   members are omitted if all are listed correctly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,31 +21,31 @@ use tonic::Status;
 
 use crate::words::shown;
 
-/// What a script has seen of a server's own choices.
+/// The IDs and terms that the server has chosen during a script.
 #[derive(Default)]
 pub(crate) struct Names {
     leases: BTreeMap<i64, String>,
     pub(crate) member_id: u64,
     cluster_id: u64,
     raft_term: u64,
-    /// Calls that were under way answer with the term they began in.
+    /// Calls that were running during the change may report the old term.
     has_changed_leader: bool,
     cluster: Option<Cluster>,
 }
 
-/// Who else is in the cluster, as whoever started it knows.
+/// The cluster as the test started it.
 pub(crate) struct Cluster {
     pub(crate) leader: u64,
     pub(crate) others: BTreeSet<u64>,
 }
 
 impl Names {
-    /// Tells of the cluster; to be repeated when another member leads.
+    /// Sets the expected cluster. Call it again when the leader changes.
     pub(crate) fn meet(&mut self, cluster: Option<Cluster>) {
         self.cluster = cluster;
     }
 
-    /// The same after a change that a script has asked for.
+    /// Sets the expected cluster after a leader change that the script requested.
     pub(crate) fn meet_new_leader(&mut self, cluster: Option<Cluster>) {
         self.has_changed_leader = true;
         self.meet(cluster);
@@ -89,7 +87,7 @@ impl Names {
     fn leader(&self, id: u64) -> String {
         match &self.cluster {
             Some(cluster) if cluster.leader == id => "self".to_owned(),
-            // A follower that takes itself for the leader.
+            // The response names the wrong leader.
             Some(_) => id.to_string(),
             None => self.member(id),
         }
@@ -141,7 +139,7 @@ impl Names {
         }
     }
 
-    /// `DELETE` shows a value only if there wrongly is one.
+    /// A `DELETE` event prints a value only if the server wrongly sent one.
     pub(crate) fn event(&self, event: &Event) -> Vec<String> {
         let kind = match event.r#type {
             0 => "PUT".to_owned(),
@@ -326,7 +324,7 @@ pub(crate) fn delete(header: &str, response: &DeleteRangeResponse, names: &Names
 
 pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<String> {
     let mut lines = vec![format!("{header} succeeded={}", response.succeeded)];
-    // More than a few operations are a matter of limits, not of content.
+    // Scripts with this many operations test limits, so the content is omitted.
     if response.responses.len() > 20 {
         lines.push(format!("  {} responses", response.responses.len()));
         return lines;
@@ -373,8 +371,8 @@ pub(crate) fn time_to_live(
     response: &LeaseTimeToLiveResponse,
     names: &Names,
 ) -> Vec<String> {
-    // How long the command before this one took is nobody's promise: up to a
-    // quarter less than all counts as all.
+    // The previous command may have been slow, so three quarters of the TTL count as the full
+    // TTL.
     let tolerance = (response.granted_ttl / 4).max(2);
     let is_full = (response.granted_ttl - tolerance..=response.granted_ttl).contains(&response.ttl);
     let remaining = match response.ttl {

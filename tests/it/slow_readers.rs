@@ -1,6 +1,5 @@
-//! Clients that ask for everything and take next to nothing of it, over gRPC and
-//! through the gateway. The server must hold no more for them than it was told to,
-//! refuse the rest, and serve everybody else.
+//! Clients that list everything and then stop reading, over gRPC and the gateway. The server
+//! must stay within its memory budget, refuse the excess and serve other clients.
 
 use std::time::Duration;
 
@@ -15,16 +14,15 @@ use tonic_prost::ProstCodec;
 use crate::http_client::{Lines, Web};
 use crate::server::{Kind, Role, Server};
 
-/// Together 1.6 GB of answers, of which sockets and windows take some megabytes each
-/// at most.
+/// Their responses total 1.6 GB. Sockets and windows hold a few megabytes of each.
 const CLIENTS: usize = 100;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
 
-/// Of two answers each is there twice for a moment, and another one is read.
+/// Enough for a few responses.
 const ROOM_BYTES: usize = 64 << 20;
 
-/// Far more than the room and what is beside it, far less than all answers.
+/// Far more than the budget plus overhead, and far less than all responses.
 const MAX_GROWTH_BYTES: usize = 500 << 20;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -45,10 +43,10 @@ async fn slow_readers_hold_no_more_than_their_room() {
     for number in 0..CLIENTS {
         if number % 2 == 0 {
             let call = by_grpc(&server, RANGE, NEVER);
-            asking.spawn(async move { call.await.map(Answer::Grpc) });
+            asking.spawn(async move { call.await.map(Unread::Grpc) });
         } else {
             let call = by_gateway(&server, NEVER);
-            asking.spawn(async move { call.await.map(Answer::Gateway) });
+            asking.spawn(async move { call.await.map(Unread::Gateway) });
         }
     }
     let asked = asking.join_all().await;
@@ -61,7 +59,7 @@ async fn slow_readers_hold_no_more_than_their_room() {
         assert_eq!(refusal.err().as_deref(), Some(REFUSAL));
     }
 
-    // Everybody else is served, and everything again once those clients are gone.
+    // Small calls still work, and large ones work again once the slow clients are gone.
     kv.put(put(0)).await.unwrap();
     drop(held);
     let listed = kv.range(everything()).await.unwrap().into_inner();
@@ -70,16 +68,16 @@ async fn slow_readers_hold_no_more_than_their_room() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unread_answer_releases_its_room_at_the_deadline() {
-    // Each answer takes all of this room.
+    // Each response takes the whole budget.
     let server = filled_server(1 << 20).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
     for path in [Some(RANGE), Some(RANGE_STREAM), None] {
         let mut timeout = Duration::from_millis(500);
-        // On a busy machine the deadline may pass before the answer begins.
+        // On a busy machine the deadline may pass before the response begins.
         let _unread = loop {
             let answer = match path {
-                Some(path) => by_grpc(&server, path, timeout).await.map(Answer::Grpc),
-                None => by_gateway(&server, timeout).await.map(Answer::Gateway),
+                Some(path) => by_grpc(&server, path, timeout).await.map(Unread::Grpc),
+                None => by_gateway(&server, timeout).await.map(Unread::Gateway),
             };
             match answer {
                 Ok(answer) => break answer,
@@ -120,9 +118,9 @@ fn put(number: usize) -> PutRequest {
     }
 }
 
-/// What has begun to come, and is not read.
+/// A response that has started and is not read.
 #[allow(dead_code, reason = "it is only held")]
-enum Answer {
+enum Unread {
     Grpc(tonic::Streaming<RangeResponse>),
     Gateway(Lines),
 }
@@ -135,7 +133,7 @@ fn everything() -> RangeRequest {
     }
 }
 
-/// Asks as if there were several answers, so that the first is not waited for.
+/// Makes a streaming call, which returns before the first message has arrived.
 fn by_grpc(
     server: &Server,
     path: &'static str,
@@ -180,7 +178,7 @@ fn by_gateway(
     }
 }
 
-/// As the server's own metrics have it.
+/// Reads the server's memory use from its metrics.
 async fn resident_bytes(server: &Server) -> usize {
     const NAME: &[u8] = b"process_resident_memory_bytes ";
     let mut web = Web::connect(&server.address()).await.unwrap();

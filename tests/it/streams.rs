@@ -1,24 +1,23 @@
-//! The two bidirectional streams, watch and keep-alive, as a script drives
-//! them. Sending and receiving are apart: a command sends, `expect` receives.
+//! Script commands for watch, keep-alive and election streams. Sending and receiving are
+//! separate commands.
 //!
 //! ```text
 //! w create KEY [END] [revision= prev_kv progress_notify filters= id= fragment]
 //! w cancel ID | w progress | w empty        one message each
 //! w expect N [sort]      prints the next N responses (sorted by watch id)
-//! w expect N count       only says how many of which kind they were
+//! w expect N count       counts them by kind
 //! w expect-progress      asks every 100 ms until a progress response comes
 //! w gather N             receives until N events have come or a watcher is
 //!                        canceled; prints a summary (gather.rs)
-//! w silence              prints what comes until 400 ms are quiet
+//! w silence              prints responses until a pause of 400 ms
 //! w halfclose            ends the sending side
 //! w end                  receives until the server ends the stream
 //! k send ID | k expect N | k silence | k halfclose | k end
-//! o expect N | o silence | o end        of the stream of an election's leaders
+//! o expect N | o silence | o end        for an Observe stream
 //! ```
 //!
-//! A task reads the stream into a queue without waiting for the script, unless
-//! the stream was opened `slow`: then it reads a response only when the script
-//! does, and the connection's flow control holds the rest at the server.
+//! A task reads each stream into a queue. A stream opened with `slow` is read only when the
+//! script asks, so flow control keeps the other responses at the server.
 
 use std::time::Duration;
 
@@ -40,19 +39,19 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::contenders;
-use crate::gather::Gathered;
+use crate::gather::EventSummary;
 use crate::requests;
-use crate::script::Mistake;
+use crate::script::ScriptError;
 use crate::show::{self, Names};
 use crate::words::{self, Word};
 
 /// A response that does not come within this time is reported as missing.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// As long a pause is taken for the end of what the server has to say.
+const TIME_LIMIT: Duration = Duration::from_secs(60);
+/// After a pause this long, the server is assumed to have nothing more to send.
 const SILENCE: Duration = Duration::from_millis(400);
 /// How many requests may wait to be sent: more than any script sends at once.
 const REQUESTS: usize = 4096;
-/// How many responses may lie unread: more than any script causes.
+/// How many responses may be queued: more than any script causes.
 const RESPONSES: usize = 1 << 20;
 
 /// One stream: requests go in, responses are taken when the script asks.
@@ -63,7 +62,7 @@ pub(crate) struct Stream<Q, A> {
 }
 
 impl<Q, A> Drop for Stream<Q, A> {
-    /// A client that goes away; a reader left alone would keep the stream open.
+    /// Stops the reader task, which would otherwise keep the stream open.
     fn drop(&mut self) {
         self.reader.abort();
     }
@@ -75,7 +74,7 @@ pub(crate) enum AnyStream {
     Observe(Stream<(), LeaderResponse>),
 }
 
-/// What came when a response was waited for.
+/// The outcome of waiting for a response.
 enum Next<A> {
     Response(A),
     End(Result<(), Status>),
@@ -83,8 +82,8 @@ enum Next<A> {
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
-    /// Starts `call`, which sends what comes out of `requests`. A server may
-    /// answer nothing at all before the first request, so nobody waits for it.
+    /// Starts `call` in the background, since a server may send no headers before the first
+    /// request.
     fn start<F>(requests: mpsc::Sender<Q>, call: F, is_slow: bool) -> Stream<Q, A>
     where
         F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send + 'static,
@@ -92,7 +91,7 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         let (incoming, responses) = mpsc::channel(if is_slow { 1 } else { RESPONSES });
         let reader = tokio::spawn(async move {
             if let Err(status) = forward(call, &incoming).await {
-                // The script may have dropped the stream; then nobody asks.
+                // The script may have dropped the stream.
                 let _ = incoming.send(Err(status)).await;
             }
         });
@@ -103,14 +102,13 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         }
     }
 
-    /// A server may refuse a stream before it has read anything. Whether that
-    /// is known when the script sends depends on chance, so it is no mistake to
-    /// send then: as in clients of gRPC, reading tells how the stream has ended.
-    async fn send(&self, request: Q) -> Result<(), Mistake> {
+    /// Sending on a refused stream is not an error, because the time of the refusal varies. As
+    /// in gRPC clients, the next read reports the status.
+    async fn send(&self, request: Q) -> Result<(), ScriptError> {
         let requests = self
             .requests
             .as_ref()
-            .ok_or_else(|| Mistake::new("the stream is half-closed"))?;
+            .ok_or_else(|| ScriptError::new("the stream is half-closed"))?;
         let _ = requests.send(request).await;
         Ok(())
     }
@@ -172,10 +170,10 @@ impl AnyStream {
         name: &str,
         words: &[Word],
         names: &mut Names,
-    ) -> Result<Vec<String>, Mistake> {
+    ) -> Result<Vec<String>, ScriptError> {
         let verb = words
             .first()
-            .ok_or_else(|| Mistake::new("what shall the stream do?"))?
+            .ok_or_else(|| ScriptError::new("what shall the stream do?"))?
             .text()?;
         let words = &words[1..];
         let lines = match self {
@@ -239,17 +237,17 @@ impl<Q: Send + 'static, A: Ordered + Send + 'static> Stream<Q, A> {
         words: &[Word],
         names: &mut Names,
         show: fn(&mut Names, &A) -> Vec<String>,
-    ) -> Result<Vec<String>, Mistake> {
+    ) -> Result<Vec<String>, ScriptError> {
         let (most, patience) = match verb {
-            "expect" => (argument(&words[..1.min(words.len())])?, PATIENCE),
+            "expect" => (argument(&words[..1.min(words.len())])?, TIME_LIMIT),
             "silence" => (i64::MAX, SILENCE),
-            "end" => (i64::MAX, PATIENCE),
+            "end" => (i64::MAX, TIME_LIMIT),
             "halfclose" => {
                 self.requests = None;
                 return Ok(Vec::new());
             }
             other => {
-                return Err(Mistake::new(format!(
+                return Err(ScriptError::new(format!(
                     "no such command of a stream: {other}"
                 )));
             }
@@ -283,7 +281,7 @@ impl<Q: Send + 'static, A: Ordered + Send + 'static> Stream<Q, A> {
 }
 
 impl Stream<WatchRequest, WatchResponse> {
-    async fn request(&mut self, request: RequestUnion) -> Result<Vec<String>, Mistake> {
+    async fn request(&mut self, request: RequestUnion) -> Result<Vec<String>, ScriptError> {
         self.send(WatchRequest {
             request_union: Some(request),
         })
@@ -291,9 +289,9 @@ impl Stream<WatchRequest, WatchResponse> {
         Ok(Vec::new())
     }
 
-    /// A server drops progress requests while watchers are behind, so clients
-    /// ask again; what comes meanwhile is printed as well.
-    async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>, Mistake> {
+    /// A server ignores progress requests while watchers are behind, so this repeats the
+    /// request. Other responses are printed too.
+    async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>, ScriptError> {
         for _ in 0..100 {
             self.request(RequestUnion::ProgressRequest(WatchProgressRequest {}))
                 .await?;
@@ -306,13 +304,13 @@ impl Stream<WatchRequest, WatchResponse> {
         Ok(vec!["no response came".to_owned()])
     }
 
-    /// Receives until `wanted` events have come or a watcher has been canceled,
-    /// and says what must hold however the events were spread over responses.
+    /// Receives until `wanted` events have arrived or a watcher is canceled, and returns a
+    /// summary.
     async fn gather(&mut self, wanted: i64, names: &mut Names) -> Vec<String> {
-        let mut gathered = Gathered::default();
+        let mut gathered = EventSummary::default();
         let (mut lines, mut is_over) = (Vec::new(), false);
         while gathered.events() < wanted && !is_over {
-            match self.next(PATIENCE).await {
+            match self.next(TIME_LIMIT).await {
                 Next::Response(response) if gathered.takes(&response) => {}
                 Next::Response(response) => {
                     lines.extend(names.watch(&response));
@@ -332,12 +330,12 @@ impl Stream<WatchRequest, WatchResponse> {
     }
 }
 
-/// Responses that are wanted otherwise than one by one as they came.
+/// Responses that can be printed sorted or counted.
 pub(crate) trait Ordered: Sized {
-    /// What to sort responses by whose order among each other is open.
+    /// The sort key for responses whose order is unspecified.
     fn order(&self) -> (i64, i64);
 
-    /// How many there are, for hundreds of them.
+    /// Summarises a long list of responses by counting them.
     fn counts(all: &[Self]) -> Vec<String> {
         vec![format!("{} responses", all.len())]
     }
@@ -384,10 +382,10 @@ fn shown_keep_alive(names: &mut Names, response: &LeaseKeepAliveResponse) -> Vec
     )]
 }
 
-fn argument(words: &[Word]) -> Result<i64, Mistake> {
+fn argument(words: &[Word]) -> Result<i64, ScriptError> {
     match words {
         [word] => word.number(),
-        _ => Err(Mistake::new("this command takes one number")),
+        _ => Err(ScriptError::new("this command takes one number")),
     }
 }
 

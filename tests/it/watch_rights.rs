@@ -9,7 +9,7 @@ use tonic::{Code, Request, Streaming};
 use crate::http_client::{Lines, Web};
 use crate::server::{Kind, Role, Server};
 
-/// About the key `a`.
+/// These requests use the key `a`.
 const PUT: &str = r#"{"key":"YQ=="}"#;
 const GRANT: &str = r#"{"name":"reader","perm":{"key":"YQ=="}}"#;
 const REVOKE: &str = r#"{"role":"reader","key":"YQ=="}"#;
@@ -40,7 +40,7 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
     let root = post(&server, None, "auth/authenticate", ROOT).await;
     let as_root = |path, body| post(&server, root["token"].as_str(), path, body);
 
-    // The code on which clients reconnect, log in and resume.
+    // This status code makes clients reconnect, log in and resume.
     as_root("kv/put", PUT).await;
     assert_eq!(
         anonymous.message().await.unwrap_err().code(),
@@ -78,7 +78,7 @@ async fn post(server: &Server, token: Option<&str>, path: &str, body: &str) -> s
     serde_json::from_slice(&text.unwrap()).unwrap()
 }
 
-/// The responses of a watch of `a`, after the one that creates it.
+/// Watches `a` and skips the `created` response.
 async fn watch(server: &Server, token: Option<&str>) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest {
         key: "a".into(),

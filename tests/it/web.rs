@@ -1,20 +1,19 @@
-//! The JSON gateway, and HTTP besides it, as a script speaks them. The lines
-//! below a command are the body, or the message, as they stand.
+//! Script commands for the JSON gateway and other HTTP paths. The lines below a command are its
+//! body or message.
 //!
 //! ```text
 //! post PATH [NAME:VALUE ...] [fields]     prints the status and the answer
 //! request METHOD PATH [NAME:VALUE ...] [cors]      the same with any method
-//! follow NAME PATH [NAME:VALUE ...]       an answer that is read as it comes
+//! follow NAME PATH [NAME:VALUE ...]       opens a streamed response
 //! socket NAME PATH [NAME:VALUE ...]       a WebSocket
 //! NAME send              a message of a WebSocket
 //! NAME next N            prints the next N lines, or messages
-//! NAME end               prints what comes until the end
+//! NAME end               prints the rest of the stream
 //! ```
 //!
-//! Answers are printed as documents: without white space, names in order. What a
-//! server chooses for itself is named as in `show`; `fields` leaves no more than
-//! the names of what is there. Of errors only the keys are printed that etcd 3.7
-//! has. With `cors` the headers for browsers are printed too.
+//! JSON is printed without white space and with sorted keys. Values that the server chooses are
+//! named as in `show`. Errors show only the keys that etcd 3.7 has. `fields` prints only field
+//! names, and `cors` adds the CORS headers.
 
 use std::io;
 use std::time::Duration;
@@ -24,43 +23,43 @@ use stele::proto::client::etcdserverpb::ResponseHeader;
 use tokio::time::timeout;
 
 use crate::http_client::{Lines, Web};
-use crate::script::{Line, Mistake};
+use crate::script::{Line, ScriptError};
 use crate::show::Names;
 use crate::socket::{Frame, Socket};
 use crate::words::{Arguments, Word};
 
-/// An answer, or a line of one, that does not come within this time is missing.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// A response or line that takes longer is reported as missing.
+const TIME_LIMIT: Duration = Duration::from_secs(15);
 
-/// An answer that is not read whole.
-pub(crate) enum Exchange {
+/// A response that is read incrementally.
+pub(crate) enum WebStream {
     Lines(Lines),
     Socket(Socket),
 }
 
-/// What a command has opened, under the name it is to have.
-pub(crate) type Opened = Option<(String, Exchange)>;
+/// The stream that a command has opened, with its name.
+pub(crate) type Opened = Option<(String, WebStream)>;
 
-/// What the words of a command say.
-struct Wanted {
+/// The parsed arguments of a command.
+struct WebOptions {
     path: String,
     headers: Vec<(String, String)>,
-    /// Print the names of fields and not what is in them.
+    /// Print field names without their values.
     fields: bool,
     cors: bool,
 }
 
-impl Wanted {
-    fn read(given: &mut Arguments) -> Result<Wanted, Mistake> {
+impl WebOptions {
+    fn read(given: &mut Arguments) -> Result<WebOptions, ScriptError> {
         let path = given.need("path")?.text()?.to_owned();
         let mut headers = Vec::new();
         while let Some(word) = given.next() {
             let header = word.text()?.split_once(':');
             let (name, value) =
-                header.ok_or_else(|| Mistake::new("headers are given as NAME:VALUE"))?;
+                header.ok_or_else(|| ScriptError::new("headers are given as NAME:VALUE"))?;
             headers.push((name.to_owned(), value.to_owned()));
         }
-        Ok(Wanted {
+        Ok(WebOptions {
             path,
             headers,
             fields: given.flag("fields"),
@@ -69,13 +68,13 @@ impl Wanted {
     }
 }
 
-/// Runs a command of this file; none if it is one of another.
+/// Runs one command. Returns `None` if the command is not from this file.
 pub(crate) async fn run(
     address: &str,
     words: &[Word],
     line: &Line,
     names: &mut Names,
-) -> Result<Option<(Vec<String>, Opened)>, Mistake> {
+) -> Result<Option<(Vec<String>, Opened)>, ScriptError> {
     let mut given = Arguments::new(&words[1..], &["fields", "cors"]);
     let verb = words[0].text()?;
     let method = match verb {
@@ -83,7 +82,7 @@ pub(crate) async fn run(
         "request" => given.need("method")?.text()?.to_owned(),
         "follow" | "socket" => {
             let name = given.need("name")?.text()?.to_owned();
-            let wanted = Wanted::read(&mut given)?;
+            let wanted = WebOptions::read(&mut given)?;
             given.done()?;
             let (printed, opened) = match verb {
                 "follow" => follow(address, &wanted, body(line), names).await?,
@@ -93,13 +92,13 @@ pub(crate) async fn run(
         }
         _ => return Ok(None),
     };
-    let wanted = Wanted::read(&mut given)?;
+    let wanted = WebOptions::read(&mut given)?;
     given.done()?;
     let printed = exchange(address, &method, &wanted, body(line), names).await?;
     Ok(Some((printed, None)))
 }
 
-/// The lines below a command, as they stand but for their indentation.
+/// The lines below a command, without their indentation.
 fn body(line: &Line) -> String {
     let mut text = String::new();
     for child in &line.children {
@@ -113,10 +112,10 @@ fn body(line: &Line) -> String {
 async fn exchange(
     address: &str,
     method: &str,
-    wanted: &Wanted,
+    wanted: &WebOptions,
     body: String,
     names: &mut Names,
-) -> Result<Vec<String>, Mistake> {
+) -> Result<Vec<String>, ScriptError> {
     let answering = async {
         let mut web = Web::connect(address).await?;
         let response = web
@@ -143,18 +142,18 @@ async fn exchange(
     }
     let shown = texts.iter().filter(|text| !text.is_empty());
     printed.extend(shown.map(|text| format!("  {}", document(text, wanted.fields, names))));
-    // A text that is none of JSON is the server's own.
+    // Text that is not JSON may differ between servers.
     printed.dedup_by(|next, before| next == before && next.ends_with(OWN_WORDS));
     Ok(printed)
 }
 
-/// Sends a request and leaves its answer to be read. What fails at once is printed.
+/// Sends a request and leaves the response open. An immediate failure is printed.
 async fn follow(
     address: &str,
-    wanted: &Wanted,
+    wanted: &WebOptions,
     body: String,
     names: &mut Names,
-) -> Result<(Vec<String>, Option<Exchange>), Mistake> {
+) -> Result<(Vec<String>, Option<WebStream>), ScriptError> {
     let answering = async {
         let mut web = Web::connect(address).await?;
         web.send("POST", &wanted.path, &wanted.headers, body).await
@@ -169,13 +168,13 @@ async fn follow(
         }
         return Ok((printed, None));
     }
-    Ok((printed, Some(Exchange::Lines(lines))))
+    Ok((printed, Some(WebStream::Lines(lines))))
 }
 
 async fn open_socket(
     address: &str,
-    wanted: &Wanted,
-) -> Result<(Vec<String>, Option<Exchange>), Mistake> {
+    wanted: &WebOptions,
+) -> Result<(Vec<String>, Option<WebStream>), ScriptError> {
     let headers = wanted.headers.iter();
     let headers: String = headers
         .map(|(name, value)| format!("{name}: {value}\r\n"))
@@ -189,26 +188,26 @@ async fn open_socket(
         .find(|line| line.starts_with("sec-websocket-protocol:"));
     printed.extend(protocol.map(|line| format!("  {line}")));
     let is_open = status == "101";
-    Ok((printed, is_open.then_some(Exchange::Socket(socket))))
+    Ok((printed, is_open.then_some(WebStream::Socket(socket))))
 }
 
-impl Exchange {
-    /// Runs a command of something that is open.
+impl WebStream {
+    /// Runs a command on an open stream.
     pub(crate) async fn run(
         &mut self,
         words: &[Word],
         line: &Line,
         names: &mut Names,
-    ) -> Result<Vec<String>, Mistake> {
+    ) -> Result<Vec<String>, ScriptError> {
         let mut given = Arguments::new(&words[1..], &[]);
         let most = match (given.need("next, end or send")?.text()?, &mut *self) {
             ("next", _) => given.need("how many")?.number()?,
             ("end", _) => i64::MAX,
-            ("send", Exchange::Socket(socket)) => {
+            ("send", WebStream::Socket(socket)) => {
                 in_time(socket.send(body(line).trim_end())).await?;
                 return Ok(Vec::new());
             }
-            (other, _) => return Err(Mistake::new(format!("nothing can {other} here"))),
+            (other, _) => return Err(ScriptError::new(format!("nothing can {other} here"))),
         };
         given.done()?;
         let mut printed = Vec::new();
@@ -226,15 +225,15 @@ impl Exchange {
 
     async fn next(&mut self) -> io::Result<Option<String>> {
         match self {
-            Exchange::Lines(lines) => {
+            WebStream::Lines(lines) => {
                 let line = lines.next().await?;
                 Ok(line.map(|line| String::from_utf8_lossy(&line).into_owned()))
             }
-            Exchange::Socket(socket) => match socket.receive().await {
+            WebStream::Socket(socket) => match socket.receive().await {
                 Ok(Frame::Text(text)) => Ok(Some(text)),
                 Ok(Frame::Close(_)) => Ok(None),
                 Ok(other) => Ok(Some(format!("{other:?}"))),
-                // etcd goes without a word.
+                // etcd closes the connection without a close frame.
                 Err(error) => match error.kind() {
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => Ok(None),
                     _ => Err(error),
@@ -244,16 +243,16 @@ impl Exchange {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, Mistake> {
-    match timeout(PATIENCE, work).await {
-        Ok(done) => done.map_err(|error| Mistake::new(format!("http: {error}"))),
-        Err(_) => Err(Mistake::new("no answer came")),
+async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, ScriptError> {
+    match timeout(TIME_LIMIT, work).await {
+        Ok(done) => done.map_err(|error| ScriptError::new(format!("http: {error}"))),
+        Err(_) => Err(ScriptError::new("no answer came")),
     }
 }
 
 const OWN_WORDS: &str = "(in words of its own)";
 
-/// A document as it is printed.
+/// Formats a JSON document for printing.
 fn document(text: &[u8], fields: bool, names: &mut Names) -> String {
     match serde_json::from_slice(text) {
         Ok(Value::Object(object)) if fields => {
@@ -265,7 +264,7 @@ fn document(text: &[u8], fields: bool, names: &mut Names) -> String {
     }
 }
 
-/// A value with names for what the server has chosen.
+/// Replaces the values that the server chose by names.
 fn named(value: Value, names: &mut Names) -> Value {
     match value {
         Value::Array(values) => values
@@ -317,7 +316,7 @@ fn id_named(id: &str, names: &Names) -> String {
     }
 }
 
-/// How long the command before took is no promise, as in `show`.
+/// Rounds the remaining TTL up as `show` does, since the previous command may have been slow.
 fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     let seconds = |name| object.get(name)?.as_str()?.parse::<i64>().ok();
     if let (Some(left), Some(granted)) = (seconds("TTL"), seconds("grantedTTL"))
@@ -328,8 +327,8 @@ fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     object
 }
 
-/// Errors without the keys that clients of other releases read: `error` beside
-/// an equal `message`, and in streams the code in HTTP.
+/// Removes the error keys that we add for clients of older releases: `error` if it equals
+/// `message`, and the HTTP status in streams.
 fn without_old_keys(mut object: Map<String, Value>) -> Map<String, Value> {
     if object.contains_key("code") {
         if object.get("error") == object.get("message") {

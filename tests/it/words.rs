@@ -1,6 +1,5 @@
-//! Words of a script line: quoting, byte escapes, repetition, and the split of
-//! a command's words into arguments and options. Also the way back: bytes as a
-//! word, so that what a script prints can be typed into a script.
+//! Splits a script line into words, and words into arguments and options. Also formats bytes as
+//! a word, so that output can be pasted into a script.
 //!
 //! A word is bytes. `\xff`, `\0`, `\n`, `\t`, `\\` and `\"` are escapes in bare
 //! and quoted words alike; `""` is the empty word; `x*1000` (bare) is a
@@ -8,35 +7,35 @@
 
 use bytes::Bytes;
 
-use crate::script::Mistake;
+use crate::script::ScriptError;
 
-/// Longest value that is printed in full; the scripts' own keys and values are
-/// far shorter, the limits' tests' are megabytes.
+/// Longer values are abbreviated. Only tests of limits have them, and theirs are megabytes
+/// long.
 const LONGEST_SHOWN_BYTES: usize = 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Word {
     pub(crate) bytes: Bytes,
-    /// A quoted word is never taken for an option.
+    /// A quoted word is never an option.
     pub(crate) is_quoted: bool,
 }
 
 impl Word {
-    pub(crate) fn text(&self) -> Result<&str, Mistake> {
-        std::str::from_utf8(&self.bytes).map_err(|_| Mistake::new("this word must be text"))
+    pub(crate) fn text(&self) -> Result<&str, ScriptError> {
+        std::str::from_utf8(&self.bytes).map_err(|_| ScriptError::new("this word must be text"))
     }
 
-    pub(crate) fn number(&self) -> Result<i64, Mistake> {
+    pub(crate) fn number(&self) -> Result<i64, ScriptError> {
         number(self.text()?)
     }
 }
 
-pub(crate) fn number(text: &str) -> Result<i64, Mistake> {
+pub(crate) fn number(text: &str) -> Result<i64, ScriptError> {
     text.parse()
-        .map_err(|_| Mistake::new(format!("not a number: {text}")))
+        .map_err(|_| ScriptError::new(format!("not a number: {text}")))
 }
 
-pub(crate) fn split(line: &str) -> Result<Vec<Word>, Mistake> {
+pub(crate) fn split(line: &str) -> Result<Vec<Word>, ScriptError> {
     let mut words = Vec::new();
     let mut rest = line.trim().chars().peekable();
     while let Some(&first) = rest.peek() {
@@ -64,7 +63,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, Mistake> {
             }
         }
         if inside {
-            return Err(Mistake::new("a quote is not closed"));
+            return Err(ScriptError::new("a quote is not closed"));
         }
         words.push(Word {
             bytes: if is_quoted {
@@ -78,8 +77,8 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, Mistake> {
     Ok(words)
 }
 
-fn escaped(rest: &mut impl Iterator<Item = char>) -> Result<u8, Mistake> {
-    let bad = || Mistake::new("unknown escape");
+fn escaped(rest: &mut impl Iterator<Item = char>) -> Result<u8, ScriptError> {
+    let bad = || ScriptError::new("unknown escape");
     Ok(match rest.next().ok_or_else(bad)? {
         '0' => 0,
         'n' => b'\n',
@@ -95,7 +94,7 @@ fn escaped(rest: &mut impl Iterator<Item = char>) -> Result<u8, Mistake> {
     })
 }
 
-/// `x*3` is `xxx`; anything else is itself.
+/// Expands `x*3` to `xxx`.
 fn repeated(bytes: Vec<u8>) -> Bytes {
     let Some(star) = bytes.iter().rposition(|&b| b == b'*') else {
         return bytes.into();
@@ -141,16 +140,16 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     text
 }
 
-/// A command's words: arguments in order, options by name. Every option must
-/// be taken, so that a misspelt one is a mistake and not silence.
+/// A command's positional arguments and named options. An unused option is an error, which
+/// catches typos.
 pub(crate) struct Arguments {
     plain: std::vec::IntoIter<Word>,
     options: Vec<(String, Option<Word>)>,
 }
 
 impl Arguments {
-    /// `names` are the options the command knows; a bare word `name` or
-    /// `name=value` with one of them is an option, all else an argument.
+    /// `names` are the command's options. A bare word `name` or `name=value` is an option, and
+    /// every other word is an argument.
     pub(crate) fn new(words: &[Word], names: &[&str]) -> Arguments {
         let (mut plain, mut options) = (Vec::new(), Vec::new());
         for word in words {
@@ -169,17 +168,16 @@ impl Arguments {
         self.plain.next()
     }
 
-    pub(crate) fn need(&mut self, what: &str) -> Result<Word, Mistake> {
+    pub(crate) fn need(&mut self, what: &str) -> Result<Word, ScriptError> {
         self.next()
-            .ok_or_else(|| Mistake::new(format!("missing: {what}")))
+            .ok_or_else(|| ScriptError::new(format!("missing: {what}")))
     }
 
     pub(crate) fn bytes(&mut self) -> Bytes {
         self.next().map(|word| word.bytes).unwrap_or_default()
     }
 
-    /// Value of the option `name`, once; an option given several times is
-    /// taken several times.
+    /// Takes the next value of the option `name`, which may be repeated.
     pub(crate) fn option(&mut self, name: &str) -> Option<Option<Word>> {
         let at = self.options.iter().position(|(given, _)| given == name)?;
         Some(self.options.remove(at).1)
@@ -189,48 +187,47 @@ impl Arguments {
         self.option(name).is_some()
     }
 
-    pub(crate) fn value(&mut self, name: &str) -> Result<Option<Word>, Mistake> {
+    pub(crate) fn value(&mut self, name: &str) -> Result<Option<Word>, ScriptError> {
         match self.option(name) {
             None => Ok(None),
             Some(Some(word)) => Ok(Some(word)),
-            Some(None) => Err(Mistake::new(format!("{name} needs a value"))),
+            Some(None) => Err(ScriptError::new(format!("{name} needs a value"))),
         }
     }
 
-    /// Number given with the option `name`, 0 without it, as protobuf has it.
-    pub(crate) fn number(&mut self, name: &str) -> Result<i64, Mistake> {
+    /// The number given for the option `name`. The default is 0, as in protobuf.
+    pub(crate) fn number(&mut self, name: &str) -> Result<i64, ScriptError> {
         self.value(name)?.map_or(Ok(0), |word| word.number())
     }
 
-    /// An enum option: one of `values` by position, or a plain number (which
-    /// may lie outside the enum).
-    pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32, Mistake> {
+    /// An enum option: the index of a name in `values`, or any number.
+    pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32, ScriptError> {
         match self.value(name)? {
             None => Ok(0),
             Some(word) => choice(word.text()?, values),
         }
     }
 
-    pub(crate) fn done(mut self) -> Result<(), Mistake> {
+    pub(crate) fn done(mut self) -> Result<(), ScriptError> {
         match (self.plain.next(), self.options.first()) {
-            (Some(word), _) => Err(Mistake::new(format!(
+            (Some(word), _) => Err(ScriptError::new(format!(
                 "one word too many: {}",
                 shown(&word.bytes)
             ))),
-            (None, Some((name, _))) => {
-                Err(Mistake::new(format!("option not understood here: {name}")))
-            }
+            (None, Some((name, _))) => Err(ScriptError::new(format!(
+                "option not understood here: {name}"
+            ))),
             (None, None) => Ok(()),
         }
     }
 }
 
-pub(crate) fn choice(text: &str, values: &[&str]) -> Result<i32, Mistake> {
+pub(crate) fn choice(text: &str, values: &[&str]) -> Result<i32, ScriptError> {
     match values.iter().position(|value| *value == text) {
         Some(position) => Ok(i32::try_from(position).expect("enums are short")),
         None => text
             .parse()
-            .map_err(|_| Mistake::new(format!("{text}: give one of {values:?} or a number"))),
+            .map_err(|_| ScriptError::new(format!("{text}: give one of {values:?} or a number"))),
     }
 }
 
