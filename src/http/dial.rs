@@ -1,10 +1,8 @@
-//! Connections to the ports of other members, from the dialing side.
+//! Outgoing connections to other members.
 //!
-//! One [`Dialer::dial`] makes one HTTP/2 connection, over TCP or a socket file,
-//! with or without TLS as the URL says. The connection is driven by a future
-//! that ends when the connection breaks, so the caller notices at once and
-//! decides when to dial again. While a call is open, pings detect a peer that
-//! has gone silent.
+//! [`Dialer::dial`] opens one HTTP/2 connection over TCP or a Unix socket, with TLS if the URL
+//! asks for it. The future that drives the connection ends when the connection breaks, so the
+//! caller can decide when to dial again. While a call is open, pings detect a silent peer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,21 +25,21 @@ use super::Url;
 use super::listener::tune;
 use super::tls::{ClientTls, TlsError};
 
-/// What a stream and a connection may bring before it is read. Answers are
-/// small; snapshots and appends go the other way.
+/// The receive window of each stream and of the connection. Responses are small: snapshots and
+/// appends are sent as requests.
 const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// For `https` and `unixs`.
     pub tls: Option<ClientTls>,
-    /// Where connections come from; none: the system chooses.
+    /// The source address of connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
     /// How long connecting may take, handshakes included.
     pub connect_limit: Duration,
-    /// After how long without traffic the other side is pinged.
+    /// Idle time before the server is pinged.
     pub ping_interval: Duration,
-    /// How long it may take to answer.
+    /// How long the server may take to answer a ping.
     pub ping_timeout: Duration,
 }
 
@@ -72,14 +70,14 @@ pub struct Link<B> {
     requests: http2::SendRequest<B>,
     scheme: UriScheme,
     authority: Authority,
-    /// What each request carries besides its own headers.
+    /// Added to every request.
     headers: Arc<HeaderMap>,
 }
 
-/// Drives a connection; ends with it. Dropping it breaks the connection.
+/// Drives a connection until it closes. Dropping the future closes the connection.
 pub type Connection = Pin<Box<dyn Future<Output = Result<(), hyper::Error>> + Send>>;
 
-/// The bodies that requests can have.
+/// The bounds that hyper puts on a request body.
 pub trait RequestBody:
     Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static
 {
@@ -248,8 +246,8 @@ impl<B: RequestBody> Service<Request<B>> for Link<B> {
     type Future =
         Pin<Box<dyn Future<Output = Result<Response<Incoming>, hyper::Error>> + Send + 'static>>;
 
-    /// Always ready: a broken connection shows in the call itself, with a more
-    /// useful error.
+    /// Always ready: if the connection is broken, the call itself fails with a more useful
+    /// error.
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
         Poll::Ready(Ok(()))
     }

@@ -1,9 +1,9 @@
-//! The DNS records that the system's resolver does not return: where a domain
-//! offers a service (SRV), and all names of an address (PTR).
+//! Looks up the DNS records that the system's resolver does not return: the hosts of a service
+//! (SRV) and all names of an address (PTR).
 //!
-//! The question goes to the name servers of `/etc/resolv.conf`, by the rules of
-//! that file: each in turn, a few attempts, over TCP when the answer does not fit
-//! into a datagram. Addresses are left to the system.
+//! Queries follow `/etc/resolv.conf`: each name server is tried in turn, for the configured
+//! number of attempts. A truncated response is fetched again over TCP. `simple-dns` encodes the
+//! packets.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,17 +18,17 @@ use tokio::net::{TcpStream, UdpSocket};
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const HOSTS_FILE: &str = "/etc/hosts";
 const DNS_PORT: u16 = 53;
-/// The largest answer in a datagram; without extensions it is 512.
+/// The receive buffer for UDP. Without extensions a response has at most 512 bytes.
 const DATAGRAM_BYTES: usize = 4096;
 
 type Record = RData<'static>;
 
-/// Where a service is offered.
+/// One host of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Offer {
-    /// Lower ones are to be tried first.
+pub struct SrvRecord {
+    /// Lower values come first.
     pub priority: u16,
-    /// Without a dot at its end.
+    /// Has no trailing dot.
     pub host: String,
     pub port: u16,
 }
@@ -52,23 +52,23 @@ pub enum DnsError {
     },
 }
 
-/// Whom to ask, and how patiently.
+/// The name servers and the retry policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolver {
     /// The text of the hosts file.
     hosts: String,
     servers: Vec<SocketAddr>,
-    /// Added to a name that is not found as it is.
+    /// Suffixes to try when a name is not found.
     search: Vec<String>,
     timeout: Duration,
     attempts: u32,
 }
 
 impl Resolver {
-    /// As `/etc/resolv.conf` says; without that file, a server on this machine.
+    /// Reads `/etc/resolv.conf`. If it names no server, queries go to localhost.
     pub fn of_system() -> Result<Resolver, DnsError> {
         let text = read_file(RESOLVER_FILE)?;
-        // Lines that are not understood are passed over, as by the system.
+        // Like the system's resolver, this skips invalid lines.
         let (config, _) = resolv_conf::Config::parse_with_errors(&text);
         let servers = config.nameservers.iter().map(IpAddr::from);
         let mut servers: Vec<SocketAddr> =
@@ -85,7 +85,7 @@ impl Resolver {
         })
     }
 
-    /// One server, asked once.
+    /// Sends each query once, to `server`.
     pub fn of_server(server: SocketAddr, timeout: Duration) -> Resolver {
         Resolver {
             hosts: String::new(),
@@ -96,9 +96,9 @@ impl Resolver {
         }
     }
 
-    /// Where `service` (such as `etcd-server`) is offered over TCP in `domain`,
-    /// in the order of priority, then of names.
-    pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<Offer>, DnsError> {
+    /// Returns the hosts of a TCP `service` (such as `etcd-server`) in `domain`, sorted by
+    /// priority and name.
+    pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<SrvRecord>, DnsError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
         let mut names = vec![name.clone()];
         if !domain.ends_with('.') {
@@ -106,7 +106,7 @@ impl Resolver {
         }
         for name in &names {
             let records = self.ask(name, TYPE::SRV).await?;
-            let mut offers: Vec<Offer> = records.iter().filter_map(offer).collect();
+            let mut offers: Vec<SrvRecord> = records.iter().filter_map(offer).collect();
             offers.sort();
             if !offers.is_empty() {
                 return Ok(offers);
@@ -129,8 +129,7 @@ impl Resolver {
         Ok(names.collect())
     }
 
-    /// The answer of the first server that gives one; empty if there are no
-    /// such records.
+    /// Returns the records from the first server that responds. An unknown name has no records.
     async fn ask(&self, name: &str, kind: TYPE) -> Result<Vec<Record>, DnsError> {
         let id = rand::random();
         let bad_name = |_| DnsError::BadName(name.to_owned());
@@ -194,7 +193,7 @@ async fn by_datagram(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Ve
     let mut answer = vec![0; DATAGRAM_BYTES];
     loop {
         let len = socket.recv(&mut answer).await?;
-        // Whatever answers another question is not for us.
+        // Ignore responses to other queries.
         if answer[..len].starts_with(&id.to_be_bytes()) {
             answer.truncate(len);
             return Ok(answer);
@@ -202,7 +201,7 @@ async fn by_datagram(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Ve
     }
 }
 
-/// Over a stream, each message follows its length.
+/// Over TCP, each message has a length prefix.
 async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let len = u16::try_from(query.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let mut stream = TcpStream::connect(server).await?;
@@ -215,7 +214,7 @@ async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// The records of an answer; none if it was cut short.
+/// Returns the records of a response, or `None` if it is truncated.
 fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Record>>, String> {
     let packet = Packet::parse(answer).map_err(|error| error.to_string())?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
@@ -235,9 +234,9 @@ fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Record>>, String> {
     ))
 }
 
-fn offer(record: &Record) -> Option<Offer> {
+fn offer(record: &Record) -> Option<SrvRecord> {
     match record {
-        RData::SRV(record) => Some(Offer {
+        RData::SRV(record) => Some(SrvRecord {
             priority: record.priority,
             host: record.target.to_string(),
             port: record.port,
@@ -246,8 +245,7 @@ fn offer(record: &Record) -> Option<Offer> {
     }
 }
 
-/// The name under which DNS keeps the names of an address (RFC 1035, section 3.5;
-/// RFC 3596, section 2.5).
+/// The name of an address's PTR records (RFC 1035, section 3.5; RFC 3596, section 2.5).
 fn reverse_name(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {
@@ -285,7 +283,7 @@ mod tests {
 
     const NAME: &str = "_etcd-server._tcp.example.com";
 
-    /// Answers as the server of a zone with three members would.
+    /// Responds for a zone with two members.
     fn answer(query: &[u8], is_cut: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
         let name = query.questions[0].qname.to_string();
@@ -318,9 +316,9 @@ mod tests {
         answer.build_bytes_vec().unwrap()
     }
 
-    /// A name server on a port of its own; datagrams are cut short if `is_cut`.
+    /// Starts a name server. If `is_cut`, it truncates its UDP responses.
     async fn server(is_cut: bool) -> SocketAddr {
-        // The same port for both, which somebody else may have for one of them.
+        // Find a port that is free for both TCP and UDP.
         let (streams, datagrams) = loop {
             let streams = TcpListener::bind("127.0.0.1:0").await.unwrap();
             if let Ok(datagrams) = UdpSocket::bind(streams.local_addr().unwrap()).await {
@@ -348,8 +346,8 @@ mod tests {
         address
     }
 
-    fn offer(priority: u16, host: &str) -> Offer {
-        Offer {
+    fn offer(priority: u16, host: &str) -> SrvRecord {
+        SrvRecord {
             priority,
             host: host.to_owned(),
             port: 2380,

@@ -1,11 +1,9 @@
-//! `/health`, `/livez`, `/readyz`: may traffic be sent here, and must this
-//! process be restarted?
+//! The health probes `/health`, `/livez` and `/readyz`.
 //!
-//! `/health` is etcd's older probe with its JSON answer; `/livez` and
-//! `/readyz` run named checks, each also reachable under its own path. A
-//! member that is still starting fails every check, which is what a probe of
-//! a metrics listener must see before the store is open. Paths, texts and
-//! status codes are those of etcd's `etcdhttp/health.go`.
+//! `/health` is etcd's older probe and returns JSON. `/livez` and `/readyz` run named checks,
+//! each of which also has its own path. Every check fails while the member is starting; a
+//! metrics port is served before the store is open. Paths, texts and status codes follow etcd's
+//! `etcdhttp/health.go`.
 
 use axum::extract::{Path, Query, State as Extract};
 use axum::response::Response;
@@ -18,7 +16,6 @@ use crate::metrics;
 /// The pairs of a query string, in order, repeated names included.
 type Pairs = Query<Vec<(String, String)>>;
 
-/// Why a check fails while no member is there to be asked.
 const STARTING: &str = "the member is starting";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +109,7 @@ pub(super) async fn readyz_check(
     answer_one(&state, &method, &READYZ, &check, &query).await
 }
 
-/// The path itself: all its checks but those that `exclude=` names.
+/// Runs all checks of a probe except those named by `exclude=`.
 async fn answer_all(
     state: &State,
     method: &Method,
@@ -133,7 +130,7 @@ async fn answer_all(
     answer(state, method, probe, &checks, query).await
 }
 
-/// A path of one check; `exclude=` means nothing here.
+/// Runs one check and ignores `exclude=`.
 async fn answer_one(
     state: &State,
     method: &Method,
@@ -229,7 +226,7 @@ fn health_body(is_healthy: bool, reason: &str) -> String {
     format!(r#"{{"health":"{is_healthy}","reason":{reason}}}"#)
 }
 
-/// Alarms first, then the leader, then a read; the first failure decides.
+/// Checks the alarms, the leader and a read, and returns the first failure.
 async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Result<(), String> {
     let Some(member) = member else {
         return Err(STARTING.to_owned());
@@ -245,7 +242,7 @@ async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Res
             Alarm::Corrupt => "CORRUPT",
             Alarm::Unknown => "UNKNOWN",
         };
-        // Only the two real alarms can be left out.
+        // Unknown alarms cannot be excluded.
         if alarm == Alarm::Unknown || !is_excluded(name) {
             return Err(format!("ALARM {name}"));
         }

@@ -1,6 +1,6 @@
-//! Paths as Go's `ServeMux` handles them, which is etcd's router: a path with
-//! empty segments or dots is redirected to its simplest form (probes with a
-//! doubled slash follow that), and letters may be escaped.
+//! Normalises paths like Go's `ServeMux`, which is etcd's router. A path with empty segments or
+//! dots is redirected to its clean form; probes with a doubled slash rely on that. Letters may
+//! be percent-encoded.
 
 use axum::Router;
 use axum::body::Body;
@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tower::ServiceExt as _;
 
-/// The same routes for paths however written.
+/// Adds the redirects and the decoding to `router`.
 pub(super) fn tolerant(router: Router) -> Router {
     let unescaped = tower::service_fn(move |mut request: Request| {
         let router = router.clone();
@@ -36,14 +36,13 @@ async fn redirect(request: Request, next: Next) -> Response {
     redirection(request.method(), &clean, request.uri().query())
 }
 
-/// The answer that sends to another path of this server.
+/// Redirects to another path of this server.
 pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> Response {
     let mut location = escape(path);
     if let Some(query) = query {
         location.push('?');
         location.push_str(query);
     }
-    // Escaped, and a query that was valid.
     let Ok(value) = HeaderValue::try_from(&location) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
@@ -79,8 +78,7 @@ fn clean(path: &str) -> String {
     clean
 }
 
-/// What a path may not hold as it is, a percent sign included: a path that was
-/// escaped is escaped again, as in Go.
+/// Percent-encodes a path. As in Go, an encoded path is encoded again.
 fn escape(path: &str) -> String {
     let mut escaped = String::new();
     for byte in path.bytes() {
@@ -101,8 +99,8 @@ fn html_escape(text: &str) -> String {
         .replace('\'', "&#39;")
 }
 
-/// The URI with what needs no escape unescaped; `None` if nothing is to do.
-/// An escaped slash separates no segments and stays.
+/// Decodes the unreserved characters of the path, or returns `None` if there are none. An
+/// encoded slash stays encoded, since it does not separate segments.
 fn unescape(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let mut rest = path.split('%');

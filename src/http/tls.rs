@@ -1,34 +1,33 @@
-//! TLS of the ports, and of connections to other members' ports ([`client`]).
+//! TLS for the ports and for outgoing connections ([`dialing`]).
 //!
-//! All files are read again for every handshake, so that certificates,
-//! authorities and revocations are replaced by replacing files (LIM-9; etcd's
-//! `client/pkg/transport/listener.go`). A handshake costs far more than
-//! reading four small files does; for the same reason sessions are not
-//! resumed, which would keep alive what a file has taken back.
+//! Every handshake reads the files again, so replacing a file replaces the certificate, the
+//! authorities or the revocation list (LIM-9; etcd's `client/pkg/transport/listener.go`). That
+//! costs little compared with the handshake. Sessions are not resumed, because a resumed
+//! session would outlive a revocation.
 //!
-//! A file that is bad fails the handshakes while it is bad, and a start.
+//! An invalid file fails the start. Later it fails handshakes until it is repaired.
 //!
 //! | file | owns |
 //! |---|---|
-//! | `clients` | which clients are let in: authorities, revocation, names |
-//! | `anchored` | certificates that are in the file of authorities themselves |
-//! | `purpose` | whether a certificate is for clients, servers or both |
-//! | `version1` | certificates that the library does not read |
-//! | `revocation` | lists of revoked certificates |
-//! | `names` | names that a certificate must have |
-//! | `origin` | whether a certificate is that of the address it comes from |
-//! | `refusal` | why a certificate is not taken, in words |
-//! | `client` | the dialing side |
-//! | `self_made` | certificates that the server makes for itself |
+//! | `client_auth` | verification of client certificates |
+//! | `dialing` | verification of server certificates |
+//! | `anchored` | certificates that are in the CA file themselves |
+//! | `purpose` | extended key usage |
+//! | `version1` | X.509 versions that rustls cannot parse |
+//! | `revocation` | revocation lists |
+//! | `names` | allowed host names and common names |
+//! | `origin` | the comparison of a certificate with the remote address |
+//! | `rejection` | error messages for rejected certificates |
+//! | `self_made` | self-signed certificates |
 //! | `suites` | versions and cipher suites |
 
 mod anchored;
-mod client;
-mod clients;
+mod client_auth;
+mod dialing;
 mod names;
 mod origin;
 mod purpose;
-mod refusal;
+mod rejection;
 mod revocation;
 mod self_made;
 mod suites;
@@ -52,9 +51,9 @@ use tokio_rustls::server::TlsStream;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-pub use client::{ClientTls, KeyPair, Trust};
-pub use clients::ClientAuth;
-use refusal::Refusal;
+pub use client_auth::ClientAuth;
+pub use dialing::{ClientTls, KeyPair, Trust};
+use rejection::Rejection;
 pub use self_made::{SelfMade, SelfMadeError};
 pub use suites::is_cipher_suite;
 use suites::{provider, versions};
@@ -71,15 +70,15 @@ pub struct Settings {
     /// The server's chain, its own certificate first, in PEM.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// There if clients must show a certificate.
+    /// Set if clients must present a certificate.
     pub client_auth: Option<ClientAuth>,
-    /// Whether a client's certificate must be that of the address it comes
-    /// from, if it names addresses or hosts.
+    /// Whether a client's certificate must match its remote address. Certificates without
+    /// alternative names always match.
     pub checks_origin: bool,
     pub min_version: Version,
     /// Not below `min_version`.
     pub max_version: Version,
-    /// Suites of TLS 1.2 to offer, by IANA's names; empty: all.
+    /// The IANA names of the TLS 1.2 suites to offer. Empty means all.
     pub cipher_suites: Vec<String>,
 }
 
@@ -121,7 +120,7 @@ pub enum TlsError {
     #[error("none of the cipher suites of --cipher-suites can be offered")]
     NoCipherSuite,
     #[error(transparent)]
-    Refused(Refusal),
+    Refused(Rejection),
     #[error(transparent)]
     Config(#[from] rustls::Error),
     #[error(transparent)]
@@ -138,21 +137,20 @@ impl TlsError {
 
 impl From<io::Error> for TlsError {
     fn from(error: io::Error) -> TlsError {
-        match Refusal::behind(&error) {
-            Some(refusal) => TlsError::Refused(refusal),
+        match Rejection::from_io(&error) {
+            Some(rejection) => TlsError::Refused(rejection),
             None => TlsError::Io(error),
         }
     }
 }
 
 impl Settings {
-    /// Reads the files once, so that a start fails on a bad one.
+    /// Reads the files, so that an invalid one fails the start.
     pub fn check(&self) -> Result<(), TlsError> {
         self.server_config().map(drop)
     }
 
-    /// Takes a connection through its handshake. `remote` is where it comes
-    /// from, if that is an address.
+    /// Performs the server's handshake. `remote` is `None` on a Unix socket.
     pub(super) async fn accept<S>(
         self: Arc<Settings>,
         stream: S,
@@ -172,8 +170,7 @@ impl Settings {
         Ok(stream)
     }
 
-    /// The user that the client's certificate names, if certificates do here:
-    /// see [`super::Connection`].
+    /// The user named by the client's certificate; see [`super::Connection::common_name`].
     pub(super) fn common_name<S>(&self, stream: &TlsStream<S>) -> Option<Box<str>> {
         self.client_auth.as_ref().filter(|auth| auth.names_users)?;
         let end_entity = stream.get_ref().1.peer_certificates()?.first()?;
@@ -198,7 +195,7 @@ impl Settings {
     }
 }
 
-/// The authorities that were read from `path`, as the library wants them.
+/// Converts the authorities that were read from `path` for rustls.
 fn authorities(
     path: &Path,
     certificates: &[CertificateDer<'static>],
@@ -215,8 +212,8 @@ fn authorities(
     Ok(roots)
 }
 
-/// A chain to show, and its key. Of which version the certificate is does not
-/// matter here: the other side decides what it takes.
+/// Loads our own chain and key. Any X.509 version is allowed; the other side decides which it
+/// accepts.
 fn certified_key(
     cert_file: &Path,
     key_file: &Path,
@@ -229,12 +226,12 @@ fn certified_key(
         path: key_file.to_owned(),
         problem,
     };
-    // Keys and certificates that are not understood here are left to the library.
+    // If the certificate does not parse, our own checks are skipped.
     let certificate = Certificate::from_der(&chain[0]).ok();
     let own_key = certificate.map(|own| own.tbs_certificate.subject_public_key_info);
     let key = provider.key_provider.load_private_key(der);
     let key = key.map_err(|error| {
-        let problem = own_key.as_ref().and_then(refusal::key_problem);
+        let problem = own_key.as_ref().and_then(rejection::key_problem);
         unusable(match problem {
             Some(problem) => format!("its certificate {problem}"),
             None => error.to_string(),

@@ -1,9 +1,8 @@
-//! The URLs that options name: where to listen and what to advertise.
+//! The listen and advertise URLs of the options.
 //!
-//! Much less than a URL in general: a scheme, a host and a port, or a path of
-//! a socket file. The text is kept as given but for the case of the scheme,
-//! because member ids are computed from it and clients get it back. A user or a
-//! query in it means nothing and stays.
+//! A URL here is a scheme followed by a host and port, or by the path of a socket file. Only
+//! the scheme is normalised, because member ids are computed from the text and clients see it.
+//! A user name or a query is kept but has no effect.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
@@ -84,7 +83,7 @@ impl FromStr for Url {
             return Err(UrlError::Path(url.text));
         }
         match split_port(host_part(rest)) {
-            // An address with colons is in brackets, or it is no address.
+            // An IPv6 address must be in brackets.
             Some((host, _)) if !host.contains(':') || bracketed(host).is_some() => Ok(url),
             _ => Err(UrlError::NoPort(url.text)),
         }
@@ -92,7 +91,7 @@ impl FromStr for Url {
 }
 
 impl Url {
-    /// What a client calls an endpoint: the scheme may be left out.
+    /// Parses a client's endpoint, whose scheme is optional.
     pub fn of_endpoint(endpoint: &str, has_tls: bool) -> Result<Url, UrlError> {
         match (endpoint.contains("://"), has_tls) {
             (true, _) => endpoint.parse(),
@@ -119,21 +118,19 @@ impl Url {
         Some((bracketed(host).unwrap_or(host), port))
     }
 
-    /// Host and port as they stand in the URL. None for a socket file.
+    /// Host and port as written in the URL. `None` for a socket file.
     pub fn authority(&self) -> Option<&str> {
         let (scheme, rest) = self.parts();
         (!scheme.is_unix()).then(|| host_part(rest))
     }
 
-    /// The socket file. etcd's tests write `unix://localhost:name`, so what
-    /// follows the slashes is the path, whatever it looks like.
+    /// The socket file: everything after `://`. etcd's tests write `unix://localhost:name`.
     pub fn socket_file(&self) -> Option<PathBuf> {
         let (scheme, rest) = self.parts();
         scheme.is_unix().then(|| PathBuf::from(rest))
     }
 
-    /// Refuses what cannot be listened on: a name other than localhost could
-    /// resolve to anything, and to something else tomorrow.
+    /// Requires an IP address or `localhost`. The address of any other name could change.
     pub fn check_bindable(&self) -> Result<(), UrlError> {
         match self.host_and_port() {
             Some((host, _)) if host != "localhost" && host.parse::<IpAddr>().is_err() => {
@@ -143,7 +140,7 @@ impl Url {
         }
     }
 
-    /// Refuses what nobody could dial.
+    /// Requires a host, so that others can dial the URL.
     pub fn check_advertisable(&self) -> Result<(), UrlError> {
         match self.host_and_port() {
             Some(("", _)) => Err(UrlError::NoHost(self.text.clone())),
@@ -151,8 +148,8 @@ impl Url {
         }
     }
 
-    /// Whether both lead to the same place: the same text, or a name and an address
-    /// that it has. Then the system's resolver is asked and waited for.
+    /// Whether both URLs name the same endpoint. Blocks on the system's resolver if the hosts
+    /// differ.
     pub fn is_same_place(&self, other: &Url) -> bool {
         let (Some((own_host, own_port)), Some((host, port))) =
             (self.host_and_port(), other.host_and_port())
@@ -180,7 +177,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// None for a name that nobody knows.
+/// Empty if the name does not resolve.
 fn addresses(host: &str, port: u16) -> Vec<SocketAddr> {
     let addresses = (host, port).to_socket_addrs();
     addresses.map_or_else(|_| Vec::new(), Iterator::collect)
@@ -194,7 +191,7 @@ fn split_scheme(text: &str) -> Option<(Scheme, &str)> {
     Some((scheme, rest))
 }
 
-/// What is between the user and the query.
+/// The part between the user name and the query.
 fn host_part(rest: &str) -> &str {
     let end = rest.find(['?', '#']).unwrap_or(rest.len());
     rest[..end].rsplit('@').next().unwrap_or_default()
@@ -241,9 +238,9 @@ mod tests {
         assert_eq!(url.host_and_port(), None);
     }
 
-    /// As Go's `url.Parse` takes them and prints them again.
+    /// The texts match the output of Go's `url.Parse`.
     #[test]
-    fn what_means_nothing_stays_in_the_text() {
+    fn user_and_query_stay_in_the_text() {
         for (text, kept) in [
             ("HTTP://10.0.0.1:2379", "http://10.0.0.1:2379"),
             ("http://user:pass@10.0.0.1:2379", ""),
@@ -258,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_same_place_its_address_does() {
+    fn a_name_matches_its_address() {
         let url = |text: &str| text.parse::<Url>().unwrap();
         let by_name = url("http://localhost:2380");
         assert!(by_name.is_same_place(&url("http://127.0.0.1:2380")));

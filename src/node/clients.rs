@@ -1,6 +1,5 @@
-//! From an open client port to one that is served: the member makes itself
-//! known, which takes a majority, and compares its data with the others' if it
-//! is to.
+//! Starts serving the client ports. The member first publishes its attributes, which needs a
+//! quorum, and optionally compares its data with the other members.
 
 mod publish;
 
@@ -21,25 +20,24 @@ use crate::http::{self, Gateway, Url};
 use crate::machine::Published;
 use crate::rpc;
 
-/// How long the others may take to be reached for the first comparison of data.
-/// A majority is there by then.
+/// How long the initial corruption check waits for other members. A quorum is already
+/// reachable.
 const FIRST_CHECK_LIMIT: Duration = Duration::from_secs(2);
 
-/// The client ports, open but not served.
+/// The client ports, bound but not served yet.
 pub(super) struct Clients {
-    /// What is to be compared before they are.
+    /// Set if the initial corruption check is enabled.
     pub(super) check_first: Option<check_hash::Subject>,
     pub(super) unfit: CancellationToken,
     pub(super) tokens: Arc<Tokens>,
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
-    /// Of `client` and `client_http`.
+    /// The services of `client` and of `client_http`.
     pub(super) services: (Services<rpc::Services>, Option<Services<http::Router>>),
     pub(super) shutdown: CancellationToken,
 }
 
-/// What is served on the client ports: calls and plain HTTP side by side, or
-/// each on ports of its own.
+/// Builds the services of the client ports. gRPC and plain HTTP share a port or have one each.
 pub(super) fn services(
     config: &Config,
     grpc: rpc::Services,
@@ -59,7 +57,7 @@ pub(super) fn services(
 }
 
 impl Clients {
-    /// Makes this member known, then serves until the shutdown.
+    /// Publishes this member, then serves until the shutdown.
     pub(super) async fn serve(
         self,
         config: Config,
@@ -93,7 +91,7 @@ impl Clients {
         let serving = self.client.iter().flat_map(Listener::urls);
         let serving: Vec<&str> = serving.map(Url::as_str).collect();
         info!(urls = serving.join(","), "ready to serve client requests");
-        // For this one Testcontainers' etcd modules wait.
+        // Testcontainers' etcd modules wait for this line.
         info!(
             service = "",
             status = "SERVING",
@@ -123,7 +121,7 @@ impl Clients {
         }
     }
 
-    /// Has callers need a password, if there is one. False when that cannot be.
+    /// Enables authentication if a root password is configured. Returns false on failure.
     async fn protect(&self, config: &Config, consensus: &Consensus, published: &Published) -> bool {
         let Some(password) = &config.auth.root_password else {
             return true;

@@ -1,5 +1,5 @@
-//! The sockets of a member: bound early, so that a port in use is known at
-//! once, served when there is something behind them, drained in groups.
+//! The listeners of a member. They are bound first, so that a port in use fails the start at
+//! once. They are served when their services are ready, and drained in groups.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::config::Config;
 use crate::http::listener::{self, BindError, Listener, Services, Side};
 use crate::http::{self, Slots, Url, tls};
 
-/// How long the calls under way may take to finish when the node stops.
+/// How long running calls may take to finish when the node stops.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 
-/// Those of clients and probes, bound before anything is opened.
+/// The client and metrics ports, which are bound before the store is opened.
 pub(super) struct Ports {
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
@@ -32,7 +32,7 @@ impl Ports {
         })
     }
 
-    /// Where clients are served, with the ports the kernel chose.
+    /// The addresses of the client ports, with the port numbers that the kernel chose.
     pub(super) fn client_addrs(&self) -> Vec<SocketAddr> {
         let addrs = self.client.iter().filter_map(Listener::local_addr);
         addrs.collect()
@@ -45,7 +45,7 @@ pub(super) fn bind(config: &Config, urls: &[Url]) -> Result<Vec<Listener>, BindE
 
 /// Listeners that stop together.
 pub(super) struct Listeners {
-    /// End by themselves after `shutdown`, when their calls have finished.
+    /// These tasks end after `shutdown`, when their calls have finished.
     pub(super) serving: JoinSet<()>,
     pub(super) shutdown: CancellationToken,
 }
@@ -58,7 +58,7 @@ impl Listeners {
         }
     }
 
-    /// Serves metrics and health checks, from before the store is open.
+    /// Serves metrics and health checks. The store need not be open yet.
     pub(super) fn serve_probes(
         &mut self,
         ports: Vec<Listener>,
@@ -74,7 +74,7 @@ impl Listeners {
         ));
     }
 
-    /// Serves the other members, on `runtime`, where `ports` were bound.
+    /// Serves the other members. `ports` must have been bound on `runtime`.
     pub(super) fn serve_peers<G: Side>(
         &mut self,
         ports: Vec<Listener>,
@@ -92,7 +92,7 @@ impl Listeners {
         self.serving.spawn_on(serving, runtime);
     }
 
-    /// Waits for the calls under way, once `shutdown` has been told.
+    /// Waits for running calls. `shutdown` must have been cancelled.
     pub(super) async fn drain(mut self) {
         let drained = async { while self.serving.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_LIMIT, drained).await.is_err() {
@@ -107,9 +107,8 @@ fn with_slots(ports: Vec<Listener>, slots: &Slots) -> Vec<Listener> {
     ports.map(|port| port.with_slots(slots.clone())).collect()
 }
 
-/// The ports for metrics compare a client's address with its certificate, as
-/// etcd does there and not on the client port (server/embed/etcd.go,
-/// `createMetricsListener`).
+/// As in etcd, the metrics ports compare a client's address with its certificate, while the
+/// client ports do not (server/embed/etcd.go, `createMetricsListener`).
 fn metrics_tls(config: &Config) -> Option<tls::Settings> {
     let settings = config.tls.clone()?;
     Some(tls::Settings {

@@ -1,4 +1,4 @@
-//! Threads beside those that serve clients.
+//! Separate runtimes for work that must not share threads with client calls.
 
 use std::io;
 
@@ -8,26 +8,24 @@ use tracing::warn;
 
 use crate::rpc::max_readers;
 
-/// By how much long reads are nicer than others. Of a processor that both want they get a
-/// quarter: enough to come to an end beside whatever else the machine does.
+/// At this niceness a long read gets a quarter of a contended processor, which is enough to
+/// finish.
 const LONG_READS_NICENESS: i32 = 5;
 
-/// Ends without waiting when it is dropped, which a plain runtime must not be by
-/// asynchronous code.
+/// A runtime that async code may drop: it shuts down without waiting.
 pub(super) struct SideRuntime(Option<Runtime>);
 
 impl SideRuntime {
-    /// On which members talk to each other.
+    /// The runtime for connections between members.
     ///
-    /// What clients read may have to come from the disk, on the threads that serve them.
-    /// Heartbeats and acknowledgements must not wait behind that, or a leader would be
-    /// taken for dead. So nothing that waits for the disk may run here.
+    /// Client reads can block their threads on the disk. If heartbeats waited behind them,
+    /// followers would start an election. Nothing on this runtime may wait for the disk.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// If the thread cannot be created.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
         let runtime = Builder::new_multi_thread()
-            // Frames are passed on, not worked on.
+            // The thread only forwards messages.
             .worker_threads(1)
             .thread_name("stele-peers")
             .enable_all()
@@ -35,17 +33,17 @@ impl SideRuntime {
         Ok(SideRuntime(Some(runtime)))
     }
 
-    /// For blocking work only: long lists are read here, by half of the processors at most,
-    /// and only as far as short requests leave them time.
+    /// A pool for long reads. It uses at most half of the processors, at a lower priority than
+    /// short requests. It runs blocking tasks only.
     ///
     /// # Errors
-    /// When the system refuses what a runtime needs.
+    /// If the runtime cannot be created.
     pub(super) fn for_long_reads() -> io::Result<SideRuntime> {
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(max_readers())
             .thread_name("stele-lists")
             .on_thread_start(|| {
-                // On Linux that is said of this thread alone.
+                // On Linux this affects only the calling thread.
                 if let Err(error) = nice(LONG_READS_NICENESS) {
                     warn!(%error, "long lists are read with the priority of short requests");
                 }

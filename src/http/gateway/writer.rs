@@ -1,12 +1,10 @@
-//! Messages as JSON, written straight from their encoding: a list of a million
-//! keys is never there as a tree, only as what came and what goes.
+//! Writes JSON directly from protobuf's encoding. A list of a million keys is never built as a
+//! tree.
 //!
-//! The mapping is protobuf's, as etcd sets it up: fields have the names of the
-//! `.proto` files, 64-bit integers are strings, bytes are base64, enums have
-//! their names, and what is not in the encoding is left out. That is enough for
-//! what services answer: their encoder writes no default value, and the
-//! elements of a repeated field one after the other. A test compares with
-//! prost-reflect.
+//! The mapping is protobuf's, with etcd's options: fields have their `.proto` names, 64-bit
+//! integers are strings, bytes are base64, and enums are names. The writer relies on two
+//! properties of our encoder: it omits default values, and it writes the elements of a repeated
+//! field consecutively. A test compares the output with prost-reflect.
 
 use std::fmt;
 use std::io::Write as _;
@@ -22,12 +20,12 @@ use thiserror::Error;
 /// Appends a message to `text`.
 ///
 /// # Errors
-/// For bytes that are no such message, which a service of ours does not send.
+/// If `message` is not a valid encoding of its type.
 pub(super) fn write(
     descriptor: &MessageDescriptor,
     mut message: &[u8],
     text: &mut Vec<u8>,
-) -> Result<(), Misfit> {
+) -> Result<(), WriteError> {
     text.push(b'{');
     let mut is_first = true;
     // The repeated field whose list is open.
@@ -48,7 +46,7 @@ pub(super) fn write(
                 text.push(b',');
             }
             is_first = false;
-            // A name is letters, digits and underscores.
+            // Field names need no escaping.
             text.push(b'"');
             text.extend_from_slice(field.name().as_bytes());
             text.extend_from_slice(b"\":");
@@ -66,21 +64,21 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Appends the value of a field, which is the next in `message`.
+/// Appends the next value of `message`.
 fn write_value(
     field: &FieldDescriptor,
     wire_type: WireType,
     message: &mut &[u8],
     text: &mut Vec<u8>,
-) -> Result<(), Misfit> {
-    // Numbers are one, everything else begins with its length.
+) -> Result<(), WriteError> {
+    // The varint is either the value or its length.
     let number = decode_varint(message)?;
     let kind = field.kind();
     match wire_type {
         WireType::Varint => match kind {
             Kind::Int64 => append(text, format_args!("\"{}\"", number.cast_signed())),
             Kind::Uint64 => append(text, format_args!("\"{number}\"")),
-            // Cut off above 32 bits, as in every decoder.
+            // Truncated to 32 bits, as in every decoder.
             Kind::Int32 => append(text, format_args!("{}", number as i32)),
             Kind::Uint32 => append(text, format_args!("{}", number as u32)),
             Kind::Bool => append(text, format_args!("{}", number != 0)),
@@ -88,55 +86,55 @@ fn write_value(
                 Some(value) => append(text, format_args!("\"{}\"", value.name())),
                 None => append(text, format_args!("{}", number as i32)),
             },
-            _ => return Err(Misfit::of(field)),
+            _ => return Err(WriteError::of(field)),
         },
         WireType::LengthDelimited => {
             let len = usize::try_from(number).unwrap_or(usize::MAX);
             let (value, rest) = message
                 .split_at_checked(len)
-                .ok_or_else(|| Misfit::of(field))?;
+                .ok_or_else(|| WriteError::of(field))?;
             *message = rest;
             match kind {
                 Kind::Message(descriptor) => write(&descriptor, value, text)?,
                 Kind::Bytes => append_base64(text, value),
                 Kind::String => {
                     let value = String::from_utf8_lossy(value);
-                    serde_json::to_writer(text, &value).expect("memory takes every text");
+                    serde_json::to_writer(text, &value).expect("writing to a Vec cannot fail");
                 }
-                _ => return Err(Misfit::of(field)),
+                _ => return Err(WriteError::of(field)),
             }
         }
-        _ => return Err(Misfit::of(field)),
+        _ => return Err(WriteError::of(field)),
     }
     Ok(())
 }
 
 fn append(text: &mut Vec<u8>, value: fmt::Arguments<'_>) {
-    text.write_fmt(value).expect("memory takes every text");
+    text.write_fmt(value).expect("writing to a Vec cannot fail");
 }
 
 fn append_base64(text: &mut Vec<u8>, value: &[u8]) {
     text.push(b'"');
     let start = text.len();
-    let len = base64::encoded_len(value.len(), true).expect("memory has its bounds");
+    let len = base64::encoded_len(value.len(), true).expect("the length fits usize");
     text.resize(start + len, 0);
     let encoded = BASE64_STANDARD.encode_slice(value, &mut text[start..]);
-    encoded.expect("there is room for it");
+    encoded.expect("the buffer has the encoded length");
     text.push(b'"');
 }
 
-/// What no message of its type has.
+/// The message does not match its descriptor.
 #[derive(Debug, Error)]
-pub(super) enum Misfit {
+pub(super) enum WriteError {
     #[error(transparent)]
     Encoding(#[from] DecodeError),
-    #[error("the value of {0} is none")]
+    #[error("the value of {0} is invalid")]
     Value(String),
 }
 
-impl Misfit {
-    fn of(field: &FieldDescriptor) -> Misfit {
-        Misfit::Value(field.full_name().to_owned())
+impl WriteError {
+    fn of(field: &FieldDescriptor) -> WriteError {
+        WriteError::Value(field.full_name().to_owned())
     }
 }
 
@@ -151,9 +149,9 @@ mod tests {
     use super::super::methods;
     use super::*;
 
-    /// Repeated numbers may be packed into one field, which is not looked for.
+    /// For example, the writer does not support packed repeated numbers.
     #[test]
-    fn no_answer_has_what_is_not_written() {
+    fn every_field_of_a_response_can_be_written() {
         let mut seen = BTreeSet::new();
         let mut messages: Vec<_> = methods::all().map(|method| method.output.clone()).collect();
         while let Some(message) = messages.pop() {
@@ -176,7 +174,7 @@ mod tests {
         }
     }
 
-    /// A value for a field, out of some numbers.
+    /// Builds a field's value from random numbers.
     fn value(kind: &Kind, numbers: &mut impl Iterator<Item = u64>, depth: usize) -> Value {
         let number = numbers.next().unwrap_or(0);
         match kind {
@@ -222,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_text_is_that_of_the_library(
+        fn the_output_matches_prost_reflect(
             numbers in proptest::collection::vec(any::<u64>(), 1..300),
             method in 0_usize..1000,
         ) {
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_an_error() {
+    fn invalid_encodings_are_errors() {
         let descriptor = &methods::find("kv/range").unwrap().output;
         for bytes in [
             &[0x0a][..],
@@ -257,7 +255,7 @@ mod tests {
             );
         }
         let mut text = Vec::new();
-        // A field that nobody knows.
+        // An unknown field.
         write(descriptor, &[0xa8, 0x06, 1], &mut text).unwrap();
         assert_eq!(text, b"{}");
     }

@@ -29,10 +29,10 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// A socket that accepts connections which are not served yet.
+/// A bound socket that is not served yet.
 #[derive(Debug)]
 pub struct Listener {
-    /// One, or several that differ in nothing but whether they speak TLS.
+    /// Several URLs share a socket if they differ only in their use of TLS.
     urls: Vec<Url>,
     pub(super) socket: Socket,
     pub(super) slots: Slots,
@@ -48,7 +48,7 @@ pub(super) enum Socket {
     },
 }
 
-/// A connection as it was accepted.
+/// An accepted connection.
 pub(super) enum Stream {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
@@ -68,11 +68,11 @@ impl Socket {
         }
     }
 
-    /// Closes the socket. Answers the connections that the kernel has made and that
-    /// waited to be accepted: it would reset them.
+    /// Closes the socket and returns the connections in its backlog, which the kernel would
+    /// otherwise reset.
     pub(super) fn close(self) -> io::Result<Vec<Stream>> {
         let mut waiting = Vec::new();
-        // The sockets do not block: an error says that no connection is left.
+        // The sockets are non-blocking, so `accept` fails when the backlog is empty.
         match self {
             Socket::Tcp(listener) => {
                 let listener = listener.into_std()?;
@@ -135,8 +135,8 @@ impl Listener {
         }
     }
 
-    /// Opens the sockets of `urls`. Those for one host and port, with and without
-    /// TLS, share a socket; a connection's first byte tells which it wants.
+    /// Opens the sockets of `urls`. URLs with the same host and port share a socket; the first
+    /// byte of a connection shows whether it uses TLS.
     pub fn bind_all(urls: &[Url], options: &SocketOptions) -> Result<Vec<Listener>, BindError> {
         let mut listeners: Vec<Listener> = Vec::new();
         for url in urls {
@@ -161,8 +161,8 @@ impl Listener {
         &self.urls
     }
 
-    /// The address with the port the kernel has chosen, if port 0 was asked
-    /// for. None for a socket file.
+    /// The bound address, with the port that the kernel chose for port 0. `None` for a socket
+    /// file.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
@@ -227,7 +227,7 @@ fn listen(
     address: SocketAddr,
     options: &SocketOptions,
 ) -> io::Result<TcpListener> {
-    // A restart must not wait for the last connections of the process before.
+    // A restart must not wait for the previous process's connections to leave TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(options.reuses_port)?;
     socket.bind(address)?;
@@ -235,7 +235,7 @@ fn listen(
 }
 
 fn bind_unix(path: PathBuf) -> io::Result<Socket> {
-    // Left behind by a process that was killed.
+    // A killed process leaves its socket file behind.
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

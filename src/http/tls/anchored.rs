@@ -1,12 +1,9 @@
-//! Certificates that stand in the file of authorities themselves.
+//! Accepts certificates that are in the CA file themselves.
 //!
-//! `openssl req -x509` makes a certificate that is its own authority, and two
-//! members, or a server and its clients, may simply trust each other's. The
-//! library refuses an authority's certificate as the certificate of a client or
-//! server. As in etcd (Go's crypto/x509), such a certificate is accepted here if
-//! it stands in the file of authorities, within its period and for its purpose.
-//! There is no chain to verify then; the handshake proves that the other side has
-//! the key.
+//! `openssl req -x509` makes a certificate that is its own authority, and two parties may
+//! simply trust each other's. rustls rejects a CA certificate as a leaf. Like etcd (Go's
+//! crypto/x509), we accept it if it is in the CA file, is currently valid and allows the
+//! purpose. There is no chain to verify; the handshake proves that the other side has the key.
 
 use std::time::Duration;
 
@@ -18,7 +15,7 @@ use x509_cert::time::Validity;
 
 use super::purpose::Purpose;
 
-/// Whether one of `authorities` is the certificate itself, and it is good now.
+/// Whether the certificate is one of `authorities` and is valid for `purpose` at `now`.
 pub(super) fn is_anchor(
     certificate: &CertificateDer<'_>,
     authorities: &[CertificateDer<'_>],
@@ -28,14 +25,14 @@ pub(super) fn is_anchor(
     if !authorities.iter().any(|authority| authority == certificate) {
         return false;
     }
-    // The library reads it: nothing critical is in it that would be passed by.
+    // rustls's parser rejects unknown critical extensions.
     if ParsedCertificate::try_from(certificate).is_err() {
         return false;
     }
     let Ok(parsed) = Certificate::from_der(certificate) else {
         return false;
     };
-    purpose.is_of(&parsed) && is_valid_at(&parsed.tbs_certificate.validity, now)
+    purpose.is_allowed_by(&parsed) && is_valid_at(&parsed.tbs_certificate.validity, now)
 }
 
 pub(super) fn is_valid_at(validity: &Validity, now: UnixTime) -> bool {

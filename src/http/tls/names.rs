@@ -1,5 +1,5 @@
-//! Names of which a certificate must have one besides being good
-//! (`--client-cert-allowed-hostname`, `--peer-cert-allowed-cn`).
+//! Restricts valid certificates to a list of names (`--client-cert-allowed-hostname`,
+//! `--peer-cert-allowed-cn`).
 
 use rustls::Error;
 use rustls::client::verify_server_name;
@@ -9,20 +9,19 @@ use x509_cert::Certificate;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode, Tag, Tagged};
 
-use super::refusal::{self, Refusal};
+use super::rejection::{self, Rejection};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// Strings whose bytes are UTF-8 or a part of it.
+/// The ASN.1 string types that are valid UTF-8.
 const TEXTS: [Tag; 3] = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
 
-/// Which certificates are let in, of those that are good.
+/// An empty list allows every name.
 #[derive(Debug)]
 pub(super) struct AllowedNames {
-    /// Empty: any.
     hosts: Vec<ServerName<'static>>,
     common_names: Vec<String>,
-    /// A list without any valid name accepts no certificate.
+    /// Whether hosts were configured. If all of them are invalid, no certificate is accepted.
     has_hosts: bool,
 }
 
@@ -47,8 +46,8 @@ impl AllowedNames {
         if self.has_host(end_entity) && self.allows_common_name(&certificate) {
             return Ok(());
         }
-        Err(Refusal::NotAllowed {
-            subject: refusal::subject(&certificate),
+        Err(Rejection::NotAllowed {
+            subject: rejection::subject(&certificate),
         }
         .into())
     }
@@ -57,7 +56,7 @@ impl AllowedNames {
         if !self.has_hosts {
             return true;
         }
-        // What the library cannot read has no names.
+        // A certificate that rustls cannot parse has no host names.
         let Ok(certificate) = ParsedCertificate::try_from(end_entity) else {
             return false;
         };
@@ -77,7 +76,7 @@ pub(super) fn common_name(end_entity: &CertificateDer<'_>) -> Option<String> {
     common_name_of(&Certificate::from_der(end_entity).ok()?)
 }
 
-/// Of several the last one, as in Go.
+/// If there are several, the last one counts, as in Go.
 fn common_name_of(certificate: &Certificate) -> Option<String> {
     let subject = certificate.tbs_certificate.subject.0.iter();
     let attributes = subject.flat_map(|attributes| attributes.0.iter());
@@ -134,7 +133,7 @@ mod tests {
         }
     }
 
-    /// Strangers' certificates are read before it is known who has signed them.
+    /// These functions parse certificates before their signature is verified.
     #[test]
     fn fuzzed_certificates_have_names_or_none() {
         static KNOWN: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
@@ -159,12 +158,12 @@ mod tests {
             let der = CertificateDer::from(der);
             let _ = common_name(&der);
             let _ = allowed.check(&der);
-            let _ = refusal::check_key(&der);
+            let _ = rejection::check_key(&der);
             let _ = version1::parse(&der);
             let unclear = Error::InvalidCertificate(rustls::CertificateError::BadEncoding);
-            let _ = refusal::explain(unclear, &der, std::slice::from_ref(&der)).to_string();
+            let _ = rejection::explain(unclear, &der, std::slice::from_ref(&der)).to_string();
             if let Ok(certificate) = Certificate::from_der(&der) {
-                let _ = refusal::alternative_names(&certificate);
+                let _ = rejection::alternative_names(&certificate);
             }
         });
     }

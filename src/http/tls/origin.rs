@@ -1,12 +1,10 @@
-//! Whether a certificate is that of the address it comes from.
+//! Checks that a certificate matches the remote address, which limits the use of a stolen one.
 //!
-//! A peer's certificate may name addresses and hosts, and a thief of it sits
-//! somewhere else. As etcd does it (client/pkg/transport/listener_tls.go,
-//! `checkCertSAN`): a certificate without such names may come from anywhere;
-//! one of its addresses must be the remote one; failing that, a name of the
-//! remote address must be one of its hosts, or one of its hosts must resolve to
-//! the remote address. Names with a star are compared with the former only,
-//! and a star stands for any number of labels.
+//! As in etcd (client/pkg/transport/listener_tls.go, `checkCertSAN`), one of these must hold:
+//! - The certificate has no alternative names.
+//! - It lists the remote address.
+//! - It lists a reverse name of the remote address. A wildcard matches any number of labels.
+//! - One of its host names resolves to the remote address.
 //!
 //! Look-ups (`/etc/hosts`, DNS) are bounded by the time limit of a handshake.
 
@@ -18,11 +16,11 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use super::TlsError;
-use super::refusal::{self, Refusal};
+use super::rejection::{self, Rejection};
 use crate::http::connection::BoxError;
 use crate::http::dns::Resolver;
 
-/// Names that are quoted in a refusal.
+/// An error message lists at most this many names.
 const MAX_NAMES: usize = 20;
 
 pub(super) async fn check(
@@ -31,7 +29,7 @@ pub(super) async fn check(
 ) -> Result<(), TlsError> {
     let certificate = Certificate::from_der(certificate)
         .map_err(|_| TlsError::Config(CertificateError::BadEncoding.into()))?;
-    let (addresses, hosts) = refusal::alternative_names(&certificate);
+    let (addresses, hosts) = rejection::alternative_names(&certificate);
     let remote = remote.to_canonical();
     if addresses.is_empty() && hosts.is_empty() {
         return Ok(());
@@ -44,7 +42,7 @@ pub(super) async fn check(
     }
     if hosts.is_empty() {
         let names = addresses.iter().take(MAX_NAMES);
-        return Err(TlsError::Refused(Refusal::Address {
+        return Err(TlsError::Refused(Rejection::Address {
             names: names.map(ToString::to_string).collect(),
             remote: remote.to_string(),
         }));
@@ -53,15 +51,15 @@ pub(super) async fn check(
         return Ok(());
     };
     let names = hosts.iter().take(MAX_NAMES);
-    Err(TlsError::Refused(Refusal::Name {
-        names: names.map(|name| refusal::cut(name)).collect(),
+    Err(TlsError::Refused(Rejection::Name {
+        names: names.map(|name| rejection::cut(name)).collect(),
         remote: remote.to_string(),
         failure: failure.map(|text| format!(" ({text})")).unwrap_or_default(),
     }))
 }
 
-/// Whether an address has one of these names. If not, why a name could not be
-/// looked up.
+/// Succeeds if the address has one of these names. The error contains the last failed look-up,
+/// if any.
 async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String>> {
     let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
     let mut failure = None;
@@ -80,7 +78,7 @@ async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String
                     return Ok(());
                 }
             }
-            Err(error) => failure = Some(format!("lookup {}: {error}", refusal::cut(host))),
+            Err(error) => failure = Some(format!("lookup {}: {error}", rejection::cut(host))),
         }
     }
     // The system returns only the first name; a pod behind two Services has two.
@@ -99,7 +97,7 @@ async fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
     Ok(resolver.names(address).await?)
 }
 
-/// Whether the name of an address, as it was looked up, is `host`.
+/// Whether a reverse name matches `host`, which may be a wildcard.
 fn is_name(host: &str, name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     match host.strip_prefix('*') {

@@ -1,8 +1,8 @@
-//! What a certificate may be used for: its extended key usage.
+//! Checks the extended key usage of certificates.
 //!
-//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose. The
-//! library's verifiers refuse it, so a chain that they refuse for its purpose is
-//! verified again, completely, with Go's rule in place of theirs.
+//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose. rustls does not
+//! accept it. When rustls rejects a chain for its purpose, we verify the whole chain again with
+//! Go's rule.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -16,7 +16,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::refusal::{self, Refusal};
+use super::rejection::{self, Rejection};
 
 // RFC 5280, section 4.2.1.12.
 const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
@@ -32,7 +32,7 @@ pub(super) enum Purpose {
 
 impl Purpose {
     /// Whether a certificate allows this purpose. One without usages allows all.
-    pub(super) fn is_of(self, certificate: &Certificate) -> bool {
+    pub(super) fn is_allowed_by(self, certificate: &Certificate) -> bool {
         match certificate.tbs_certificate.get::<ExtendedKeyUsage>() {
             Ok(Some((_, ExtendedKeyUsage(usages)))) => {
                 usages.iter().any(|usage| self.usages().contains(usage))
@@ -71,8 +71,8 @@ impl Purpose {
         });
         verified.map_err(|fault| match (fault, Certificate::from_der(end_entity)) {
             (webpki::Error::RequiredEkuNotFoundContext(_), _) | (_, Err(_)) => error,
-            (fault, Ok(certificate)) => Error::from(Refusal::Unusable {
-                subject: refusal::subject(&certificate),
+            (fault, Ok(certificate)) => Error::from(Rejection::Unusable {
+                subject: rejection::subject(&certificate),
                 problem: format!("has no valid chain to a trusted authority: {fault}"),
             }),
         })

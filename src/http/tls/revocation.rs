@@ -1,14 +1,12 @@
-//! Certificates that were taken back (`--client-crl-file`, `--peer-crl-file`).
+//! Certificate revocation lists (`--client-crl-file`, `--peer-crl-file`).
 //!
-//! A file holds one list in DER, the form etcd reads, or any number in PEM. As
-//! in etcd (client/pkg/transport/listener_tls.go, `checkCRL`) every certificate
-//! that was shown is looked up by its serial number. The list's signature is not
-//! verified, and an outdated list still counts: write access to the file is trust
-//! enough, and a list can only refuse certificates. With several lists in a
-//! file, which etcd cannot read, a certificate is looked up in those of its own
-//! issuer, because serial numbers of different authorities may be equal.
+//! A file holds one list in DER, which etcd reads too, or any number in PEM. As in etcd
+//! (client/pkg/transport/listener_tls.go, `checkCRL`), every presented certificate is looked up
+//! by serial number. The list's signature and expiry are not checked: the operator controls the
+//! file, and a list can only reject certificates. With several lists, only those of the
+//! certificate's issuer apply, because authorities may use the same serial numbers.
 //!
-//! A file that holds no list, or something else besides, is an error.
+//! A file without a list, or with a damaged one, is an error.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -22,10 +20,10 @@ use x509_cert::der::Decode;
 use x509_cert::name::Name;
 
 use super::TlsError;
-use super::refusal::{self, Refusal};
+use super::rejection::{self, Rejection};
 
 #[derive(Debug)]
-pub(super) struct Revoked {
+pub(super) struct RevocationLists {
     lists: Vec<List>,
 }
 
@@ -36,8 +34,8 @@ struct List {
     serials: HashSet<Vec<u8>>,
 }
 
-impl Revoked {
-    pub(super) fn read(path: &Path) -> Result<Revoked, TlsError> {
+impl RevocationLists {
+    pub(super) fn read(path: &Path) -> Result<RevocationLists, TlsError> {
         let bytes = std::fs::read(path).map_err(|source| TlsError::File {
             path: path.to_owned(),
             source: rustls::pki_types::pem::Error::Io(source),
@@ -64,9 +62,9 @@ impl Revoked {
             if lists.any(|list| {
                 (is_only || list.issuer == signed.issuer) && list.serials.contains(serial)
             }) {
-                return Err(Refusal::Revoked {
-                    subject: refusal::subject(&certificate),
-                    serial: refusal::serial(serial),
+                return Err(Rejection::Revoked {
+                    subject: rejection::subject(&certificate),
+                    serial: rejection::serial(serial),
                 }
                 .into());
             }
@@ -75,12 +73,12 @@ impl Revoked {
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Revoked, String> {
+fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
     if bytes.is_empty() {
         return Err("the file is empty".to_owned());
     }
     let not_der = match list(bytes) {
-        Ok(list) => return Ok(Revoked { lists: vec![list] }),
+        Ok(list) => return Ok(RevocationLists { lists: vec![list] }),
         Err(problem) => problem,
     };
     let mut lists = Vec::new();
@@ -91,7 +89,7 @@ fn parse(bytes: &[u8]) -> Result<Revoked, String> {
     if lists.is_empty() {
         return Err(format!("as PEM: no section X509 CRL; as DER: {not_der}"));
     }
-    Ok(Revoked { lists })
+    Ok(RevocationLists { lists })
 }
 
 fn list(der: &[u8]) -> Result<List, String> {

@@ -1,13 +1,9 @@
-//! Certificates that the server makes for itself (`--auto-tls`,
-//! `--peer-auto-tls`).
+//! Self-signed certificates (`--auto-tls`, `--peer-auto-tls`).
 //!
-//! They protect against eavesdropping. They prove no identity, so they do not
-//! protect against an active attacker. They are made as etcd makes them
-//! (client/pkg/transport/listener.go, `SelfCert`): in the same place, for the
-//! hosts that are listened on, and once: existing files are used even after they
-//! have expired. Two things differ: the key is on the curve
-//! P-256, which every client can verify (BoringSSL and with it gRPC's C core
-//! refuse etcd's P-521); and the files appear whole or not at all.
+//! They protect against eavesdropping, but prove no identity. As in etcd
+//! (client/pkg/transport/listener.go, `SelfCert`), they name the listen hosts and are created
+//! once: existing files are used even after they expire. Unlike etcd, we write the files
+//! atomically and use the curve P-256, because BoringSSL and gRPC's C core reject P-521.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -25,7 +21,7 @@ use tracing::warn;
 /// A year, as etcd counts it.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A certificate and its key that are to be there.
+/// Describes the certificate and key to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelfMade {
     pub directory: PathBuf,
@@ -43,8 +39,7 @@ pub enum SelfMadeError {
 }
 
 impl SelfMade {
-    /// The longest that a certificate may be made for: a date must have four
-    /// digits of year (RFC 5280, section 4.1.2.5).
+    /// The year of expiry must have four digits (RFC 5280, section 4.1.2.5).
     pub const MAX_VALIDITY_YEARS: u32 = 1000;
 
     pub fn cert_file(&self) -> PathBuf {
@@ -55,7 +50,7 @@ impl SelfMade {
         self.directory.join("key.pem")
     }
 
-    /// Makes the files unless both are there.
+    /// Creates the files unless both exist.
     pub fn make_if_missing(&self) -> Result<(), SelfMadeError> {
         let (cert_file, key_file) = (self.cert_file(), self.key_file());
         if cert_file.exists() && key_file.exists() {
@@ -67,7 +62,7 @@ impl SelfMade {
             .recursive(true)
             .mode(0o700)
             .create(&self.directory)
-            // One of another pair would be worse than none.
+            // Remove both first, so that a crash cannot leave a mismatched pair.
             .and_then(|()| remove(&cert_file))
             .and_then(|()| remove(&key_file))
             .and_then(|()| write(&key_file, &key, 0o600))
@@ -113,7 +108,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Written aside and renamed, so that a half-written file never counts.
+/// Writes a temporary file and renames it, so that readers never see a partial file.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
     remove(&new)?;
@@ -135,7 +130,7 @@ mod tests {
     use x509_cert::ext::pkix::KeyUsage;
 
     use super::super::purpose::Purpose;
-    use super::super::refusal::{alternative_names, is_authority};
+    use super::super::rejection::{alternative_names, is_authority};
     use super::*;
 
     #[test]
@@ -156,7 +151,10 @@ mod tests {
         let usage = own.get::<KeyUsage>().unwrap().unwrap().1;
         assert!(usage.digital_signature() && usage.key_encipherment() && usage.crl_sign());
         assert!(!usage.key_cert_sign());
-        assert!(Purpose::Server.is_of(&certificate) && !Purpose::Client.is_of(&certificate));
+        assert!(
+            Purpose::Server.is_allowed_by(&certificate)
+                && !Purpose::Client.is_allowed_by(&certificate)
+        );
         let (addresses, names) = alternative_names(&certificate);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!(

@@ -22,9 +22,8 @@ pub(super) fn provider(
 ) -> Result<CryptoProvider, TlsError> {
     let mut provider = aws_lc_rs::default_provider();
     if !cipher_suites.is_empty() {
-        // The list is about TLS 1.2 only, as in Go. Suites on it that the
-        // library does not have are the weak ones; they are not missed
-        // as long as one remains.
+        // As in Go, the list applies only to TLS 1.2. Weak suites that rustls lacks are ignored
+        // as long as one suite remains.
         provider.cipher_suites.retain(|suite| {
             suite.tls13().is_some() || cipher_suites.iter().any(|name| is_named(suite, name))
         });
@@ -36,8 +35,8 @@ pub(super) fn provider(
     Ok(provider)
 }
 
-/// Whether Go knows a cipher suite of this name. An unknown one is a mistake
-/// that must not pass, a known one that cannot be offered is harmless.
+/// Whether Go knows this cipher suite. An unknown name is a configuration error, while a known
+/// suite that we cannot offer is ignored.
 pub fn is_cipher_suite(name: &str) -> bool {
     WEAK_SUITES.contains(&name)
         || aws_lc_rs::ALL_CIPHER_SUITES

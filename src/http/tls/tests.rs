@@ -1,5 +1,4 @@
-//! Handshakes with certificates made for the occasion, or, of kinds that no
-//! library makes any more, from `tests/data/tls`.
+//! Handshakes with generated certificates. Obsolete kinds come from `tests/data/tls`.
 
 mod clients;
 mod dialing;
@@ -50,7 +49,7 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// A certificate with keys like the authority's own.
+    /// Issues a certificate with the authority's key algorithm.
     fn certificate(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
         let key = KeyPair::generate_for(self.issuer.key().algorithm()).unwrap();
         let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -93,7 +92,7 @@ impl Authority {
     }
 }
 
-/// What a client shows.
+/// A client's chain and key.
 fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let key = aws_lc_rs::default_provider()
@@ -102,7 +101,7 @@ fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
     CertifiedKey::new(chain, key.unwrap())
 }
 
-/// A client of a server below `authority`, of one version of TLS.
+/// A client that trusts `authority` and uses one TLS version.
 fn client(
     authority: &CertificateDer<'static>,
     own: Option<CertifiedKey>,
@@ -137,7 +136,7 @@ fn serve(settings: Settings) -> std::net::SocketAddr {
     address
 }
 
-/// The answer, and the certificate the server has shown.
+/// Returns the response and the server's certificate.
 async fn ask(
     client: &TlsConnector,
     address: std::net::SocketAddr,
@@ -249,7 +248,7 @@ async fn one_port_serves_with_and_without_tls() {
         connection_settings(),
         CancellationToken::new(),
     ));
-    // One that says nothing keeps nobody waiting.
+    // A silent client does not block others.
     let _silent = TcpStream::connect(address).await.unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let answer = http1(stream, "/", "").await.unwrap();
@@ -297,8 +296,8 @@ fn cipher_suites_have_the_names_of_go() {
     settings.check().unwrap();
 }
 
-/// The end of an answer lies in the TLS library while the socket is full, and
-/// nothing is written after it that would push it out.
+/// When the socket is full, rustls buffers the end of a response. The server must flush it,
+/// since no later write does.
 #[tokio::test]
 async fn a_slow_reader_gets_the_end_of_an_answer() {
     const BODY_BYTES: usize = 8 << 20;
@@ -322,7 +321,7 @@ async fn a_slow_reader_gets_the_end_of_an_answer() {
         let mut stream = client.connect(name, stream).await.unwrap();
         let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
         stream.write_all(request).await.unwrap();
-        // Until the server's socket is full.
+        // Let the server fill its socket.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let mut answer = vec![0; BODY_BYTES];
         let reading = stream.read_exact(&mut answer);

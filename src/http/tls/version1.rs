@@ -1,14 +1,12 @@
-//! Certificates of X.509 versions 1 and 2, which are what a bare
-//! `openssl x509 -req` makes and what the TLS library does not read.
+//! Certificates of X.509 versions 1 and 2. A bare `openssl x509 -req` creates them, and rustls
+//! cannot parse them.
 //!
-//! They have no extensions: no names but a subject, no purpose, no constraints.
-//! A client's own may be of that kind if one of the configured authorities has
-//! signed it itself (as in etcd, that is in Go's crypto/x509). One on the way
-//! to an authority may not: it could not say that it is an authority.
+//! They have no extensions, so no alternative names, purpose or constraints. As in etcd (Go's
+//! crypto/x509), a client may present one that a configured authority has signed directly. An
+//! intermediate must be version 3, because it needs CA:TRUE.
 //!
-//! Checked here: period, issuer, the authority's right to sign for clients, the
-//! signature. How signatures are verified, and by which algorithms, is the
-//! library's: an authority's key is given to it as a raw public key.
+//! This file checks the validity period, the issuer and its right to sign for clients. webpki
+//! verifies the signature with the authority's raw public key.
 
 use std::time::Duration;
 
@@ -27,9 +25,9 @@ use x509_cert::{Certificate, Version};
 
 use super::anchored::is_valid_at;
 use super::purpose::Purpose;
-use super::refusal::{self, Refusal};
+use super::rejection::{self, Rejection};
 
-/// Reads a certificate if it is an old one.
+/// Parses a certificate of version 1 or 2, and returns `None` for others.
 pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
     let certificate = Certificate::from_der(der).ok()?;
     let signed = &certificate.tbs_certificate;
@@ -37,7 +35,7 @@ pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
     is_old.then_some(certificate)
 }
 
-/// Verifies that one of `authorities` has signed it for now.
+/// Verifies that the certificate is valid at `now` and signed by one of `authorities`.
 pub(super) fn verify(
     certificate: &Certificate,
     authorities: &[CertificateDer<'_>],
@@ -73,22 +71,21 @@ pub(super) fn verify(
     }
     match problem {
         None => Err(CertificateError::UnknownIssuer.into()),
-        Some(problem) => Err(Refusal::Unusable {
-            subject: refusal::subject(certificate),
+        Some(problem) => Err(Rejection::Unusable {
+            subject: rejection::subject(certificate),
             problem: problem.to_owned(),
         }
         .into()),
     }
 }
 
-/// Whether an authority may sign certificates of clients. What it says of
-/// names cannot be held against a certificate that has none, so it must say
-/// nothing of them.
+/// Whether an authority may sign client certificates. It must have no name constraints, since
+/// an old certificate has no names to check them against.
 fn may_sign(authority: &Certificate, now: UnixTime) -> bool {
     let own = &authority.tbs_certificate;
     let is_authority = match own.version {
-        Version::V3 => refusal::is_authority(authority),
-        // Those cannot say so; the operator has.
+        Version::V3 => rejection::is_authority(authority),
+        // Old versions have no CA flag, so being in the CA file is enough.
         _ => true,
     };
     let signs = match own.get::<KeyUsage>() {
@@ -100,7 +97,7 @@ fn may_sign(authority: &Certificate, now: UnixTime) -> bool {
     is_authority
         && signs
         && is_unconstrained
-        && Purpose::Client.is_of(authority)
+        && Purpose::Client.is_allowed_by(authority)
         && is_valid_at(&own.validity, now)
 }
 
@@ -124,8 +121,7 @@ fn has_signed(
     let Some(signature) = certificate.signature.as_bytes() else {
         return false;
     };
-    // Of several with one identifier (curves, parameters of PSS) at most one
-    // fits the key and the signature.
+    // Algorithms can share an identifier and differ in curve or PSS parameters, so try each.
     let mut candidates = algorithms.all.iter().filter(|algorithm| {
         let identifier = algorithm.signature_alg_id();
         let first = SliceReader::new(&identifier)
@@ -138,7 +134,7 @@ fn has_signed(
     })
 }
 
-/// Verifies what the owner of a certificate, old or not, has signed in a handshake.
+/// Verifies a handshake signature against a certificate of any version.
 pub(super) fn verify_handshake(
     version: ProtocolVersion,
     message: &[u8],
@@ -172,7 +168,7 @@ fn verify_old_handshake(
     let Some((_, candidates)) = mapping.find(|(scheme, _)| *scheme == signature.scheme) else {
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
     };
-    // TLS 1.2 leaves the curve open: at most one candidate has that of the key.
+    // A TLS 1.2 scheme does not name the curve, so try each.
     let mut candidates = candidates.iter();
     let is_valid = candidates.any(|algorithm| {
         key.verify_signature(*algorithm, message, signature.signature())

@@ -12,14 +12,14 @@ use crate::machine::{Published, command};
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
 
-/// How long one attempt may take. On its way to the leader it can be lost, while
-/// the members connect to each other; and twice does no harm.
+/// The timeout of one attempt. A proposal can be lost while the members connect, and publishing
+/// twice is harmless.
 const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long to wait before publishing, or looking, again.
+/// The pause between attempts, and between checks for the result.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 
-/// How often the versions of the members are looked at; upgrades take longer.
+/// How often the members' versions are checked. An upgrade takes longer than this.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This member as its options describe it.
@@ -33,9 +33,8 @@ pub(super) fn own_member(config: &Config, id: u64) -> Member {
     }
 }
 
-/// Publishes `member`, however long it takes: until then it knows of no majority,
-/// and has nothing to serve. On a single member the answer also says that the log
-/// has been replayed.
+/// Publishes `member` and retries until a quorum has accepted it. On a single member, success
+/// also means that the log has been replayed.
 pub(super) async fn at_start(
     consensus: &Consensus,
     member: &Member,
@@ -43,8 +42,8 @@ pub(super) async fn at_start(
 ) -> Result<(), ProposeError> {
     loop {
         let outcome = if is_published(member, published) {
-            // A restart. A proposal would do as well, but nobody answers one
-            // that comes back as part of a received state.
+            // This is a restart, so a read barrier is enough. A proposal gets no reply if it
+            // reaches this member inside a snapshot.
             consensus.read_barrier().await
         } else {
             let seen = async {
@@ -56,7 +55,7 @@ pub(super) async fn at_start(
             let began = Instant::now();
             let outcome = tokio::select! {
                 outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
-                // In the state that a member which joins was sent.
+                // A joining member may receive the result inside a snapshot.
                 () = seen => Ok(()),
             };
             let success = if outcome.is_ok() { "true" } else { "false" };
@@ -67,7 +66,7 @@ pub(super) async fn at_start(
         };
         match outcome {
             Ok(()) if is_published(member, published) => return Ok(()),
-            // It was applied before this member was one.
+            // The command was applied before this member was added.
             Ok(()) => {}
             Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
             Err(error) => warn!(%error, "this member is not known to its cluster yet, will retry"),

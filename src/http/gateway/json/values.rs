@@ -1,15 +1,13 @@
-//! A body may hold several JSON values, one after the other. [`Values`] cuts them
-//! apart as they arrive, and looks at each byte once.
+//! Splits a body into consecutive JSON values as it arrives. Each byte is scanned once.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-/// The values of a body, as far as it is there.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     text: BytesMut,
-    /// Bytes of `text` that were looked at.
+    /// How many bytes of `text` have been scanned.
     seen: usize,
-    /// Brackets that are open there.
+    /// The number of open brackets at that position.
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
@@ -25,8 +23,8 @@ impl Values {
         self.text.len()
     }
 
-    /// The next complete value. Text that does not begin with a bracket cannot be
-    /// a message, and is returned as far as it has come.
+    /// The next complete value. Text that does not begin with a bracket is invalid, so it is
+    /// returned at once for the parser to reject.
     pub(crate) fn next(&mut self) -> Option<Bytes> {
         if self.seen == 0 {
             let blank = self
@@ -63,7 +61,7 @@ impl Values {
         None
     }
 
-    /// What is left when the body has ended: nothing, or an incomplete value.
+    /// Takes the incomplete value, if any, at the end of the body.
     pub(crate) fn rest(&mut self) -> Bytes {
         let text = std::mem::take(self).text;
         text.freeze()

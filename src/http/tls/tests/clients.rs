@@ -1,4 +1,4 @@
-//! Which clients are let in, and what the others are told in the log.
+//! Which client certificates are accepted, and how rejections are logged.
 
 use std::path::Path;
 
@@ -7,8 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// What becomes of a client at a server, from the server's side: the words of
-/// the refusal.
+/// Performs a handshake and returns the server's error, if any.
 async fn refusal(settings: Settings, client: &TlsConnector, from: &str) -> Option<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -36,7 +35,7 @@ fn certificate_of(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_file(data(name)).unwrap()
 }
 
-/// A server that takes clients of an authority in `tests/data/tls`.
+/// A server that trusts an authority in `tests/data/tls`.
 fn settings_for(server: &Authority, ca_file: &str) -> Settings {
     server.renew_server();
     let mut settings = server.settings(Some(&[]));
@@ -64,7 +63,7 @@ async fn certificates_of_version_1_are_let_in_below_their_authority() {
                 None,
                 "{kind}"
             );
-            // Whoever shows it must have its key.
+            // The client must have the certificate's key.
             let other = KeyPair::generate().unwrap();
             let thief = own(vec![certificate_of(&cert)], &other);
             let thief = super::client(server.issuer.der(), Some(thief), version);
@@ -156,7 +155,7 @@ async fn keys_on_p521_will_do_everywhere() {
 #[tokio::test]
 async fn short_keys_are_refused_in_words() {
     let server = Authority::new();
-    // The library has no use for the key itself; that comes later.
+    // rustls cannot load the short key. The certificate is rejected before the key matters.
     let client = own(
         vec![certificate_of("rsa-1024.pem")],
         &KeyPair::generate().unwrap(),
@@ -195,7 +194,7 @@ async fn a_key_of_another_certificate_is_named() {
 }
 
 #[tokio::test]
-async fn an_authority_is_nobody_unless_it_is_trusted_itself() {
+async fn a_ca_certificate_is_accepted_only_from_the_ca_file() {
     let authority = Authority::new();
     authority.renew_server();
     let client = |of: &Authority| {

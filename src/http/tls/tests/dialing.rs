@@ -1,4 +1,4 @@
-//! The dialing side.
+//! Which server certificates an outgoing connection accepts.
 
 use super::*;
 
@@ -23,7 +23,7 @@ async fn is_trusted(server: &Settings, tls: &Arc<ClientTls>, name: &str) -> bool
 }
 
 #[tokio::test]
-async fn a_self_made_certificate_is_good_for_who_trusts_it_or_anybody() {
+async fn a_self_signed_certificate_needs_explicit_trust() {
     let dir = tempfile::tempdir().unwrap();
     let made = SelfMade {
         directory: dir.path().join("fixtures/peer"),
@@ -47,7 +47,7 @@ async fn a_self_made_certificate_is_good_for_who_trusts_it_or_anybody() {
 }
 
 #[tokio::test]
-async fn who_trusts_anybody_still_wants_the_key() {
+async fn without_verification_the_server_still_needs_its_key() {
     let authority = Authority::new();
     let certificate = authority.renew_server();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -5,8 +5,8 @@ use rcgen::{DnType, ExtendedKeyUsagePurpose};
 
 use super::*;
 
-/// A handshake between the owners of two authorities' `server.pem`, who both trust
-/// `trusted`. Fails with the error of the side that refuses.
+/// Performs a handshake in which each side presents its authority's `server.pem` and trusts
+/// `trusted`. Returns the error of the side that rejects it.
 async fn handshake(
     trusted: &Authority,
     server: &Authority,

@@ -97,7 +97,7 @@ async fn a_list_is_read_again_and_a_bad_one_keeps_everybody_out() {
 }
 
 #[test]
-fn what_is_no_list_fails_the_start() {
+fn an_invalid_list_fails_the_start() {
     let authority = authority("one");
     let list = authority.revoke(&[7]);
     authority.with_list(list.der()).check().unwrap();
@@ -158,8 +158,8 @@ async fn a_revoked_authority_in_between_keeps_its_clients_out() {
     assert!(ask(&client, address).await.is_err());
 }
 
-/// etcd reads one list only, and looks every serial number up in it. Several
-/// of different authorities are about their own certificates each.
+/// etcd reads one list and applies it to all certificates. With several lists, each applies
+/// only to its issuer's certificates.
 #[tokio::test]
 async fn several_lists_are_about_their_own_authorities() {
     let (one, two) = (authority("one"), authority("two"));
@@ -179,7 +179,7 @@ async fn several_lists_are_about_their_own_authorities() {
     assert_eq!(is_let_in(two.revoke(&[9]).der()).await, (false, false));
 }
 
-/// And certificates of version 1 are looked up as well.
+/// Also covers certificates of version 1.
 #[tokio::test]
 async fn lists_of_openssl_are_read() {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");

@@ -1,7 +1,7 @@
-//! Which clients are let in by their certificates.
+//! Verifies client certificates.
 //!
-//! A certificate must be good (signed by an authority, in its period, for
-//! clients), not revoked, and have one of the allowed names if there are some.
+//! A certificate must be signed by an authority, currently valid, meant for clients and not
+//! revoked. If names are configured, it must have one of them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 use super::anchored::is_anchor;
 use super::names::AllowedNames;
 use super::purpose::Purpose;
-use super::refusal::{check_key, explain};
-use super::revocation::Revoked;
+use super::rejection::{check_key, explain};
+use super::revocation::RevocationLists;
 use super::{TlsError, authorities, certificates, version1};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,12 +26,11 @@ pub struct ClientAuth {
     pub ca_file: PathBuf,
     /// Revoked certificates.
     pub crl_file: Option<PathBuf>,
-    /// Names of which a certificate must have one; empty: any certificate of
-    /// the authorities will do.
+    /// Unless this is empty, a certificate must have one of these host names.
     pub allowed_hostnames: Vec<String>,
-    /// Common names of which a certificate must have one; empty: any.
+    /// Unless this is empty, a certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// Whether the common name of a certificate is that of a user (AUT-27).
+    /// Whether a certificate's common name is the name of a user (AUT-27).
     pub names_users: bool,
 }
 
@@ -45,28 +44,32 @@ impl ClientAuth {
         let roots = Arc::new(authorities(&self.ca_file, &authorities_der)?);
         let inner =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        Ok(Arc::new(Clients {
+        Ok(Arc::new(ClientVerifier {
             inner: inner.build()?,
             roots,
             authorities: authorities_der,
             algorithms: provider.signature_verification_algorithms,
-            revoked: self.crl_file.as_deref().map(Revoked::read).transpose()?,
+            revoked: self
+                .crl_file
+                .as_deref()
+                .map(RevocationLists::read)
+                .transpose()?,
             allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
         }))
     }
 }
 
 #[derive(Debug)]
-struct Clients {
+struct ClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
     authorities: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
-    revoked: Option<Revoked>,
+    revoked: Option<RevocationLists>,
     allowed: AllowedNames,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }

@@ -1,8 +1,7 @@
-//! Why a certificate is refused, in words for the operator.
+//! Error messages that tell the operator why a certificate was rejected.
 //!
-//! For many certificates the library gives only the name of an error.
-//! [`explain`] looks at the certificates themselves and says what is wrong with
-//! them; if it finds nothing, the library's words stay.
+//! rustls often reports only the name of an error. [`explain`] inspects the certificates and
+//! describes the problem. If it finds none, rustls's error is kept.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,16 +16,15 @@ use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
 use x509_cert::{Certificate, Version};
 
-/// RSA keys below this are no longer taken for secure (NIST SP 800-131A has
-/// ruled them out since 2014), and the cryptographic library has no code for
-/// them that TLS 1.3 could use.
+/// Shorter RSA keys are insecure (NIST SP 800-131A has disallowed them since 2014), and aws-lc
+/// cannot use them with TLS 1.3.
 const MIN_RSA_BITS: usize = 2048;
 
-/// Subjects and names in a text are cut off here: they come from outside.
+/// Subjects and names are untrusted input, so messages truncate them.
 const MAX_NAME_CHARS: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("the certificate of {subject} is revoked, serial number {serial}")]
     Revoked { subject: String, serial: String },
     #[error("the certificate of {subject} has none of the allowed names")]
@@ -42,7 +40,7 @@ pub enum Refusal {
     Name {
         names: Vec<String>,
         remote: String,
-        /// Why a name could not be looked up: empty, or in brackets.
+        /// The error of a failed look-up in parentheses, or empty.
         failure: String,
     },
     #[error("the certificate of {subject} {problem}")]
@@ -54,26 +52,26 @@ fn quoted(names: &[String]) -> String {
     names.join(" ")
 }
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Error {
-        CertificateError::Other(OtherError(Arc::new(refusal))).into()
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        CertificateError::Other(OtherError(Arc::new(rejection))).into()
     }
 }
 
-impl Refusal {
-    /// What a failed handshake was refused for, if it was for one of these.
-    pub(super) fn behind(error: &std::io::Error) -> Option<Refusal> {
+impl Rejection {
+    /// Extracts the rejection from the error of a handshake.
+    pub(super) fn from_io(error: &std::io::Error) -> Option<Rejection> {
         let error = error.get_ref()?.downcast_ref::<Error>()?;
         match error {
             Error::InvalidCertificate(CertificateError::Other(OtherError(inner))) => {
-                inner.downcast_ref::<Refusal>().cloned()
+                inner.downcast_ref::<Rejection>().cloned()
             }
             _ => None,
         }
     }
 }
 
-/// The subject of a certificate for a text.
+/// Names a certificate in a message.
 pub(super) fn subject(certificate: &Certificate) -> String {
     let signed = &certificate.tbs_certificate;
     let subject = signed.subject.to_string();
@@ -92,7 +90,7 @@ pub(super) fn serial(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// A better error for a chain that the library has refused with `error`.
+/// Returns a clearer error for a chain that rustls has rejected with `error`.
 pub(super) fn explain(
     error: Error,
     end_entity: &CertificateDer<'_>,
@@ -126,20 +124,20 @@ pub(super) fn explain(
         };
         if let Some(problem) = problem {
             let subject = subject(&certificate);
-            return Refusal::Unusable { subject, problem }.into();
+            return Rejection::Unusable { subject, problem }.into();
         }
     }
     error
 }
 
-/// Refuses a key that could verify nothing, before it is tried in vain.
-pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Refusal> {
+/// Rejects an unusable key early, with a clear message.
+pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Rejection> {
     let Ok(certificate) = Certificate::from_der(end_entity) else {
-        // The library says so better.
+        // rustls reports the parse error.
         return Ok(());
     };
     match key_problem(&certificate.tbs_certificate.subject_public_key_info) {
-        Some(problem) => Err(Refusal::Unusable {
+        Some(problem) => Err(Rejection::Unusable {
             subject: subject(&certificate),
             problem,
         }),
@@ -147,7 +145,7 @@ pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Refusal> 
     }
 }
 
-/// Whether a certificate says that it is an authority's.
+/// Whether a certificate has CA:TRUE.
 pub(super) fn is_authority(certificate: &Certificate) -> bool {
     let constraints = certificate.tbs_certificate.get::<BasicConstraints>();
     matches!(constraints, Ok(Some((_, constraints))) if constraints.ca)
@@ -177,7 +175,7 @@ fn problem(certificate: &Certificate) -> Option<String> {
         .or_else(|| signature_problem(&certificate.signature_algorithm))
 }
 
-/// What is wrong with a key, if it is known to be.
+/// Describes a known weakness of the key.
 pub(super) fn key_problem(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     const RSA: &str = "1.2.840.113549.1.1.1";
     if key.algorithm.oid.to_string() != RSA {
@@ -207,7 +205,7 @@ fn modulus_bits(key: &[u8]) -> Option<usize> {
 }
 
 fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
-    /// Algorithms that were given up, by their object identifiers.
+    /// Broken algorithms, by object identifier.
     const BROKEN: [(&str, &str); 5] = [
         ("1.2.840.113549.1.1.2", "MD2"),
         ("1.2.840.113549.1.1.4", "MD5"),
@@ -222,7 +220,7 @@ fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
     ))
 }
 
-/// The names of a certificate that an address can be compared with.
+/// The IP addresses and host names in a certificate.
 pub(super) fn alternative_names(certificate: &Certificate) -> (Vec<IpAddr>, Vec<String>) {
     let mut addresses = Vec::new();
     let mut hosts = Vec::new();

@@ -1,11 +1,9 @@
-//! TLS of connections that this member opens to others.
+//! TLS for outgoing connections.
 //!
-//! As for the ports, all files are read again for each handshake. The other
-//! side is checked against the given authorities and the host of the URL that
-//! was dialed; lists of names narrow that further, as etcd's
-//! `--peer-cert-allowed-cn` and `--peer-cert-allowed-hostname` do on both
-//! sides (etcd client/pkg/transport/listener.go, `baseConfig`). Only members
-//! with self-made certificates (`--peer-auto-tls`) accept any certificate.
+//! Every handshake reads the files again. The server's certificate is checked against the
+//! authorities and the dialed host. As in etcd, `--peer-cert-allowed-cn` and
+//! `--peer-cert-allowed-hostname` apply to servers too (client/pkg/transport/listener.go,
+//! `baseConfig`). Members with `--peer-auto-tls` accept any certificate.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,35 +23,33 @@ use tokio_rustls::client::TlsStream;
 use super::anchored::is_anchor;
 use super::names::AllowedNames;
 use super::purpose::Purpose;
-use super::refusal::{check_key, explain};
+use super::rejection::{check_key, explain};
 use super::{
     TlsError, Version, authorities, certificates, certified_key, provider, version1, versions,
 };
 
-/// How this member dials a port that speaks TLS.
+/// The TLS settings of outgoing connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
-    /// Shown to the other side if it asks.
+    /// Presented if the server asks for a certificate.
     pub key_pair: Option<KeyPair>,
     pub trust: Trust,
-    /// Names of which that certificate must have one besides the host that is
-    /// dialed; empty: any.
+    /// Unless this is empty, the server's certificate must also have one of these names.
     pub allowed_hostnames: Vec<String>,
     pub allowed_common_names: Vec<String>,
     pub min_version: Version,
     /// Not below `min_version`.
     pub max_version: Version,
-    /// Suites of TLS 1.2 to offer, by IANA's names; empty: all.
+    /// The IANA names of the TLS 1.2 suites to offer. Empty means all.
     pub cipher_suites: Vec<String>,
 }
 
-/// Which certificates of the other side are good.
+/// Which server certificates are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// What the authorities in this file have signed for the host that is
-    /// dialed.
+    /// Certificates that an authority in this file has signed for the dialed host.
     Authorities(PathBuf),
-    /// All of them: this protects against eavesdropping, not against an active
+    /// Any certificate. This protects against eavesdropping, but not against an active
     /// attacker.
     Anybody,
 }
@@ -67,7 +63,7 @@ pub struct KeyPair {
 }
 
 impl ClientTls {
-    /// Any name, TLS 1.2 and 1.3, all suites.
+    /// Allows any name, TLS 1.2 and 1.3, and all suites.
     pub fn new(key_pair: Option<KeyPair>, trust: Trust) -> ClientTls {
         ClientTls {
             key_pair,
@@ -80,12 +76,12 @@ impl ClientTls {
         }
     }
 
-    /// Reads the files once, so that a start fails on a bad one.
+    /// Reads the files, so that an invalid one fails the start.
     pub fn check(&self) -> Result<(), TlsError> {
         self.client_config().map(drop)
     }
 
-    /// Takes a connection to `host` through its handshake.
+    /// Performs the client's handshake with `host`.
     pub(in crate::http) async fn connect<S>(
         self: Arc<ClientTls>,
         host: &str,
@@ -105,7 +101,7 @@ impl ClientTls {
         let versions = versions(self.min_version, self.max_version);
         let provider = Arc::new(provider(&self.cipher_suites, versions)?);
         let verifier: Arc<dyn ServerCertVerifier> = match &self.trust {
-            Trust::Authorities(path) => Arc::new(self.named_servers(path, &provider)?),
+            Trust::Authorities(path) => Arc::new(self.verifier(path, &provider)?),
             Trust::Anybody => Arc::new(AnyServer {
                 algorithms: provider.signature_verification_algorithms,
             }),
@@ -123,21 +119,21 @@ impl ClientTls {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // A resumed session would keep alive what a file has taken back.
+        // A resumed session would ignore changes to the files.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
 
-    fn named_servers(
+    fn verifier(
         &self,
         ca_file: &Path,
         provider: &Arc<CryptoProvider>,
-    ) -> Result<NamedServers, TlsError> {
+    ) -> Result<ServerVerifier, TlsError> {
         let trusted = certificates(ca_file)?;
         let roots = Arc::new(authorities(ca_file, &trusted)?);
         let inner =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        Ok(NamedServers {
+        Ok(ServerVerifier {
             inner: inner.build()?,
             roots,
             algorithms: provider.signature_verification_algorithms,
@@ -147,9 +143,9 @@ impl ClientTls {
     }
 }
 
-/// Trusts servers whose certificate is good, and has one of some names.
+/// Accepts valid certificates that have an allowed name.
 #[derive(Debug)]
-struct NamedServers {
+struct ServerVerifier {
     inner: Arc<WebPkiServerVerifier>,
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -157,7 +153,7 @@ struct NamedServers {
     allowed: AllowedNames,
 }
 
-impl ServerCertVerifier for NamedServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
