@@ -186,11 +186,7 @@ impl Node {
         let routes = member
             .peers
             .routes(peer_service.clone(), Some(member.incoming.clone()));
-        let for_peers = Services::Both {
-            grpc: routes.into_axum_router(),
-            http: http::peer_router(probes.clone()),
-            access: Arc::default(),
-        };
+        let for_peers = Services::new(routes.into_axum_router(), http::peer_router(probes.clone()));
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
 
         let chores = Chores::start(&config, &member, peer_service);

@@ -1,47 +1,41 @@
-//! Which pages may use the plain HTTP paths, the gateway and gRPC-Web, and under
-//! which names this server may be asked for them.
+//! Checks the origin (`--cors`) and host name (`--host-whitelist`) of HTTP requests.
 //!
-//! Browsers check the origin of a page themselves, by what the answer says
-//! (CORS, `--cors`), except for WebSockets: those are refused here. The name in
-//! the Host header is checked for all clients (`--host-whitelist`), since a page
-//! can rebind a DNS name to a local server; but only without TLS, where no
-//! certificate proves the server's name. Other gRPC passes neither check: no page
-//! can send it.
+//! Browsers enforce CORS themselves, based on our response headers. They do not for
+//! WebSockets, so those are refused here. The host check prevents DNS rebinding. It applies
+//! only without TLS, since a certificate already proves the server's name. Native gRPC skips
+//! both checks, because browsers cannot send it.
 //!
-//! The behaviour is that of etcd's `embed/serve.go`. etcd has no gRPC-Web, and
-//! takes WebSockets of every page; what is different there is ours.
+//! This follows etcd's `embed/serve.go`, except that etcd has no gRPC-Web and accepts
+//! WebSockets from any origin.
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use super::connection::Connection;
-use super::error;
+use super::Connection;
+use super::response::error;
+
+/// The prefix of gRPC-Web's content types.
+pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
-/// Besides those what libraries for gRPC-Web send, and the metadata that etcd
-/// knows.
+/// Adds the headers of gRPC-Web libraries and etcd's metadata to [`HEADERS`].
 const WEB_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, x-grpc-web, x-user-agent, grpc-timeout, token, \
      hasleader, client-api-version",
 );
 
-/// What a page may read of a failed call, whose status is in its head.
+/// A failed call has its status in these headers, so scripts must be able to read them.
 const WEB_EXPOSED: HeaderValue =
     HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
 
-/// By this header, in its list of wanted ones, a browser's question is known to
-/// be for gRPC-Web: all its libraries send it.
-const WEB_MARK: &str = "x-grpc-web";
-
-/// What is let through. Empty lists, and the entry `*`, let all through.
+/// The allowed origins and hosts. An empty list or the entry `*` allows all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
     /// Origins as browsers send them, such as `https://example.com`.
@@ -55,143 +49,89 @@ pub(super) fn guard(access: Arc<Access>, router: Router) -> Router {
     router.layer(middleware::from_fn_with_state(access, check))
 }
 
-impl Access {
-    fn allows_host(&self, host: &str) -> bool {
-        allows(&self.hosts, host)
-    }
+pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
+    let upgrade = headers.get(header::UPGRADE);
+    upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
 
-    /// The value of `Access-Control-Allow-Origin` for a request.
-    fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if allows(&self.origins, "*") {
-            return Some(HeaderValue::from_static("*"));
-        }
-        let origin = headers.get(header::ORIGIN)?;
-        allows(&self.origins, origin.to_str().ok()?).then(|| origin.clone())
+pub(super) fn is_grpc_web(request: &Request) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC_WEB))
+}
+
+pub(super) fn is_preflight(request: &Request) -> bool {
+    let method = request.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD);
+    request.method() == Method::OPTIONS && method.is_some()
+}
+
+async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+    let client = request.extensions().get::<Arc<Connection>>();
+    let is_tls = client.is_some_and(|client| client.is_tls);
+    if !is_tls && !allows(&access.hosts, host_name(&request)) {
+        let text = "This server does not answer to that host name. The names it answers to \
+                    are set with --host-whitelist.";
+        return error(StatusCode::MISDIRECTED_REQUEST, text);
     }
+    let origin = allowed_origin(&access.origins, request.headers());
+    if is_websocket(request.headers()) && origin.is_none() && is_cross_origin(request.headers()) {
+        let text = "This server takes no WebSockets from pages of that origin. The origins it \
+                    takes them from are set with --cors.";
+        return error(StatusCode::FORBIDDEN, text);
+    }
+    let is_web = is_grpc_web(&request) || asks_for_grpc_web(request.headers());
+    // etcd treats every OPTIONS request as a preflight.
+    let mut response = if request.method() == Method::OPTIONS {
+        Response::default()
+    } else {
+        next.run(request).await
+    };
+    if let Some(origin) = origin {
+        let headers = response.headers_mut();
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        let allowed = if is_web { WEB_HEADERS } else { HEADERS };
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
+        if is_web {
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, WEB_EXPOSED);
+        }
+    }
+    response
 }
 
 fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
-/// What is to become of a request.
-pub(super) enum Verdict {
-    /// It has its answer.
-    Answered(Response),
-    /// It may go on; the answer is to be marked for the browser.
-    Passed(Cors),
-}
-
-/// What browsers are told with an answer.
-pub(super) struct Cors {
-    /// None: nothing.
-    origin: Option<HeaderValue>,
-    is_web: bool,
-}
-
-impl Cors {
-    pub(super) fn mark(self, headers: &mut HeaderMap) {
-        let Some(origin) = self.origin else {
-            return;
-        };
-        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        let allowed = if self.is_web { WEB_HEADERS } else { HEADERS };
-        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
-        if self.is_web {
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, WEB_EXPOSED);
-        }
+/// The value of `Access-Control-Allow-Origin` for a request.
+fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
+    if allows(origins, "*") {
+        return Some(HeaderValue::from_static("*"));
     }
+    let origin = headers.get(header::ORIGIN)?;
+    allows(origins, origin.to_str().ok()?).then(|| origin.clone())
 }
 
-impl Access {
-    pub(super) fn judge<B>(&self, request: &http::Request<B>, is_tls: bool) -> Verdict {
-        if !is_tls && !self.allows_host(host_name(request)) {
-            let text = "This server does not answer to that host name. The names it answers to \
-                        are set with --host-whitelist.";
-            return Verdict::Answered(error(StatusCode::MISDIRECTED_REQUEST, text));
-        }
-        if wants_socket(request.headers()) && !self.allows_socket(request) {
-            let text = "This server takes no WebSockets from pages of that origin. The origins it \
-                        takes them from are set with --cors.";
-            return Verdict::Answered(error(StatusCode::FORBIDDEN, text));
-        }
-        let cors = Cors {
-            origin: self.allowed_origin(request.headers()),
-            is_web: is_web(request) || wants_web(request.headers()),
-        };
-        // Every OPTIONS request is taken for a preflight.
-        if request.method() == Method::OPTIONS {
-            let mut response = Response::new(Body::empty());
-            cors.mark(response.headers_mut());
-            return Verdict::Answered(response);
-        }
-        Verdict::Passed(cors)
-    }
+/// Clients other than browsers send no origin.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));
+    let is_same = origin.is_some_and(|(_, host)| Some(host) == text(header::HOST));
+    headers.contains_key(header::ORIGIN) && !is_same
 }
 
-impl Access {
-    /// Whether the page that asks for a WebSocket may have one. Clients that are
-    /// no pages name no origin.
-    fn allows_socket<B>(&self, request: &http::Request<B>) -> bool {
-        let headers = request.headers();
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let Some(origin) = text(header::ORIGIN) else {
-            return !headers.contains_key(header::ORIGIN);
-        };
-        let host = origin.split_once("://").map(|(_, host)| host);
-        let is_from_here = host.is_some() && host == text(header::HOST);
-        is_from_here || self.allowed_origin(headers).is_some()
-    }
-}
-
-/// Whether a request asks for a WebSocket.
-pub(super) fn wants_socket(headers: &HeaderMap) -> bool {
-    let upgrade = headers.get(header::UPGRADE);
-    upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
-}
-
-async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let is_tls = request
-        .extensions()
-        .get::<Arc<Connection>>()
-        .is_some_and(|connection| connection.is_tls);
-    match access.judge(&request, is_tls) {
-        Verdict::Answered(response) => response,
-        Verdict::Passed(cors) => {
-            let mut response = next.run(request).await;
-            cors.mark(response.headers_mut());
-            response
-        }
-    }
-}
-
-/// Whether a request is a call from a page.
-pub(super) fn is_web<B>(request: &http::Request<B>) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc-web"))
-}
-
-/// Whether a request is a browser's question if a page may send something.
-pub(super) fn is_preflight<B>(request: &http::Request<B>) -> bool {
-    request.method() == Method::OPTIONS
-        && request
-            .headers()
-            .contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
-}
-
-fn wants_web(headers: &HeaderMap) -> bool {
+/// Whether a preflight asks for the header that all gRPC-Web libraries send.
+fn asks_for_grpc_web(headers: &HeaderMap) -> bool {
     headers
         .get_all(header::ACCESS_CONTROL_REQUEST_HEADERS)
         .iter()
         .filter_map(|names| names.to_str().ok())
         .flat_map(|names| names.split(','))
-        .any(|name| name.trim().eq_ignore_ascii_case(WEB_MARK))
+        .any(|name| name.trim().eq_ignore_ascii_case("x-grpc-web"))
 }
 
-/// The name the client asked for, without port and without the brackets of an
-/// IPv6 address. HTTP/2 has it in the URI, HTTP/1 in the Host header.
-fn host_name<B>(request: &http::Request<B>) -> &str {
+/// The requested host, without the port and the brackets of an IPv6 address. HTTP/2 has it in
+/// the URI, HTTP/1 in the Host header.
+fn host_name(request: &Request) -> &str {
     let host = request
         .uri()
         .authority()

@@ -22,7 +22,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tower::Service;
 
 use super::Url;
-use super::listener::tune;
+use super::socket::tune;
 use super::tls::{ClientTls, TlsError};
 
 /// The receive window of each stream and of the connection. Responses are small: snapshots and

@@ -391,9 +391,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_not_there_is_named() {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let resolver = Resolver::of_server(address, Duration::from_secs(60));
+    async fn a_silent_server_is_named() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = silent.local_addr().unwrap();
+        let resolver = Resolver::of_server(address, Duration::from_millis(1));
         let failure = resolver.offers("etcd-server", "example.com").await;
         let failure = failure.unwrap_err().to_string();
         assert!(failure.contains(&format!("on {address}: ")), "{failure}");

@@ -5,12 +5,15 @@
 //! metrics port is served before the store is open. Paths, texts and status codes follow etcd's
 //! `etcdhttp/health.go`.
 
+use axum::Router;
 use axum::extract::{Path, Query, State as Extract};
 use axum::response::Response;
+use axum::routing::any;
 use http::{Method, StatusCode, header};
 use tracing::{debug, warn};
 
-use super::{Alarm, Member, NOSNIFF, State, error, method_not_allowed, not_found, plain};
+use super::response::{NOSNIFF, error, method_not_allowed, not_found, plain};
+use super::{Alarm, Member, State};
 use crate::metrics;
 
 /// The pairs of a query string, in order, repeated names included.
@@ -75,82 +78,34 @@ impl Check {
     }
 }
 
-pub(super) async fn livez(
-    Extract(state): Extract<State>,
-    method: Method,
-    Query(query): Pairs,
-) -> Response {
-    answer_all(&state, &method, &LIVEZ, &query).await
-}
-
-pub(super) async fn readyz(
-    Extract(state): Extract<State>,
-    method: Method,
-    Query(query): Pairs,
-) -> Response {
-    answer_all(&state, &method, &READYZ, &query).await
-}
-
-pub(super) async fn livez_check(
-    Extract(state): Extract<State>,
-    method: Method,
-    Path(check): Path<String>,
-    Query(query): Pairs,
-) -> Response {
-    answer_one(&state, &method, &LIVEZ, &check, &query).await
-}
-
-pub(super) async fn readyz_check(
-    Extract(state): Extract<State>,
-    method: Method,
-    Path(check): Path<String>,
-    Query(query): Pairs,
-) -> Response {
-    answer_one(&state, &method, &READYZ, &check, &query).await
-}
-
-/// Runs all checks of a probe except those named by `exclude=`.
-async fn answer_all(
-    state: &State,
-    method: &Method,
-    probe: &Probe,
-    query: &[(String, String)],
-) -> Response {
-    let is_excluded = |check: &Check| {
-        query
-            .iter()
-            .any(|(key, value)| key == "exclude" && value == check.name())
-    };
-    let checks: Vec<Check> = probe
-        .checks
-        .iter()
-        .copied()
-        .filter(|check| !is_excluded(check))
-        .collect();
-    answer(state, method, probe, &checks, query).await
-}
-
-/// Runs one check and ignores `exclude=`.
-async fn answer_one(
-    state: &State,
-    method: &Method,
-    probe: &Probe,
-    name: &str,
-    query: &[(String, String)],
-) -> Response {
-    match probe.checks.iter().find(|check| check.name() == name) {
-        Some(check) => answer(state, method, probe, &[*check], query).await,
-        None => not_found().await,
+pub(super) fn routes() -> Router<State> {
+    let mut router = Router::new().route("/health", any(health));
+    for probe in [&LIVEZ, &READYZ] {
+        let respond =
+            any(move |state, method, name, query| run_probe(probe, state, method, name, query));
+        router = router
+            .route(&format!("/{}", probe.name), respond.clone())
+            .route(&format!("/{}/{{check}}", probe.name), respond);
     }
+    router
 }
 
-async fn answer(
-    state: &State,
-    method: &Method,
-    probe: &Probe,
-    checks: &[Check],
-    query: &[(String, String)],
+/// Runs the check named in the path, or else all checks except those named by `exclude=`.
+async fn run_probe(
+    probe: &'static Probe,
+    Extract(state): Extract<State>,
+    method: Method,
+    name: Option<Path<String>>,
+    Query(query): Pairs,
 ) -> Response {
+    let mut checks = probe.checks.to_vec();
+    checks.retain(|check| match &name {
+        Some(Path(name)) => name == check.name(),
+        None => !is_excluded(&query, check.name()),
+    });
+    if name.is_some() && checks.is_empty() {
+        return not_found();
+    }
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -185,6 +140,11 @@ async fn answer(
     response
 }
 
+fn is_excluded(query: &[(String, String)], name: &str) -> bool {
+    let mut pairs = query.iter();
+    pairs.any(|(key, value)| key == "exclude" && value == name)
+}
+
 fn count(kind: &str, check: &str, is_good: bool) {
     let status = if is_good { "success" } else { "error" };
     metrics::SERVER_HEALTHCHECK
@@ -196,11 +156,7 @@ fn count(kind: &str, check: &str, is_good: bool) {
 }
 
 /// The older probe: 200 or 503 with a JSON object whose values are strings.
-pub(super) async fn health(
-    Extract(state): Extract<State>,
-    method: Method,
-    Query(query): Pairs,
-) -> Response {
+async fn health(Extract(state): Extract<State>, method: Method, Query(query): Pairs) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -231,11 +187,6 @@ async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Res
     let Some(member) = member else {
         return Err(STARTING.to_owned());
     };
-    let is_excluded = |name: &str| {
-        query
-            .iter()
-            .any(|(key, value)| key == "exclude" && value == name)
-    };
     for alarm in member.alarms() {
         let name = match alarm {
             Alarm::NoSpace => "NOSPACE",
@@ -243,7 +194,7 @@ async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Res
             Alarm::Unknown => "UNKNOWN",
         };
         // Unknown alarms cannot be excluded.
-        if alarm == Alarm::Unknown || !is_excluded(name) {
+        if alarm == Alarm::Unknown || !is_excluded(query, name) {
             return Err(format!("ALARM {name}"));
         }
     }

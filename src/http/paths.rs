@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tower::ServiceExt as _;
 
 /// Adds the redirects and the decoding to `router`.
-pub(super) fn tolerant(router: Router) -> Router {
+pub(super) fn normalize(router: Router) -> Router {
     let unescaped = tower::service_fn(move |mut request: Request| {
         let router = router.clone();
         async move {

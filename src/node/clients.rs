@@ -16,7 +16,7 @@ use crate::chores::check_hash;
 use crate::config::Config;
 use crate::consensus::Consensus;
 use crate::http::listener::{self, Listener, Services};
-use crate::http::{self, Gateway, Url};
+use crate::http::{self, Gateway, GrpcChannel, GrpcServer, Url};
 use crate::machine::Published;
 use crate::rpc;
 
@@ -45,14 +45,24 @@ pub(super) fn services(
     shares_port: bool,
 ) -> (Services<rpc::Services>, Option<Services<http::Router>>) {
     let access = Arc::new(config.access.clone());
+    let channel = GrpcChannel::new(grpc.clone());
     let gateway = config
         .has_gateway
-        .then(|| Gateway::new(grpc.clone(), config.max_request_bytes));
-    let http = http::router(probes, access.clone(), gateway);
-    if shares_port {
-        (Services::Both { grpc, http, access }, None)
-    } else {
-        (Services::Grpc { grpc, access }, Some(Services::One(http)))
+        .then(|| Gateway::new(channel.clone(), config.max_request_bytes));
+    let routes = http::router(probes, access.clone(), gateway);
+    let separate = (!shares_port).then(|| Services::from_router(routes.clone()));
+    let routes = shares_port.then_some(routes);
+    (
+        Services::with_grpc_web(grpc, channel, access, routes),
+        separate,
+    )
+}
+
+impl GrpcServer for rpc::Services {
+    type Service = rpc::GrpcConnection;
+
+    fn connect(&self, client: Arc<http::Connection>) -> rpc::GrpcConnection {
+        rpc::Services::connect(self, client)
     }
 }
 

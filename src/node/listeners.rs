@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::http::listener::{self, BindError, Listener, Services, Side};
-use crate::http::{self, Slots, Url, tls};
+use crate::http::listener::{self, BindError, Listener, Services};
+use crate::http::{self, GrpcServer, Slots, Url, tls};
 
 /// How long running calls may take to finish when the node stops.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ impl Listeners {
     ) {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
-            Services::One(http::metrics_router(probes)),
+            Services::from_router(http::metrics_router(probes)),
             metrics_tls(config),
             config.connections.clone(),
             self.shutdown.clone(),
@@ -75,7 +75,7 @@ impl Listeners {
     }
 
     /// Serves the other members. `ports` must have been bound on `runtime`.
-    pub(super) fn serve_peers<G: Side>(
+    pub(super) fn serve_peers<G: GrpcServer>(
         &mut self,
         ports: Vec<Listener>,
         services: Services<G>,

@@ -20,6 +20,9 @@ mod certified;
 mod compat;
 mod contenders;
 mod coverage;
+#[path = "../support/frames.rs"]
+#[allow(dead_code, reason = "other test binaries share the file")]
+mod frames;
 mod gather;
 #[path = "../support/web.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
@@ -29,6 +32,7 @@ mod member;
 #[path = "../support/ports.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
 mod ports;
+mod protocols;
 mod requests;
 mod run;
 mod script;

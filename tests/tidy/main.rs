@@ -94,7 +94,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("h2", &[]),
-    ("http", &[]),
+    ("http", &["h2"]),
     ("logging", &[]),
     // A collector is dialed like a member.
     ("traces", &["http"]),
@@ -155,6 +155,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "rpc",
             "proto.rs",
             "proto/codec.rs",
+            "http",
             "consensus/transport",
             "consensus/transfer",
             "node/discovery/service.rs",

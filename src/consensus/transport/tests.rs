@@ -159,7 +159,7 @@ fn serve(
     let grpc = peers.routes(Arc::new(Calls { member_id }), None);
     tokio::spawn(listener::serve(
         vec![socket],
-        Services::One(grpc.into_axum_router()),
+        Services::from_router(grpc.into_axum_router()),
         tls,
         listener::Settings::for_peers(Duration::from_secs(2)),
         shutdown.clone(),

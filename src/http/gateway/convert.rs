@@ -1,4 +1,4 @@
-//! On which thread JSON is read and written.
+//! Converts one message from or to JSON, and picks the thread for it.
 //!
 //! Short messages are converted in place. Long ones go to the pool for blocking
 //! work, so that the threads that serve calls stay free for other clients.
@@ -8,50 +8,66 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
+use tonic::Status;
 
-use super::failure::Failure;
-use super::methods::Method;
+use super::methods::GatewayMethod;
 use super::{json, writer};
+
+/// gRPC's prefix of a message: a compression flag and the length.
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// From these sizes on, a conversion can take more than a millisecond or two.
 const LONG_REQUEST_BYTES: usize = 64 << 10;
-const LONG_ANSWER_BYTES: usize = 256 << 10;
+const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Long requests are read before any token is checked, so one for each processor at
-/// most. Answers need no such limit: the services bound how many there are.
+/// Long requests are read before any token is checked, so only one per processor runs at a
+/// time. The services' memory budget already limits long responses.
 static READERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 
-/// A request from its JSON, framed for gRPC.
-pub(super) async fn request(method: &'static Method, text: Bytes) -> Result<Bytes, Failure> {
+/// Encodes a request, with gRPC's prefix.
+pub(super) async fn from_json(
+    method: &'static GatewayMethod,
+    text: Bytes,
+) -> Result<Bytes, Status> {
     let is_long = text.len() >= LONG_REQUEST_BYTES;
-    let turn = if is_long {
+    let permit = if is_long {
         READERS.acquire().await.ok()
     } else {
         None
     };
     let read = move || {
-        // Held by the work, which goes on if the client leaves.
-        let _turn = turn;
-        json::read(&method.input, &text).map_err(|error| Failure::invalid(error.to_string()))
+        // The work continues if the client leaves, so it holds the permit.
+        let _permit = permit;
+        let mut encoded = Vec::with_capacity(PREFIX_BYTES + text.len());
+        encoded.resize(PREFIX_BYTES, 0);
+        json::read(&method.input, &text, &mut encoded)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // The size limit of a request is far below 4 GiB.
+        let len = (encoded.len() - PREFIX_BYTES) as u32;
+        encoded[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+        Ok(encoded.into())
     };
     run(is_long, read).await
 }
 
-/// An answer as JSON, between `before` and `after`.
-pub(super) async fn answer(
-    method: &'static Method,
+/// Writes a response. In a stream it is wrapped in `result` and ends with a newline.
+pub(super) async fn to_json(
+    method: &'static GatewayMethod,
     message: Bytes,
-    before: &'static str,
-    after: &'static str,
-) -> Result<Bytes, Failure> {
-    let is_long = message.len() >= LONG_ANSWER_BYTES;
+) -> Result<Bytes, Status> {
+    let is_long = message.len() >= LONG_RESPONSE_BYTES;
+    let (before, after) = if method.is_server_streaming {
+        (r#"{"result":"#, "}\n")
+    } else {
+        ("", "")
+    };
     let write = move || {
-        // Its bytes in base64 are a third more, its names about as much again.
+        // Base64 adds a third, and field names about as much again.
         let mut text = Vec::with_capacity(before.len() + 2 * message.len() + 64);
         text.extend_from_slice(before.as_bytes());
         writer::write(&method.output, &message, &mut text)
-            .map_err(|error| Failure::internal(error.to_string()))?;
+            .map_err(|error| Status::internal(error.to_string()))?;
         text.extend_from_slice(after.as_bytes());
         Ok(text.into())
     };
@@ -60,11 +76,11 @@ pub(super) async fn answer(
 
 async fn run(
     is_long: bool,
-    work: impl FnOnce() -> Result<Bytes, Failure> + Send + 'static,
-) -> Result<Bytes, Failure> {
+    work: impl FnOnce() -> Result<Bytes, Status> + Send + 'static,
+) -> Result<Bytes, Status> {
     if !is_long {
         return work();
     }
     let outcome = tokio::task::spawn_blocking(work).await;
-    outcome.map_err(|error| Failure::internal(error.to_string()))?
+    outcome.map_err(|error| Status::internal(error.to_string()))?
 }

@@ -1,9 +1,8 @@
-//! Requests from JSON, encoded straight from the text.
+//! Encodes requests directly from their JSON text.
 //!
-//! Accepts what Go's `protojson` accepts in etcd and refuses the rest in its words,
-//! which name the field and its position: no Rust library does either. Fields have
-//! their names of the `.proto` files or camel case; unknown fields and unknown enum
-//! names are ignored. The other direction is in `writer`.
+//! The rules and error texts are those of Go's `protojson` in etcd, which no Rust library has.
+//! Fields may have their `.proto` names or camel case. Unknown fields and unknown enum names
+//! are ignored. `writer` does the opposite conversion.
 
 mod scalars;
 mod tokens;
@@ -11,15 +10,13 @@ mod values;
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint, key_len};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use thiserror::Error;
 
-use super::framing;
 use scalars::integer;
 use tokens::{SyntaxError, Token, Tokens};
-pub(super) use values::Values;
+pub(super) use values::ValueSplitter;
 
 /// Open brackets around a message; bounds the recursion. It is above the deepest
 /// transaction that the services decode (TXN-28), at three brackets a level.
@@ -38,11 +35,13 @@ pub(super) enum ReadError {
     TooDeep,
 }
 
-/// The first value of `text` as a message, framed for gRPC. No text at all is the
-/// empty message.
-pub(super) fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes, ReadError> {
-    let mut encoded = Vec::with_capacity(framing::PREFIX_BYTES + text.len());
-    encoded.resize(framing::PREFIX_BYTES, 0);
+/// Encodes the first value of `text` and appends it to `encoded`. An empty text is the empty
+/// message.
+pub(super) fn read(
+    descriptor: &MessageDescriptor,
+    text: &[u8],
+    encoded: &mut Vec<u8>,
+) -> Result<(), ReadError> {
     let mut reader = Reader {
         text,
         tokens: Tokens::new(text),
@@ -57,13 +56,13 @@ pub(super) fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Bytes,
         }
         outcome?;
     }
-    Ok(framing::seal(reader.encoded))
+    Ok(())
 }
 
 struct Reader<'a> {
     text: &'a [u8],
     tokens: Tokens<'a>,
-    encoded: Vec<u8>,
+    encoded: &'a mut Vec<u8>,
 }
 
 impl<'a> Reader<'a> {
@@ -127,12 +126,12 @@ impl<'a> Reader<'a> {
     fn value(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), ReadError> {
         let kind = field.kind();
         if let Kind::Message(descriptor) = &kind {
-            encode_key(field.number(), WireType::LengthDelimited, &mut self.encoded);
+            encode_key(field.number(), WireType::LengthDelimited, self.encoded);
             let start = self.encoded.len();
             self.message(descriptor, first)?;
             // The length is known only now, and belongs before the fields.
             let end = self.encoded.len();
-            encode_varint((end - start) as u64, &mut self.encoded);
+            encode_varint((end - start) as u64, self.encoded);
             self.encoded[start..].rotate_left(end - start);
             return Ok(());
         }
@@ -183,12 +182,12 @@ impl<'a> Reader<'a> {
     }
 
     fn put_integer(&mut self, number: u32, value: i64) {
-        prost::encoding::int64::encode(number, &value, &mut self.encoded);
+        prost::encoding::int64::encode(number, &value, self.encoded);
     }
 
     fn put_bytes(&mut self, number: u32, value: &[u8]) {
-        encode_key(number, WireType::LengthDelimited, &mut self.encoded);
-        encode_varint(value.len() as u64, &mut self.encoded);
+        encode_key(number, WireType::LengthDelimited, self.encoded);
+        encode_varint(value.len() as u64, self.encoded);
         self.encoded.extend_from_slice(value);
     }
 
@@ -258,15 +257,15 @@ mod tests {
     use super::super::writer::write;
     use super::*;
 
-    /// The request of a path from JSON, and back.
+    /// Reads a path's request and writes it as JSON again.
     fn request(path: &str, text: &str) -> String {
         let descriptor = &methods::find(path).unwrap().input;
-        let framed = match read(descriptor, text.as_bytes()) {
-            Ok(framed) => framed,
-            Err(error) => return format!("refused: {error}"),
-        };
+        let mut encoded = Vec::new();
+        if let Err(error) = read(descriptor, text.as_bytes(), &mut encoded) {
+            return format!("refused: {error}");
+        }
         let mut text = Vec::new();
-        write(descriptor, &framed[framing::PREFIX_BYTES..], &mut text).unwrap();
+        write(descriptor, &encoded, &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
@@ -290,8 +289,9 @@ mod tests {
     #[test]
     fn default_values_are_encoded_only_in_lists_and_oneofs() {
         let size = |path: &str, text: &str| {
-            let framed = read(&methods::find(path).unwrap().input, text.as_bytes());
-            framed.unwrap().len() - framing::PREFIX_BYTES
+            let (input, mut encoded) = (&methods::find(path).unwrap().input, Vec::new());
+            read(input, text.as_bytes(), &mut encoded).unwrap();
+            encoded.len()
         };
         assert_eq!(size("kv/put", r#"{"key":"","lease":0,"prev_kv":false}"#), 0);
         assert_eq!(size("kv/put", r#"{"key":"AA=="}"#), 3);

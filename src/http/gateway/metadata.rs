@@ -1,20 +1,18 @@
-//! From the headers of a request to the metadata of the call: the token, the
-//! metadata that the client names itself, and its deadline.
+//! Derives a call's metadata and timeout from the request headers, by grpc-gateway's rules.
 
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use tonic::Status;
 
-use super::failure::Failure;
+use crate::http::CallTimeout;
 
 /// Headers with this prefix become metadata, without the prefix.
 const PREFIX: &str = "grpc-metadata-";
 
-const TIMEOUT: &str = "grpc-timeout";
-
-/// Metadata that belong to the transport, and that clients cannot set.
+/// The transport owns these fields, so clients cannot set them.
 const RESERVED: &[&str] = &[
     "connection",
     "content-length",
@@ -31,23 +29,13 @@ const RESERVED: &[&str] = &[
     "user-agent",
 ];
 
-/// The head of a call for a request with these headers.
-pub(super) fn of_call(headers: &HeaderMap) -> Result<HeaderMap, Failure> {
+pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     let mut metadata = HeaderMap::new();
     metadata.insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
     metadata.insert(header::TE, HeaderValue::from_static("trailers"));
-    if let Some(timeout) = headers.get(TIMEOUT).filter(|value| !value.is_empty()) {
-        let text = String::from_utf8_lossy(timeout.as_bytes());
-        let Some(timeout) = parse_timeout(&text) else {
-            return Err(Failure::invalid(format!("invalid grpc-timeout: {text}")));
-        };
-        if let Some(timeout) = timeout {
-            metadata.insert(TIMEOUT, write_timeout(timeout));
-        }
-    }
     for (name, value) in headers {
         if *name == header::AUTHORIZATION {
             metadata.append(header::AUTHORIZATION, value.clone());
@@ -73,7 +61,7 @@ pub(super) fn of_call(headers: &HeaderMap) -> Result<HeaderMap, Failure> {
     Ok(metadata)
 }
 
-fn check_base64(name: &str, value: &HeaderValue) -> Result<(), Failure> {
+fn check_base64(name: &str, value: &HeaderValue) -> Result<(), Status> {
     let engine = if value.len().is_multiple_of(4) {
         BASE64_STANDARD
     } else {
@@ -81,50 +69,41 @@ fn check_base64(name: &str, value: &HeaderValue) -> Result<(), Failure> {
     };
     match engine.decode(value) {
         Ok(_) => Ok(()),
-        Err(error) => Err(Failure::invalid(format!(
+        Err(error) => Err(Status::invalid_argument(format!(
             "invalid binary header {PREFIX}{name}: {error}"
         ))),
     }
 }
 
-/// A number and its unit. `Some(None)` means no deadline: so does zero here,
-/// unlike in gRPC. A negative deadline has passed.
-fn parse_timeout(text: &str) -> Option<Option<Duration>> {
-    let unit = text.chars().next_back()?;
-    let nanos_per_unit: i128 = match unit {
-        'H' => 3_600_000_000_000,
-        'M' => 60_000_000_000,
-        'S' => 1_000_000_000,
-        'm' => 1_000_000,
-        'u' => 1_000,
-        'n' => 1,
-        _ => return None,
+/// Unlike in gRPC, zero means no timeout, and the number may be negative or longer than eight
+/// digits.
+pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>, Status> {
+    let text = headers
+        .get("grpc-timeout")
+        .map_or(&[][..], HeaderValue::as_bytes);
+    let Some((unit, number)) = text.split_last() else {
+        return Ok(None);
     };
-    let amount: i64 = text[..text.len() - unit.len_utf8()].parse().ok()?;
-    let nanos = i128::from(amount) * nanos_per_unit;
-    let duration = Duration::from_nanos(u64::try_from(nanos.max(1)).unwrap_or(u64::MAX));
-    Some((nanos != 0).then_some(duration))
-}
-
-/// As gRPC writes it: at most eight digits, in the smallest unit for which they
-/// suffice, rounded up.
-fn write_timeout(timeout: Duration) -> HeaderValue {
-    const MAX: u128 = 99_999_999;
-    let nanos = timeout.as_nanos();
-    let units = [
-        ('n', 1),
-        ('u', 1_000),
-        ('m', 1_000_000),
-        ('S', 1_000_000_000),
-        ('M', 60_000_000_000),
-    ];
-    let fitting = units
-        .into_iter()
-        .find(|(_, size)| nanos.div_ceil(*size) <= MAX);
-    // In minutes that is two centuries; a clock of nanoseconds ends before.
-    let (unit, size) = fitting.unwrap_or(('M', 60_000_000_000));
-    let text = format!("{}{unit}", nanos.div_ceil(size).min(MAX));
-    HeaderValue::try_from(text).expect("digits and a letter")
+    let invalid = || {
+        Status::invalid_argument(format!(
+            "invalid grpc-timeout: {}",
+            String::from_utf8_lossy(text)
+        ))
+    };
+    let unit_nanos = match unit {
+        b'H' => 3_600_000_000_000,
+        b'M' => 60_000_000_000,
+        b'S' => 1_000_000_000,
+        b'm' => 1_000_000,
+        b'u' => 1_000,
+        b'n' => 1,
+        _ => return Err(invalid()),
+    };
+    let number: i64 = String::from_utf8_lossy(number)
+        .parse()
+        .map_err(|_| invalid())?;
+    let nanos = number.saturating_mul(unit_nanos).max(0).cast_unsigned();
+    Ok((number != 0).then_some(CallTimeout(Duration::from_nanos(nanos))))
 }
 
 #[cfg(test)]
@@ -140,14 +119,14 @@ mod tests {
     }
 
     fn of(fields: &[(&str, &str)]) -> HeaderMap {
-        let mut metadata = of_call(&headers(fields)).unwrap();
+        let mut metadata = from_headers(&headers(fields)).unwrap();
         assert_eq!(metadata.remove("content-type").unwrap(), "application/grpc");
         assert_eq!(metadata.remove("te").unwrap(), "trailers");
         metadata
     }
 
     #[test]
-    fn what_is_meant_for_the_call_is_passed_on() {
+    fn only_the_token_and_prefixed_headers_become_metadata() {
         let passed = of(&[
             ("Authorization", "Bearer a.1"),
             ("Grpc-Metadata-hasleader", "true"),
@@ -164,28 +143,20 @@ mod tests {
             ("x-bin", "AAA"),
         ];
         assert_eq!(passed, headers(&expected));
-        let refused = of_call(&headers(&[("Grpc-Metadata-X-Bin", "!")]));
+        let refused = from_headers(&headers(&[("Grpc-Metadata-X-Bin", "!")]));
         assert!(refused.is_err());
     }
 
     #[test]
-    fn deadlines_are_those_of_the_gateway() {
-        let timeout = |text: &str| {
-            let metadata = of(&[("Grpc-Timeout", text)]);
-            metadata
-                .get(TIMEOUT)
-                .map(|value| value.to_str().unwrap().to_owned())
-        };
-        assert_eq!(timeout("5S").as_deref(), Some("5000000u"));
-        assert_eq!(timeout("250m").as_deref(), Some("250000u"));
-        assert_eq!(timeout("99999999H").as_deref(), Some("99999999M"));
-        assert_eq!(timeout("-1S").as_deref(), Some("1n"));
-        assert_eq!(timeout("0S"), None);
-        assert_eq!(timeout(""), None);
+    fn timeouts_follow_the_rules_of_the_gateway() {
+        let of = |text| timeout(&headers(&[("Grpc-Timeout", text)]));
+        let millis = |text| of(text).unwrap().map(|timeout| timeout.0.as_millis());
+        assert_eq!(["5S", "250m", "-1S"].map(millis), [5000, 250, 0].map(Some));
+        assert_eq!(["0S", ""].map(millis), [None, None]);
+        assert!(millis("99999999H") > millis("999999H"));
         for bad in ["5", "S", "5s", "1.5S", "x"] {
-            let refused = of_call(&headers(&[("grpc-timeout", bad)]));
-            let failure = Failure::invalid(format!("invalid grpc-timeout: {bad}"));
-            assert_eq!(refused, Err(failure));
+            let expected = format!("invalid grpc-timeout: {bad}");
+            assert_eq!(of(bad).unwrap_err().message(), expected);
         }
     }
 }

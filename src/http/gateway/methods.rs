@@ -1,7 +1,6 @@
 //! The paths of the gateway, and the method that each of them calls.
 //!
-//! One table, [`PATHS`], which a test compares with that of etcd's API. What a
-//! method takes and answers comes from the descriptors that reflection shows.
+//! A test compares [`PATHS`] with etcd's API. The message types come from the descriptors.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -11,152 +10,103 @@ use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 
 use crate::proto;
 
-/// By the path below `/v3/`: the service and its method.
-const PATHS: &[(&str, &str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV", "Range"),
-    ("kv/put", "etcdserverpb.KV", "Put"),
-    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV", "Txn"),
-    ("kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("watch", "etcdserverpb.Watch", "Watch"),
-    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    (
-        "kv/lease/timetolive",
-        "etcdserverpb.Lease",
-        "LeaseTimeToLive",
-    ),
-    ("lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
-    (
-        "cluster/member/remove",
-        "etcdserverpb.Cluster",
-        "MemberRemove",
-    ),
-    (
-        "cluster/member/update",
-        "etcdserverpb.Cluster",
-        "MemberUpdate",
-    ),
-    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    (
-        "cluster/member/promote",
-        "etcdserverpb.Cluster",
-        "MemberPromote",
-    ),
-    ("maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    (
-        "maintenance/defragment",
-        "etcdserverpb.Maintenance",
-        "Defragment",
-    ),
-    ("maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
-    (
-        "maintenance/snapshot",
-        "etcdserverpb.Maintenance",
-        "Snapshot",
-    ),
-    (
-        "maintenance/transfer-leadership",
-        "etcdserverpb.Maintenance",
-        "MoveLeader",
-    ),
-    (
-        "maintenance/downgrade",
-        "etcdserverpb.Maintenance",
-        "Downgrade",
-    ),
-    ("auth/enable", "etcdserverpb.Auth", "AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth", "AuthDisable"),
-    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("auth/user/add", "etcdserverpb.Auth", "UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth", "UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth", "UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
-    (
-        "auth/user/changepw",
-        "etcdserverpb.Auth",
-        "UserChangePassword",
-    ),
-    ("auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
-    ("auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth", "RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth", "RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
-    (
-        "auth/role/grant",
-        "etcdserverpb.Auth",
-        "RoleGrantPermission",
-    ),
-    (
-        "auth/role/revoke",
-        "etcdserverpb.Auth",
-        "RoleRevokePermission",
-    ),
-    ("lock/lock", "v3lockpb.Lock", "Lock"),
-    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
-    ("election/campaign", "v3electionpb.Election", "Campaign"),
-    ("election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("election/leader", "v3electionpb.Election", "Leader"),
-    ("election/observe", "v3electionpb.Election", "Observe"),
-    ("election/resign", "v3electionpb.Election", "Resign"),
+/// Each path below `/v3/`, with its service and method.
+const PATHS: &[(&str, &str)] = &[
+    ("kv/range", "KV.Range"),
+    ("kv/put", "KV.Put"),
+    ("kv/deleterange", "KV.DeleteRange"),
+    ("kv/txn", "KV.Txn"),
+    ("kv/compaction", "KV.Compact"),
+    ("watch", "Watch.Watch"),
+    ("lease/grant", "Lease.LeaseGrant"),
+    ("lease/revoke", "Lease.LeaseRevoke"),
+    ("kv/lease/revoke", "Lease.LeaseRevoke"),
+    ("lease/keepalive", "Lease.LeaseKeepAlive"),
+    ("lease/timetolive", "Lease.LeaseTimeToLive"),
+    ("kv/lease/timetolive", "Lease.LeaseTimeToLive"),
+    ("lease/leases", "Lease.LeaseLeases"),
+    ("kv/lease/leases", "Lease.LeaseLeases"),
+    ("cluster/member/add", "Cluster.MemberAdd"),
+    ("cluster/member/remove", "Cluster.MemberRemove"),
+    ("cluster/member/update", "Cluster.MemberUpdate"),
+    ("cluster/member/list", "Cluster.MemberList"),
+    ("cluster/member/promote", "Cluster.MemberPromote"),
+    ("maintenance/alarm", "Maintenance.Alarm"),
+    ("maintenance/status", "Maintenance.Status"),
+    ("maintenance/defragment", "Maintenance.Defragment"),
+    ("maintenance/hash", "Maintenance.Hash"),
+    ("maintenance/hashkv", "Maintenance.HashKV"),
+    ("maintenance/snapshot", "Maintenance.Snapshot"),
+    ("maintenance/transfer-leadership", "Maintenance.MoveLeader"),
+    ("maintenance/downgrade", "Maintenance.Downgrade"),
+    ("auth/enable", "Auth.AuthEnable"),
+    ("auth/disable", "Auth.AuthDisable"),
+    ("auth/status", "Auth.AuthStatus"),
+    ("auth/authenticate", "Auth.Authenticate"),
+    ("auth/user/add", "Auth.UserAdd"),
+    ("auth/user/get", "Auth.UserGet"),
+    ("auth/user/list", "Auth.UserList"),
+    ("auth/user/delete", "Auth.UserDelete"),
+    ("auth/user/changepw", "Auth.UserChangePassword"),
+    ("auth/user/grant", "Auth.UserGrantRole"),
+    ("auth/user/revoke", "Auth.UserRevokeRole"),
+    ("auth/role/add", "Auth.RoleAdd"),
+    ("auth/role/get", "Auth.RoleGet"),
+    ("auth/role/list", "Auth.RoleList"),
+    ("auth/role/delete", "Auth.RoleDelete"),
+    ("auth/role/grant", "Auth.RoleGrantPermission"),
+    ("auth/role/revoke", "Auth.RoleRevokePermission"),
+    ("lock/lock", "Lock.Lock"),
+    ("lock/unlock", "Lock.Unlock"),
+    ("election/campaign", "Election.Campaign"),
+    ("election/proclaim", "Election.Proclaim"),
+    ("election/leader", "Election.Leader"),
+    ("election/observe", "Election.Observe"),
+    ("election/resign", "Election.Resign"),
 ];
 
-/// A method, as the gateway calls it.
-pub(super) struct Method {
+pub(super) struct GatewayMethod {
     /// `/package.Service/Method`.
     pub(super) uri: Uri,
     pub(super) input: MessageDescriptor,
     pub(super) output: MessageDescriptor,
-    /// The client may send several messages.
-    pub(super) takes_stream: bool,
-    /// The server may.
-    pub(super) answers_stream: bool,
+    pub(super) is_client_streaming: bool,
+    pub(super) is_server_streaming: bool,
 }
 
-impl Method {
-    fn new(method: &MethodDescriptor) -> Method {
+impl GatewayMethod {
+    fn new(method: &MethodDescriptor) -> GatewayMethod {
         let service = method.parent_service();
         let uri = format!("/{}/{}", service.full_name(), method.name());
-        Method {
+        GatewayMethod {
             uri: uri.parse().expect("names are paths"),
             input: method.input(),
             output: method.output(),
-            takes_stream: method.is_client_streaming(),
-            answers_stream: method.is_server_streaming(),
+            is_client_streaming: method.is_client_streaming(),
+            is_server_streaming: method.is_server_streaming(),
         }
     }
 }
 
-static METHODS: LazyLock<HashMap<&'static str, Method>> = LazyLock::new(|| {
+static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(proto::DESCRIPTORS).expect("descriptors are compiled in");
-    let find = |service: &str, name: &str| {
-        let service = pool.get_service_by_name(service)?;
-        let method = service.methods().find(|method| method.name() == name)?;
-        Some(Method::new(&method))
+    let find = |name: &str| {
+        let (service, name) = name.split_once('.')?;
+        let service = pool.services().find(|each| each.name() == service)?;
+        let method = service.methods().find(|each| each.name() == name)?;
+        Some(GatewayMethod::new(&method))
     };
-    let method = |&(path, service, name): &(&'static str, &str, &str)| {
-        let method = find(service, name);
-        (path, method.expect("the table names methods there are"))
-    };
+    let method = |&(path, name)| (path, find(name).expect("the table names existing methods"));
     PATHS.iter().map(method).collect()
 });
 
-/// The method of a path, without what all paths begin with.
-pub(super) fn find(path: &str) -> Option<&'static Method> {
+/// Looks up a path without its `/v3/` prefix.
+pub(super) fn find(path: &str) -> Option<&'static GatewayMethod> {
     METHODS.get(path)
 }
 
 #[cfg(test)]
-pub(super) fn all() -> impl Iterator<Item = &'static Method> {
+pub(super) fn all() -> impl Iterator<Item = &'static GatewayMethod> {
     METHODS.values()
 }
 

@@ -1,5 +1,4 @@
-//! The gateway in front of a service that answers by rote: what it makes of
-//! paths, headers, bodies and statuses, and how streams and sockets travel.
+//! Tests the gateway in front of fake services.
 
 #[path = "../../../tests/support/socket.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
@@ -8,9 +7,11 @@ mod socket;
 use std::net::SocketAddr;
 
 use axum::Router;
-use bytes::BytesMut;
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::stream;
 use http::HeaderMap;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::BodyExt as _;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use serde_json::{Value, json};
@@ -18,163 +19,108 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body as GrpcBody;
 
 use self::socket::{Frame, Socket};
 use super::*;
 use crate::fuzz::fuzz;
-use crate::http::listener::{self, Listener, Services, SocketOptions};
+use crate::http::tests::{bind, spawn};
 use crate::proto::client::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, ResponseHeader,
-    WatchResponse,
+    RangeRequest, RangeResponse, ResponseHeader, WatchResponse,
 };
 use crate::proto::client::mvccpb::KeyValue;
 
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
-/// Larger than what other answers are cut into.
+/// The size of a fake watch response.
 const LARGE_BYTES: usize = 100 << 10;
 
-/// A gateway to [`answer_by_rote`].
 pub(in crate::http) fn gateway() -> Gateway {
-    let calls = tower::service_fn(async |call| Ok::<_, Infallible>(answer_by_rote(call).await));
-    Gateway::new(Spawned(calls), MAX_REQUEST_BYTES)
+    Gateway::new(fake_channel(), MAX_REQUEST_BYTES)
 }
 
-/// Makes the future of a service nameable as one that may be sent.
-#[derive(Clone)]
-struct Spawned<S>(S);
-
-impl<S> Service<http::Request<Body>> for Spawned<S>
-where
-    S: Service<http::Request<Body>, Response = Response, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
-    S::Future: Send,
-{
-    type Response = Response;
-    type Error = Infallible;
-    type Future = crate::http::BoxFuture<'static, Result<Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, call: http::Request<Body>) -> Self::Future {
-        let service = self.0.clone();
-        Box::pin(async move { service.oneshot(call).await })
-    }
+pub(in crate::http) fn fake_channel() -> GrpcChannel {
+    GrpcChannel::new(tower::service_fn(|call| async {
+        Ok(fake_call(call).await)
+    }))
 }
 
-fn frame(message: &impl Message) -> Bytes {
-    framing::seal([vec![0; framing::PREFIX_BYTES], message.encode_to_vec()].concat())
-}
-
-fn status(code: &str, message: &str) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    headers.insert("grpc-status", code.parse().unwrap());
-    if !message.is_empty() {
-        headers.insert("grpc-message", message.parse().unwrap());
-    }
-    headers
-}
-
-/// An answer with these messages, or with the ends of some.
-fn answer(messages: Vec<Bytes>, trailers: HeaderMap) -> Response {
-    let mut body = BytesMut::new();
-    for message in messages {
-        body.extend_from_slice(&message);
-    }
-    let body = Full::new(body.freeze()).with_trailers(async move { Some(Ok(trailers)) });
-    Response::new(Body::new(body))
-}
-
-/// - `Range` answers with the key that was asked for and the token. Without a key
-///   it refuses, with the key `late` after its message.
-/// - `LeaseKeepAlive` answers each message with its id.
-/// - `Watch` answers at once, and again when the client has stopped sending.
-async fn answer_by_rote(call: http::Request<Body>) -> Response {
-    let (head, mut body) = call.into_parts();
-    assert_eq!(head.version, Version::HTTP_2);
-    assert_eq!(head.method, "POST");
-    assert_eq!(head.headers["content-type"], "application/grpc");
-    match head.uri.path() {
-        "/etcdserverpb.KV/Range" => {
-            let message = body.collect().await.unwrap().to_bytes();
-            let request = RangeRequest::decode(message.slice(framing::PREFIX_BYTES..)).unwrap();
-            if request.key.is_empty() {
-                let mut refusal = answer(vec![], HeaderMap::new());
-                *refusal.headers_mut() = status("3", "etcdserver: key is not provided");
-                return refusal;
-            }
-            let is_late = request.key == "late";
-            let token = head.headers.get("authorization");
-            let response = RangeResponse {
-                header: Some(ResponseHeader {
-                    revision: 5,
-                    ..ResponseHeader::default()
-                }),
-                kvs: vec![KeyValue {
-                    key: request.key,
-                    value: token.map_or(Bytes::new(), |token| {
-                        Bytes::copy_from_slice(token.as_bytes())
-                    }),
-                    ..KeyValue::default()
-                }],
-                ..RangeResponse::default()
-            };
-            let trailers = if is_late {
-                status("14", "etcdserver: too%20late")
-            } else {
-                status("0", "")
-            };
-            answer(vec![frame(&response)], trailers)
-        }
+/// `LeaseKeepAlive` echoes its requests. `Watch` responds to each request, and once more when
+/// the requests end. Every other method is `Range`.
+async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
+    match call.uri().path() {
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            let body = body.collect().await.unwrap().to_bytes();
-            let mut messages = Messages::new(Body::from(body));
-            let mut answers = Vec::new();
-            while let Some(Ok(message)) = messages.next().await {
-                let request = LeaseKeepAliveRequest::decode(message).unwrap();
-                answers.push(frame(&LeaseKeepAliveResponse {
-                    id: request.id,
-                    ..LeaseKeepAliveResponse::default()
-                }));
-            }
-            answer(answers, status("0", ""))
+            respond(Body::new(call.into_body()), Status::ok(""))
         }
         "/etcdserverpb.Watch/Watch" => {
-            let (sender, answers) = tokio::sync::mpsc::channel(1);
-            tokio::spawn(async move {
-                let mut watch_id = 0;
-                while let Some(Ok(_)) = body.frame().await {
-                    watch_id += 1;
-                    let response = WatchResponse {
-                        watch_id,
-                        cancel_reason: "x".repeat(LARGE_BYTES),
-                        ..WatchResponse::default()
-                    };
-                    sender.send(frame(&response)).await.unwrap();
-                }
-                let last = frame(&WatchResponse::default());
-                // The client may have gone.
-                let _ = sender.send(last).await;
+            let mut response = WatchResponse {
+                cancel_reason: "x".repeat(LARGE_BYTES),
+                ..WatchResponse::default()
+            };
+            let responses = call.into_body().into_data_stream().map(move |_| {
+                response.watch_id += 1;
+                Ok::<_, Status>(frame(&response))
             });
-            let answers = tokio_stream::wrappers::ReceiverStream::new(answers);
-            Response::new(Body::from_stream(answers.map(Ok::<_, Infallible>)))
+            let last = stream::iter([Ok(frame(&WatchResponse::default()))]);
+            respond(Body::from_stream(responses.chain(last)), Status::ok(""))
         }
-        other => panic!("nobody calls {other}"),
+        _ => fake_range(call).await.unwrap_or_else(|| {
+            Status::invalid_argument("etcdserver: key is not provided").into_http()
+        }),
     }
 }
 
-/// Status and body of the answer to a request.
+/// Returns the requested key with the token as its value, one byte at a time. For the key
+/// `late`, an error follows the message.
+async fn fake_range(call: Request<GrpcBody>) -> Option<Response<GrpcBody>> {
+    let (head, body) = call.into_parts();
+    let message = body.collect().await.ok()?.to_bytes();
+    let key = RangeRequest::decode(message.get(convert::PREFIX_BYTES..)?)
+        .ok()?
+        .key;
+    let status = match &key[..] {
+        b"" => return None,
+        b"late" => Status::unavailable("etcdserver: too late"),
+        _ => Status::ok(""),
+    };
+    let token = head.headers.get("authorization");
+    let value = token.map_or(Bytes::new(), |token| token.as_bytes().to_vec().into());
+    let response = RangeResponse {
+        header: Some(ResponseHeader {
+            revision: 5,
+            ..ResponseHeader::default()
+        }),
+        kvs: vec![KeyValue {
+            key,
+            value,
+            ..KeyValue::default()
+        }],
+        ..RangeResponse::default()
+    };
+    let bytes = stream::iter(frame(&response)).map(|byte| Ok::<_, Status>(vec![byte]));
+    Some(respond(Body::from_stream(bytes), status))
+}
+
+fn frame(message: &impl Message) -> Vec<u8> {
+    let len = (message.encoded_len() as u32).to_be_bytes();
+    [&[0][..], &len, &message.encode_to_vec()].concat()
+}
+
+fn respond(body: Body, status: Status) -> Response<GrpcBody> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).unwrap();
+    let body = body.with_trailers(async { Some(Ok(trailers)) });
+    Response::new(GrpcBody::new(body))
+}
+
+/// Returns the response's status and body.
 async fn ask(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
     let mut request = Request::builder().method(method).uri(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let request = request.body(Body::from(body.to_owned())).unwrap();
-    let Ok(answer) = gateway().oneshot(request).await;
+    let answer = gateway().respond(request).await;
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
@@ -221,7 +167,7 @@ async fn failures_have_their_status() {
 }
 
 #[tokio::test]
-async fn nonsense_is_refused_and_no_more() {
+async fn invalid_and_oversized_bodies_are_refused() {
     let large = format!(r#"{{"key":"{}"}}"#, "A".repeat(4 * MAX_REQUEST_BYTES));
     for path in ["/v3/kv/range", "/v3/lease/keepalive", "/v3/watch"] {
         for body in [
@@ -247,20 +193,33 @@ async fn several_values_are_several_messages() {
     assert_eq!(ask("POST", path, &[], "").await, (200, String::new()));
 }
 
-/// Serves the gateway on a port of the kernel's choice.
-fn serve(shutdown: CancellationToken) -> SocketAddr {
-    let url = "http://127.0.0.1:0".parse().unwrap();
-    let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
-    let address = listener.local_addr().unwrap();
-    let router = Router::new().fallback_service(gateway());
-    tokio::spawn(listener::serve(
-        vec![listener],
-        Services::One(router),
-        None,
-        crate::http::tests::connection_settings(),
-        shutdown,
-    ));
-    address
+#[tokio::test]
+async fn a_body_may_pause_only_between_the_messages_of_a_stream() {
+    for (path, parts, status) in [
+        ("/v3/kv/range", ["{", "}"], 504),
+        ("/v3/kv/range", ["{}", " "], 504),
+        ("/v3/watch", ["{", "}"], 504),
+        ("/v3/watch", [" ", "{}"], 200),
+    ] {
+        let first = stream::iter([parts[0]]);
+        let second = stream::once(async move {
+            // Two timers, so that even on a stalled machine the gateway's fires first.
+            for _ in 0..2 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            parts[1]
+        });
+        let body = Body::from_stream(first.chain(second).map(Ok::<_, Status>));
+        let mut gateway = gateway();
+        gateway.stall_limit = Duration::ZERO;
+        let response = gateway.respond(Request::post(path).body(body).unwrap());
+        assert_eq!(response.await.status(), status, "{path} {parts:?}");
+    }
+}
+
+fn serve() -> (SocketAddr, CancellationToken) {
+    let router = Router::new().fallback(|request| gateway().respond(request));
+    spawn(bind("http://127.0.0.1:0"), router, None)
 }
 
 async fn line(stream: &mut TcpStream) -> String {
@@ -277,11 +236,10 @@ async fn bytes(stream: &mut TcpStream, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// There are clients that parse a chunk as a document. The watch goes on after
-/// the end of the request.
+/// Some clients parse each chunk as a document. The watch continues after the request ends.
 #[tokio::test]
 async fn every_document_is_one_chunk_and_a_long_ones_newline_another() {
-    let address = serve(CancellationToken::new());
+    let (address, _) = serve();
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n{}{}";
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -305,6 +263,7 @@ fn only_long_bodies_are_read_on_another_thread() {
     for (zeros, is_long) in [(10, false), (50_000, true)] {
         let (started, threads) = std::sync::mpsc::sync_channel(1);
         let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
             .on_thread_start(move || started.send(()).unwrap())
             .build()
             .unwrap();
@@ -323,8 +282,8 @@ async fn document(socket: &mut Socket) -> Value {
 
 #[tokio::test]
 async fn messages_of_a_socket_are_values_and_lines() {
-    let shutdown = CancellationToken::new();
-    let address = serve(shutdown.clone()).to_string();
+    let (address, shutdown) = serve();
+    let address = address.to_string();
     let bearer = "sec-websocket-protocol: Bearer, a.1\r\n";
     let mut socket = Socket::open(&address, "/v3/kv/range", bearer)
         .await
@@ -341,13 +300,12 @@ async fn messages_of_a_socket_are_values_and_lines() {
         socket.send("{}").await.unwrap();
         assert_eq!(document(&mut socket).await["result"]["watch_id"], watch_id);
     }
-    // The end of the server is the end of a socket, although it is no longer
-    // one of the connections that HTTP knows.
+    // A stop closes the socket, although hyper has handed the connection over.
     shutdown.cancel();
     assert_eq!(socket.receive().await.unwrap(), Frame::Close(1001));
 }
 
-/// What is taken is understood: as the library writes it, it is the same message.
+/// An accepted body must survive a round trip through prost-reflect's JSON.
 #[test]
 fn fuzzed_bodies_are_refused_or_understood() {
     const BODIES: &[&str] = &[
@@ -362,20 +320,19 @@ fn fuzzed_bodies_are_refused_or_understood() {
     const PATHS: [&str; 4] = ["kv/range", "kv/txn", "watch", "cluster/member/update"];
     let requests = PATHS.map(|path| &methods::find(path).unwrap().input);
     fuzz(BODIES, |body| {
-        let mut values = json::Values::default();
+        let mut values = json::ValueSplitter::default();
         values.push(body);
         while values.next().is_some() {}
         for descriptor in requests {
-            let Ok(framed) = json::read(descriptor, body) else {
+            let read = |text: &[u8]| {
+                let mut encoded = Vec::new();
+                json::read(descriptor, text, &mut encoded).ok()?;
+                Some(DynamicMessage::decode(descriptor.clone(), &encoded[..]).unwrap())
+            };
+            let Some(message) = read(body) else {
                 continue;
             };
-            let decode = |framed: Bytes| {
-                let message = framed.slice(framing::PREFIX_BYTES..);
-                DynamicMessage::decode(descriptor.clone(), message).unwrap()
-            };
-            let message = decode(framed);
-            let written = serde_json::to_vec(&message).unwrap();
-            let again = decode(json::read(descriptor, &written).unwrap());
+            let again = read(&serde_json::to_vec(&message).unwrap()).unwrap();
             assert_eq!(again.encode_to_vec(), message.encode_to_vec());
         }
     });

@@ -1,9 +1,6 @@
-//! Heads of requests that nobody would write. Each is answered, or ends its connection.
+//! Fuzzes the heads of HTTP/1 requests.
 
-use tokio::sync::Semaphore;
-
-use super::super::connection::{Place, Protocol};
-use super::super::dispatch::Dispatch;
+use super::routes::{FakeMember, state};
 use super::*;
 use crate::fuzz::fuzz;
 
@@ -21,23 +18,32 @@ const REQUESTS: &[&str] = &[
      sec-websocket-protocol: Bearer, a.1\r\norigin: https://a.example\r\n\r\n\x01\x00",
 ];
 
-/// Longer than any connection takes that has been told all.
-const LIMIT: Duration = Duration::from_secs(60);
-
 #[test]
 fn fuzzed_heads_are_answered_or_end_the_connection() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    let protocol = Protocol::new(&connection_settings(), true);
-    let services = services();
+    let access = Access {
+        origins: vec!["https://a.example".into()],
+        hosts: vec!["a".into()],
+    };
+    let services = with_grpc_web(router(
+        state(&FakeMember::healthy()),
+        Arc::new(access),
+        Some(gateway()),
+    ));
     fuzz(REQUESTS, |request| {
-        let answer = runtime.block_on(async {
-            let talk = talk(&protocol, services.clone(), request);
-            tokio::time::timeout(LIMIT, talk).await
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        let mut answer = Vec::new();
+        runtime.block_on(async {
+            let serving = tokio::spawn(serve_pipe(server, services.clone()));
+            client.write_all(request).await.unwrap();
+            client.shutdown().await.unwrap();
+            let reading = tokio::time::timeout(TIME_LIMIT, client.read_to_end(&mut answer));
+            reading.await.expect("the connection ends").unwrap();
+            assert!(serving.await.is_ok(), "the server panicked");
         });
-        let answer = answer.expect("the connection ends");
         let shown = String::from_utf8_lossy(&answer);
         assert!(
             answer.is_empty() || answer.starts_with(b"HTTP/1."),
@@ -45,27 +51,4 @@ fn fuzzed_heads_are_answered_or_end_the_connection() {
         );
         assert!(!answer.starts_with(b"HTTP/1.1 500"), "{shown}");
     });
-}
-
-/// All that is said to a client which has sent `request` and says no more.
-async fn talk(protocol: &Protocol, services: Services<Router>, request: &[u8]) -> Vec<u8> {
-    let (mut client, server) = tokio::io::duplex(1 << 20);
-    let shutdown = CancellationToken::new();
-    let slot = Arc::new(Semaphore::new(1)).acquire_owned().await.unwrap();
-    let dispatch = Dispatch {
-        services,
-        connection: Arc::default(),
-        place: Place::new(slot, tokio::sync::watch::channel(()).1, shutdown.clone()),
-    };
-    let mut answer = Vec::new();
-    let asking = async {
-        client.write_all(request).await.unwrap();
-        client.shutdown().await.unwrap();
-        client.read_to_end(&mut answer).await.unwrap();
-    };
-    tokio::join!(
-        protocol.serve(server, "fuzz", dispatch, shutdown.cancelled()),
-        asking
-    );
-    answer
 }

@@ -1,4 +1,4 @@
-//! Which addresses a port listens on, and how many connections it takes.
+//! The addresses and connection limits of a port, and how its connections end.
 
 use std::net::Ipv6Addr;
 
@@ -6,24 +6,13 @@ use axum::Extension;
 
 use super::*;
 
-fn bind(url: &str) -> Listener {
-    Listener::bind(&url.parse().unwrap(), &SocketOptions::default()).unwrap()
-}
-
 /// Answers every request with the client's IP address. Returns the port.
 fn serve(listener: Listener) -> u16 {
-    let port = listener.local_addr().unwrap().port();
     let remote = |Extension(connection): Extension<Arc<Connection>>| async move {
         format!("from {}", connection.remote.unwrap().ip())
     };
-    tokio::spawn(listener::serve(
-        vec![listener],
-        Services::One(Router::new().fallback(remote)),
-        None,
-        connection_settings(),
-        CancellationToken::new(),
-    ));
-    port
+    let router = Router::new().fallback(remote);
+    spawn(listener, router, None).0.port()
 }
 
 async fn ask(host: &str, port: u16) -> String {
@@ -85,5 +74,61 @@ async fn a_half_closed_connection_keeps_its_slot() {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     http1(&mut stream, "/", "").await.unwrap();
     let _slot = slots.take().await;
-    assert!(began.elapsed() >= connection::PARTING_LIMIT);
+    assert!(began.elapsed() >= http1::LINGER_LIMIT);
+}
+
+#[tokio::test]
+async fn a_stop_serves_the_backlog_and_finishes_running_requests() {
+    let listener = bind("http://127.0.0.1:0");
+    let mut waiting = Vec::new();
+    for _ in 0..20 {
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        waiting.push(stream);
+    }
+    let slow = async || tokio::time::sleep(Duration::from_millis(400)).await;
+    spawn(listener, Router::new().fallback(slow), None)
+        .1
+        .cancel();
+    for mut stream in waiting {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn many_headers_and_unread_input_do_not_lose_the_response() {
+    let port = serve(bind("http://127.0.0.1:0"));
+    let many_headers = (0..1000).map(|n| format!("x-{n}: y\r\n")).collect();
+    let unread_input = format!("\r\n{}", "x".repeat(100_000));
+    for rest in [many_headers, unread_input] {
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        assert!(http1(stream, "/", &rest).await.unwrap().contains("200 OK"));
+    }
+}
+
+#[tokio::test]
+async fn a_port_in_use_and_a_stale_socket_file() {
+    let taken = bind("http://127.0.0.1:0");
+    let address = taken.local_addr().unwrap();
+    let url = format!("http://{address}").parse().unwrap();
+    let error = Listener::bind(&url, &SocketOptions::default()).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .starts_with(&format!("cannot listen on http://{address}: "))
+    );
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
+    std::fs::write(&path, "left behind").unwrap();
+    let url = format!("unix://{}", path.display()).parse().unwrap();
+    let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
+    assert!(tokio::net::UnixStream::connect(&path).await.is_ok());
+    drop(listener);
+    assert!(!path.exists());
 }

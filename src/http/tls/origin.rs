@@ -10,6 +10,7 @@
 
 use std::net::IpAddr;
 
+use axum::BoxError;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use x509_cert::Certificate;
@@ -17,7 +18,6 @@ use x509_cert::der::Decode;
 
 use super::TlsError;
 use super::rejection::{self, Rejection};
-use crate::http::connection::BoxError;
 use crate::http::dns::Resolver;
 
 /// An error message lists at most this many names.

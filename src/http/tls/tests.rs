@@ -18,10 +18,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_util::sync::CancellationToken;
 
-use super::super::listener::{self, Listener, Services, SocketOptions};
-use super::super::tests::{connection_settings, http1};
+use super::super::listener::{Listener, SocketOptions};
+use super::super::tests::{bind, http1, spawn};
 use super::*;
 
 /// An authority, and a folder with the files of a server.
@@ -122,18 +121,8 @@ fn client(
 
 /// Serves on a port of the kernel's choice until the end of the test.
 fn serve(settings: Settings) -> std::net::SocketAddr {
-    let url = "https://127.0.0.1:0".parse().unwrap();
-    let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
-    let address = listener.local_addr().unwrap();
     let router = Router::new().fallback(|| async { "served" });
-    tokio::spawn(listener::serve(
-        vec![listener],
-        Services::One(router),
-        Some(settings),
-        connection_settings(),
-        CancellationToken::new(),
-    ));
-    address
+    spawn(bind("https://127.0.0.1:0"), router, Some(settings)).0
 }
 
 /// Returns the response and the server's certificate.
@@ -237,17 +226,10 @@ async fn one_port_serves_with_and_without_tls() {
     let authority = Authority::new();
     authority.renew_server();
     let urls = ["http://127.0.0.1:0", "https://127.0.0.1:0"].map(|url| url.parse().unwrap());
-    let listeners = Listener::bind_all(&urls, &SocketOptions::default()).unwrap();
+    let mut listeners = Listener::bind_all(&urls, &SocketOptions::default()).unwrap();
     assert_eq!(listeners.len(), 1);
-    let address = listeners[0].local_addr().unwrap();
     let router = Router::new().fallback(|| async { "served" });
-    tokio::spawn(listener::serve(
-        listeners,
-        Services::One(router),
-        Some(authority.settings(None)),
-        connection_settings(),
-        CancellationToken::new(),
-    ));
+    let (address, _) = spawn(listeners.remove(0), router, Some(authority.settings(None)));
     // A silent client does not block others.
     let _silent = TcpStream::connect(address).await.unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
@@ -303,17 +285,9 @@ async fn a_slow_reader_gets_the_end_of_an_answer() {
     const BODY_BYTES: usize = 8 << 20;
     let authority = Authority::new();
     authority.renew_server();
-    let url = "https://127.0.0.1:0".parse().unwrap();
-    let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
-    let address = listener.local_addr().unwrap();
     let router = Router::new().fallback(|| async { vec![b'x'; BODY_BYTES] });
-    tokio::spawn(listener::serve(
-        vec![listener],
-        Services::One(router),
-        Some(authority.settings(None)),
-        connection_settings(),
-        CancellationToken::new(),
-    ));
+    let tls = Some(authority.settings(None));
+    let (address, _) = spawn(bind("https://127.0.0.1:0"), router, tls);
     let client = authority.client(None);
     for _ in 0..3 {
         let stream = TcpStream::connect(address).await.unwrap();

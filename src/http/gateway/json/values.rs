@@ -3,7 +3,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 
 #[derive(Debug, Default)]
-pub(crate) struct Values {
+pub(crate) struct ValueSplitter {
     text: BytesMut,
     /// How many bytes of `text` have been scanned.
     seen: usize,
@@ -13,7 +13,7 @@ pub(crate) struct Values {
     is_escaped: bool,
 }
 
-impl Values {
+impl ValueSplitter {
     pub(crate) fn push(&mut self, text: &[u8]) {
         self.text.extend_from_slice(text);
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     fn cut(pieces: &[&str]) -> (Vec<String>, String) {
-        let mut values = Values::default();
+        let mut values = ValueSplitter::default();
         let mut found = Vec::new();
         let text = |value: Bytes| String::from_utf8(value.to_vec()).unwrap();
         for piece in pieces {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_cut_apart_wherever_the_body_is() {
+    fn chunk_boundaries_do_not_matter() {
         let body = r#" {"a":"}\"{"} {"b":[{},{"c":"\\"}]}
             {}[1]{"cut": "#;
         let expected = [r#"{"a":"}\"{"}"#, r#"{"b":[{},{"c":"\\"}]}"#, "{}", "[1]"];

@@ -6,15 +6,22 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-use tracing::info;
+use tracing::{debug, info};
 
-use crate::http::{Slots, Url};
+use super::{Slots, Url};
 
 /// Connections that wait to be accepted; the kernel lowers it to its own limit.
 const BACKLOG: u32 = 4096;
+
+/// Idle time before the kernel probes whether the other side is alive.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// The kernel drops a connection whose sent data stays unacknowledged for this long.
+const UNREAD_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SocketOptions {
@@ -49,28 +56,37 @@ pub(super) enum Socket {
 }
 
 /// An accepted connection.
-pub(super) enum Stream {
+pub(super) enum Accepted {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
 }
 
+impl Accepted {
+    fn tcp(stream: TcpStream, mut remote: SocketAddr) -> Accepted {
+        // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
+        remote.set_ip(remote.ip().to_canonical());
+        tune(&stream);
+        Accepted::Tcp(stream, remote)
+    }
+}
+
 impl Socket {
-    pub(super) async fn accept(&self) -> io::Result<Stream> {
+    pub(super) async fn accept(&self) -> io::Result<Accepted> {
         match self {
             Socket::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                Ok(Stream::Tcp(stream, peer))
+                Ok(Accepted::tcp(stream, peer))
             }
             Socket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok(Stream::Unix(stream))
+                Ok(Accepted::Unix(stream))
             }
         }
     }
 
     /// Closes the socket and returns the connections in its backlog, which the kernel would
     /// otherwise reset.
-    pub(super) fn close(self) -> io::Result<Vec<Stream>> {
+    pub(super) fn close(self) -> io::Result<Vec<Accepted>> {
         let mut waiting = Vec::new();
         // The sockets are non-blocking, so `accept` fails when the backlog is empty.
         match self {
@@ -78,14 +94,14 @@ impl Socket {
                 let listener = listener.into_std()?;
                 while let Ok((stream, peer)) = listener.accept() {
                     stream.set_nonblocking(true)?;
-                    waiting.push(Stream::Tcp(TcpStream::from_std(stream)?, peer));
+                    waiting.push(Accepted::tcp(TcpStream::from_std(stream)?, peer));
                 }
             }
             Socket::Unix { listener, _file } => {
                 let listener = listener.into_std()?;
                 while let Ok((stream, _)) = listener.accept() {
                     stream.set_nonblocking(true)?;
-                    waiting.push(Stream::Unix(UnixStream::from_std(stream)?));
+                    waiting.push(Accepted::Unix(UnixStream::from_std(stream)?));
                 }
             }
         }
@@ -168,6 +184,20 @@ impl Listener {
             Socket::Tcp(listener) => listener.local_addr().ok(),
             Socket::Unix { .. } => None,
         }
+    }
+}
+
+/// Sets the TCP options of an accepted or dialed connection.
+pub(super) fn tune(stream: &TcpStream) {
+    let keepalive = socket2::TcpKeepalive::new().with_time(TCP_KEEPALIVE);
+    let socket = socket2::SockRef::from(stream);
+    // Without these the connection still works.
+    let tuned = stream
+        .set_nodelay(true)
+        .and_then(|()| socket.set_tcp_keepalive(&keepalive))
+        .and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_LIMIT)));
+    if let Err(error) = tuned {
+        debug!(%error, "cannot tune a connection");
     }
 }
 

@@ -1,0 +1,39 @@
+//! The extensions of requests and responses that the ports share with the gRPC services.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Describes the client of a connection. Every request carries it in an `Arc`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Connection {
+    pub is_tls: bool,
+    /// The common name in the client's certificate, if certificates name users
+    /// (`--client-cert-auth`). Empty if the certificate has none.
+    pub common_name: Option<Box<str>>,
+    /// `None` on a Unix socket.
+    pub remote: Option<SocketAddr>,
+}
+
+/// The timeout of a call from the gateway. It replaces the header `grpc-timeout`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CallTimeout(pub Duration);
+
+/// The memory reserved for a large response. The connection holds it until the last byte is
+/// written. If the client stops reading or the deadline passes, the response is dropped.
+#[derive(Clone)]
+pub struct Share {
+    _memory: Arc<dyn Send + Sync>,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Share {
+    pub fn new(memory: Arc<dyn Send + Sync>, deadline: Option<std::time::Instant>) -> Share {
+        Share {
+            _memory: memory,
+            deadline: deadline.map(Instant::from_std),
+        }
+    }
+}

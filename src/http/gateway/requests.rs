@@ -1,0 +1,122 @@
+//! Turns the JSON values of a request body into the messages of a call.
+//!
+//! The body is read only when the call asks for its next message.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use tonic::Status;
+use tonic::body::Body as GrpcBody;
+use tracing::debug;
+
+use super::convert;
+use super::json::ValueSplitter;
+use super::methods::GatewayMethod;
+
+/// One chunk may hold thousands of messages. After this many, the task lets others run.
+const YIELD_MESSAGES: usize = 64;
+
+pub(super) struct RequestReader {
+    method: &'static GatewayMethod,
+    body: stream::Fuse<BodyDataStream>,
+    values: ValueSplitter,
+    max_text_bytes: usize,
+    stall_limit: Duration,
+}
+
+impl RequestReader {
+    pub(super) fn new(
+        method: &'static GatewayMethod,
+        body: Body,
+        max_text_bytes: usize,
+        stall_limit: Duration,
+    ) -> RequestReader {
+        RequestReader {
+            method,
+            body: body.into_data_stream().fuse(),
+            values: ValueSplitter::default(),
+            max_text_bytes,
+            stall_limit,
+        }
+    }
+
+    /// Returns the body of the call, or an error if the first message is invalid.
+    pub(super) async fn into_grpc(mut self) -> Result<GrpcBody, Status> {
+        if !self.method.is_client_streaming {
+            let text = self.next_value().await?.unwrap_or_default();
+            let message = convert::from_json(self.method, text).await?;
+            // As in etcd, the rest of the body is read and ignored.
+            while self.next_chunk().await?.is_some() {}
+            return Ok(GrpcBody::new(Full::new(message)));
+        }
+        let first = self.next_message().await?;
+        let rest = stream::unfold((self, 1_usize), |(mut reader, count)| async move {
+            if count.is_multiple_of(YIELD_MESSAGES) {
+                tokio::task::yield_now().await;
+            }
+            // As in etcd, the call continues with the messages that it has.
+            let message = reader.next_message().await.unwrap_or_else(|status| {
+                debug!(%status, "an invalid request ends a stream of requests");
+                None
+            });
+            Some((message?, (reader, count + 1)))
+        });
+        let messages = stream::iter(first).chain(rest).fuse();
+        let frames = messages.map(|message| Ok::<_, Infallible>(Frame::data(message)));
+        Ok(GrpcBody::new(StreamBody::new(frames)))
+    }
+
+    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
+        match self.next_value().await? {
+            Some(text) => convert::from_json(self.method, text).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// The last value may be incomplete, which the parser then reports.
+    async fn next_value(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            let value = self.values.next();
+            let len = value.as_ref().map_or(self.values.len(), Bytes::len);
+            if len > self.max_text_bytes {
+                let max = self.max_text_bytes;
+                let text = format!("grpc: received message larger than max ({len} vs. {max})");
+                return Err(Status::resource_exhausted(text));
+            }
+            if value.is_some() {
+                return Ok(value);
+            }
+            match self.next_chunk().await? {
+                Some(chunk) => self.values.push(&chunk),
+                None => return Ok((len > 0).then(|| self.values.rest())),
+            }
+        }
+    }
+
+    /// A stream may pause between its messages for any time, since it buffers nothing then.
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        let chunk = if self.method.is_client_streaming && self.values.len() == 0 {
+            // Frees the buffer of earlier messages.
+            self.values = ValueSplitter::default();
+            self.body.next().await
+        } else {
+            let limit = self.stall_limit;
+            let stalled = |_| {
+                Status::deadline_exceeded(format!(
+                    "the request body paused for more than {limit:?}"
+                ))
+            };
+            tokio::time::timeout(limit, self.body.next())
+                .await
+                .map_err(stalled)?
+        };
+        chunk
+            .transpose()
+            .map_err(|error| Status::invalid_argument(error.to_string()))
+    }
+}

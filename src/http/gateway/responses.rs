@@ -1,0 +1,144 @@
+//! Turns the messages of a call into a JSON response. A stream has one line per message.
+//!
+//! A message is fetched only when the connection asks for more, so a slow client slows the call.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderValue, StatusCode};
+use http_body_util::BodyExt as _;
+use tonic::body::Body as GrpcBody;
+use tonic::{Code, Status};
+
+use super::convert::{self, PREFIX_BYTES};
+use super::errors;
+use super::methods::GatewayMethod;
+use crate::http::response;
+
+/// The newline of a longer line is a chunk of its own, as in etcd. nginx holds back
+/// the end of a chunk that exceeds its buffer until more bytes arrive.
+const MAX_WHOLE_LINE_BYTES: usize = 2048;
+
+/// After copying this much of a long message, the task lets others run.
+const YIELD_BYTES: usize = 256 << 10;
+
+pub(super) async fn from_grpc(
+    method: &'static GatewayMethod,
+    response: Response<GrpcBody>,
+) -> Response {
+    let (head, body) = response.into_parts();
+    let messages = MessageReader {
+        body,
+        buffer: BytesMut::new(),
+        status: Status::from_header_map(&head.headers),
+    };
+    let mut response = if method.is_server_streaming {
+        streaming(method, messages)
+            .await
+            .unwrap_or_else(errors::streaming)
+    } else {
+        unary(method, messages).await.unwrap_or_else(errors::unary)
+    };
+    // The memory reserved for the message now covers its JSON.
+    *response.extensions_mut() = head.extensions;
+    response
+}
+
+async fn unary(
+    method: &'static GatewayMethod,
+    mut messages: MessageReader,
+) -> Result<Response, Status> {
+    let message = messages.next().await?;
+    let message = message.ok_or_else(|| Status::internal("the call returned no message"))?;
+    // The status follows the message and may be an error.
+    messages.next().await?;
+    Ok(success(convert::to_json(method, message).await?.into()))
+}
+
+/// Waits for the first message, so that an earlier failure sets the HTTP status.
+async fn streaming(
+    method: &'static GatewayMethod,
+    mut messages: MessageReader,
+) -> Result<Response, Status> {
+    let Some(first) = messages.next_json(method).await? else {
+        return Ok(Response::default());
+    };
+    let rest = stream::try_unfold(messages, move |mut messages| async move {
+        Ok(messages
+            .next_json(method)
+            .await?
+            .map(|line| (line, messages)))
+    });
+    let rest = rest.map(|line| line.unwrap_or_else(|status| errors::line(&status).into()));
+    // Each document is one HTTP/1 chunk, because some clients parse chunks.
+    let chunks = stream::iter([first]).chain(rest).flat_map(|mut line| {
+        let newline = (line.len() > MAX_WHOLE_LINE_BYTES).then(|| line.split_off(line.len() - 1));
+        stream::iter([line].into_iter().chain(newline))
+    });
+    Ok(success(Body::from_stream(chunks.map(Ok::<_, Infallible>))))
+}
+
+fn success(body: Body) -> Response {
+    let mut response = response::json(StatusCode::OK, body);
+    let grpc = HeaderValue::from_static("application/grpc");
+    response
+        .headers_mut()
+        .insert("grpc-metadata-content-type", grpc);
+    response
+}
+
+/// Assembles messages, which the services send in pieces if they are long.
+struct MessageReader {
+    body: GrpcBody,
+    buffer: BytesMut,
+    /// Set when the call has ended.
+    status: Option<Status>,
+}
+
+impl MessageReader {
+    async fn next_json(&mut self, method: &'static GatewayMethod) -> Result<Option<Bytes>, Status> {
+        match self.next().await? {
+            Some(message) => convert::to_json(method, message).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let mut yield_at = YIELD_BYTES;
+        loop {
+            if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk() {
+                let end = PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
+                if end <= self.buffer.len() {
+                    return Ok(Some(
+                        self.buffer.split_to(end).freeze().slice(PREFIX_BYTES..),
+                    ));
+                }
+                // Growing step by step would copy a long message several times.
+                self.buffer.reserve(end - self.buffer.len());
+            }
+            match &self.status {
+                Some(status) if status.code() == Code::Ok => return Ok(None),
+                Some(status) => return Err(status.clone()),
+                None => self.receive().await?,
+            }
+            if self.buffer.len() > yield_at {
+                yield_at = self.buffer.len() + YIELD_BYTES;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<(), Status> {
+        let frame = self.body.frame().await;
+        let frame = frame.ok_or_else(|| Status::internal("the call ended without a status"))??;
+        match frame.into_data() {
+            Ok(data) if self.buffer.is_empty() => self.buffer = data.into(),
+            Ok(data) => self.buffer.extend_from_slice(&data),
+            Err(last) => self.status = last.trailers_ref().and_then(Status::from_header_map),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! The gateway over a WebSocket, which lets a browser send while it reads. Each message from
+//! the client is a value of the request body, and each response line is a message.
+//!
+//! Browsers cannot set headers on a WebSocket, so the token may be in the list of
+//! sub-protocols, as `Bearer, <token>`.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+
+use axum::body::Body;
+use axum::extract::ws::{
+    CloseCode, CloseFrame, Message, Utf8Bytes, WebSocket, WebSocketUpgrade, close_code,
+};
+use axum::extract::{FromRequestParts as _, Request};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt as _, StreamExt as _};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tracing::debug;
+
+use super::methods::GatewayMethod;
+use crate::http::drain::{ConnectionGuard, DRAIN_LIMIT};
+
+/// Requests that may wait for the call. More than one saves wake-ups.
+const QUEUED_REQUESTS: usize = 4;
+
+const BEARER: &str = "Bearer";
+
+/// Accepts the WebSocket and makes one `call` on it.
+pub(super) async fn upgrade<F: Future<Output = Response> + Send + 'static>(
+    request: Request,
+    method: &GatewayMethod,
+    max_message_bytes: usize,
+    call: impl FnOnce(Request) -> F + Send + 'static,
+) -> Response {
+    let (mut head, _) = request.into_parts();
+    let upgrade = match WebSocketUpgrade::from_request_parts(&mut head, &()).await {
+        Ok(upgrade) => upgrade,
+        Err(rejection) => return rejection.into_response(),
+    };
+    let Some(guard) = head.extensions.remove::<ConnectionGuard>() else {
+        return StatusCode::UPGRADE_REQUIRED.into_response();
+    };
+    if let Some(token) = token(&head.headers) {
+        head.headers.insert(header::AUTHORIZATION, token);
+    }
+    let max_requests = if method.is_client_streaming {
+        usize::MAX
+    } else {
+        1
+    };
+    let (requests, queue) = mpsc::channel(QUEUED_REQUESTS);
+    let mut body = ReceiverStream::new(queue).take(max_requests).peekable();
+    let respond = async move {
+        // A page may open the socket long before it sends, so the call's timers start here.
+        Pin::new(&mut body).peek().await;
+        let body = Body::from_stream(body.map(Ok::<_, Infallible>));
+        call(Request::from_parts(head, body)).await
+    };
+    upgrade
+        .protocols([BEARER])
+        .max_message_size(max_message_bytes)
+        .max_frame_size(max_message_bytes)
+        .on_failed_upgrade(|error| debug!(%error, "a WebSocket upgrade failed"))
+        .on_upgrade(|socket| async move {
+            let (mut outgoing, mut incoming) = socket.split();
+            let code = tokio::select! {
+                code = receive(&mut incoming, requests) => code,
+                code = async { send(&mut outgoing, respond.await).await } => code,
+                () = guard.stopping() => close_code::AWAY,
+            };
+            // The connection is dropped next, whether or not the client replies.
+            let _ = tokio::time::timeout(DRAIN_LIMIT, close(outgoing, incoming, code)).await;
+        })
+}
+
+/// Forwards the client's messages until it closes the socket.
+async fn receive(
+    incoming: &mut SplitStream<WebSocket>,
+    requests: mpsc::Sender<Bytes>,
+) -> CloseCode {
+    loop {
+        match incoming.next().await {
+            Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+            Some(Ok(Message::Close(_))) | None => return close_code::NORMAL,
+            // A message is ignored if the call accepts no more.
+            Some(Ok(message)) => _ = requests.send(message.into_data()).await,
+            Some(Err(error)) => {
+                debug!(%error, "a WebSocket broke");
+                return close_code::PROTOCOL;
+            }
+        }
+    }
+}
+
+/// Sends each line of the response as a message.
+async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) -> CloseCode {
+    // The head holds the response's memory reservation.
+    let (_head, body) = response.into_parts();
+    let mut lines = body.into_data_stream();
+    while let Some(Ok(line)) = lines.next().await {
+        let Ok(text) = Utf8Bytes::try_from(line.slice_ref(line.trim_ascii_end())) else {
+            return close_code::ERROR;
+        };
+        // The newline of a long line is a chunk of its own.
+        if !text.is_empty() && outgoing.send(Message::Text(text)).await.is_err() {
+            return close_code::AWAY;
+        }
+    }
+    close_code::NORMAL
+}
+
+/// Closes the socket and waits for the client to do the same. If we dropped the connection
+/// while the client still sends, it could lose the last messages.
+async fn close(
+    mut outgoing: SplitSink<WebSocket, Message>,
+    mut incoming: SplitStream<WebSocket>,
+    code: CloseCode,
+) {
+    let reason = Utf8Bytes::default();
+    let close = Message::Close(Some(CloseFrame { code, reason }));
+    if outgoing.send(close).await.is_ok() {
+        while let Some(Ok(_)) = incoming.next().await {}
+    }
+}
+
+/// Converts the list of sub-protocols to a value for `Authorization`.
+fn token(headers: &HeaderMap) -> Option<HeaderValue> {
+    let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    let token = protocols.strip_prefix(BEARER)?.trim_start();
+    let token = token.strip_prefix(',')?.trim();
+    HeaderValue::try_from(format!("{BEARER} {token}")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_follows_the_bearer_protocol() {
+        let of = |protocols: &'static str| {
+            let header = (
+                header::SEC_WEBSOCKET_PROTOCOL,
+                HeaderValue::from_static(protocols),
+            );
+            token(&HeaderMap::from_iter([header]))
+        };
+        for protocols in ["Bearer, a.1", "Bearer,a.1", "Bearer , a.1 "] {
+            assert_eq!(of(protocols).unwrap(), "Bearer a.1", "{protocols}");
+        }
+        assert_eq!(of("Bearer"), None);
+        assert_eq!(of("graphql, a.1"), None);
+    }
+}

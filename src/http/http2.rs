@@ -1,0 +1,147 @@
+//! Routes the streams of an HTTP/2 connection. A gRPC call passes only this file of `http`.
+//!
+//! As in etcd, every stream of a connection without TLS is a gRPC call, and with TLS the
+//! content type decides. gRPC-Web and CORS preflights are exceptions: proxies forward them
+//! over HTTP/2 without TLS.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use futures_util::TryFutureExt as _;
+use http::{HeaderValue, Request, StatusCode, header};
+
+use super::access::GRPC_WEB;
+use super::services::{GrpcServer, HttpServices, Services};
+use super::{Connection, Share, response};
+use crate::h2::{self, End, Exchange, Head, ResponseTimers, Stream};
+
+const GRPC: &[u8] = b"application/grpc";
+
+pub(super) struct Dispatcher<S> {
+    grpc: S,
+    http: RouterBridge,
+}
+
+pub(super) enum RoutedCall<C> {
+    Grpc(C),
+    Http(Exchange),
+}
+
+impl<S> Dispatcher<S> {
+    pub(super) fn new(
+        services: &Services<impl GrpcServer<Service = S>>,
+        client: Arc<Connection>,
+    ) -> Dispatcher<S> {
+        Dispatcher {
+            grpc: services.grpc.connect(Arc::clone(&client)),
+            http: RouterBridge {
+                services: services.http.clone(),
+                client,
+            },
+        }
+    }
+
+    fn is_grpc(&self, head: &Head) -> bool {
+        let content_type = head.get("content-type").unwrap_or_default();
+        if content_type.starts_with(GRPC_WEB) {
+            false
+        } else if self.http.client.is_tls {
+            // etcd looks for the name anywhere in the value.
+            content_type.windows(GRPC.len()).any(|part| part == GRPC)
+        } else {
+            head.method() != b"OPTIONS" || head.get(header::ACCESS_CONTROL_REQUEST_METHOD).is_none()
+        }
+    }
+}
+
+impl<S: h2::Service> h2::Service for Dispatcher<S> {
+    type Call = RoutedCall<S::Call>;
+
+    fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
+        if self.is_grpc(head) {
+            RoutedCall::Grpc(self.grpc.open(head, stream))
+        } else {
+            RoutedCall::Http(self.http.open(head, stream))
+        }
+    }
+
+    fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        match call {
+            RoutedCall::Grpc(call) => self.grpc.poll(call, stream, cx),
+            RoutedCall::Http(call) => self.http.poll(call, stream, cx),
+        }
+    }
+
+    fn close(&mut self, call: Self::Call, end: End) {
+        if let RoutedCall::Grpc(call) = call {
+            self.grpc.close(call, end);
+        }
+    }
+
+    fn end_pass(&mut self) {
+        self.grpc.end_pass();
+    }
+}
+
+/// Passes the streams of a connection to axum.
+pub struct RouterBridge {
+    services: HttpServices,
+    client: Arc<Connection>,
+}
+
+/// The peer port serves tonic's services this way.
+impl GrpcServer for Router {
+    type Service = RouterBridge;
+
+    fn connect(&self, client: Arc<Connection>) -> RouterBridge {
+        RouterBridge {
+            services: HttpServices::new(self.clone()),
+            client,
+        }
+    }
+}
+
+impl h2::Service for RouterBridge {
+    type Call = Exchange;
+
+    fn open(&mut self, head: &Head, _: &mut Stream<'_>) -> Exchange {
+        let (stall_limit, is_tls) = (self.services.stall_limit, self.client.is_tls);
+        let complete = move |mut response: Response| {
+            if let Some(&Share { deadline, .. }) = response.extensions().get() {
+                response.extensions_mut().insert(ResponseTimers {
+                    stall_limit,
+                    deadline,
+                });
+            }
+            // etcd sends a date over HTTP/2 only with TLS.
+            if is_tls {
+                response.headers_mut().insert(header::DATE, date());
+            }
+            response
+        };
+        match head.to_request() {
+            Ok(request) => Exchange::start(request, |request| {
+                let request = request.map(Body::new);
+                self.services.call(request, &self.client).map_ok(complete)
+            }),
+            Err(error) => {
+                let refusal = response::error(StatusCode::BAD_REQUEST, &error.to_string());
+                Exchange::start(Request::new(()), |_| ready(Ok(refusal)))
+            }
+        }
+    }
+
+    fn poll(&mut self, call: &mut Exchange, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
+        call.poll(stream, cx);
+    }
+}
+
+fn date() -> HeaderValue {
+    let date = httpdate::fmt_http_date(SystemTime::now());
+    date.try_into().expect("a date is ASCII")
+}

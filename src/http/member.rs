@@ -1,0 +1,121 @@
+//! The view of the member that the HTTP paths report.
+
+use std::sync::{Arc, OnceLock};
+
+pub use futures_util::future::BoxFuture;
+use serde::Serialize;
+
+/// The node implements this, so that `http` needs neither the store nor the machine.
+pub trait Member: Send + Sync + 'static {
+    fn status(&self) -> Status;
+
+    /// The active alarms, in any order.
+    fn alarms(&self) -> Vec<Alarm>;
+
+    /// Reads one key of this member's own state. The error is shown to
+    /// the client that probes.
+    fn read_local(&self) -> Result<(), String>;
+
+    /// Waits for a read barrier, then reads one key.
+    fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// The cluster, as this member knows it. Only the peer port reports it.
+    fn cluster(&self) -> Cluster {
+        Cluster::default()
+    }
+
+    fn is_auth_enabled(&self) -> bool;
+
+    /// The cluster version, such as `3.7.0`, or `None` until it is decided.
+    fn cluster_version(&self) -> Option<String>;
+
+    /// Updates the gauges that are not set as things change (sizes, revisions,
+    /// counts). Called before each scrape.
+    fn refresh_metrics(&self);
+}
+
+/// The member's raft status, for health checks and `/debug/vars`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Status {
+    pub member_id: u64,
+    /// 0 when no leader is known.
+    pub leader: u64,
+    pub term: u64,
+    pub committed_index: u64,
+    pub applied_index: u64,
+    pub is_learner: bool,
+}
+
+/// A cluster, as `/members` of the peer port shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cluster {
+    pub id: u64,
+    /// Sorted by id.
+    pub members: Vec<ClusterMember>,
+}
+
+/// Serialises like etcd's member (`server/etcdserver/api/membership/member.go`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ClusterMember {
+    pub id: u64,
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
+    pub is_learner: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
+    pub client_urls: Vec<String>,
+}
+
+/// The kinds of alarms that probes distinguish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Alarm {
+    NoSpace,
+    Corrupt,
+    Unknown,
+}
+
+/// This member's own versions, for `/version`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Versions {
+    /// Version of the API that is served, such as `3.7.3`. Clients split it
+    /// at the dots and read integers.
+    pub server: String,
+    /// etcd's storage version, such as `3.7.0`.
+    pub storage: String,
+}
+
+/// The state that all routes share. Cheap to clone.
+///
+/// It begins without a member, because the metrics ports open before the store does. Probes
+/// fail with 503 until [`State::serve`] is called.
+#[derive(Clone)]
+pub struct State(Arc<Shared>);
+
+struct Shared {
+    versions: Versions,
+    member: OnceLock<Arc<dyn Member>>,
+}
+
+impl State {
+    pub fn new(versions: Versions) -> State {
+        State(Arc::new(Shared {
+            versions,
+            member: OnceLock::new(),
+        }))
+    }
+
+    /// Connects the routes to `member`. Later calls are ignored.
+    pub fn serve(&self, member: Arc<dyn Member>) {
+        let _ = self.0.member.set(member);
+    }
+
+    pub(super) fn versions(&self) -> &Versions {
+        &self.0.versions
+    }
+
+    pub(super) fn member(&self) -> Option<&dyn Member> {
+        self.0.member.get().map(|member| &**member)
+    }
+}

@@ -1,0 +1,154 @@
+//! The plain HTTP paths of the client, metrics and peer ports.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State as Extract};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::any;
+use http::{HeaderValue, Method, StatusCode, Uri, header};
+use serde::Serialize;
+
+use super::response::{error, json, method_not_allowed, not_found};
+use super::{Access, Connection, Gateway, Member, State, Versions, access, health, paths};
+use crate::metrics;
+
+/// The paths of a client listener. Without a gateway there is nothing below
+/// `/v3/` (`--enable-grpc-gateway=false`).
+pub fn router(state: State, access: Arc<Access>, gateway: Option<Gateway>) -> Router {
+    let mut router = probes()
+        .route("/version", any(version))
+        .route("/debug/vars", any(debug_vars));
+    if let Some(gateway) = gateway {
+        let gateway = any(move |state, request| call_gateway(gateway, state, request));
+        router = router.route("/v3", any(gateway_root));
+        for path in ["/v3/", "/v3/{*path}", "/v3beta/", "/v3beta/{*path}"] {
+            router = router.route(path, gateway.clone());
+        }
+    }
+    let router = router.fallback(async || not_found()).with_state(state);
+    access::guard(access, paths::normalize(router))
+}
+
+/// The paths of a metrics listener: metrics and probes, nothing else.
+pub fn metrics_router(state: State) -> Router {
+    paths::normalize(probes().fallback(async || not_found()).with_state(state))
+}
+
+/// The paths that tools request on etcd's peer port. Members use gRPC on the same port.
+pub fn peer_router(state: State) -> Router {
+    let router = Router::new()
+        .route("/version", any(version))
+        .route("/members", any(members))
+        .fallback(async || not_found())
+        .with_state(state);
+    paths::normalize(router)
+}
+
+fn probes() -> Router<State> {
+    health::routes().route("/metrics", any(scrape))
+}
+
+async fn version(Extract(state): Extract<State>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    #[derive(Serialize)]
+    struct VersionBody<'a> {
+        etcdserver: &'a str,
+        etcdcluster: &'a str,
+        storage: &'a str,
+    }
+    let Versions { server, storage } = state.versions();
+    let cluster = state.member().and_then(Member::cluster_version);
+    let body = VersionBody {
+        etcdserver: server,
+        etcdcluster: cluster.as_deref().unwrap_or("not_decided"),
+        storage,
+    };
+    match serde_json::to_string(&body) {
+        Ok(body) => json(StatusCode::OK, body),
+        Err(reason) => error(StatusCode::INTERNAL_SERVER_ERROR, &reason.to_string()),
+    }
+}
+
+async fn members(Extract(state): Extract<State>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let Some(member) = state.member() else {
+        return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
+    };
+    let cluster = member.cluster();
+    let body = match serde_json::to_string(&cluster.members) {
+        Ok(body) => body + "\n",
+        Err(reason) => return error(StatusCode::INTERNAL_SERVER_ERROR, &reason.to_string()),
+    };
+    let mut response = json(StatusCode::OK, body);
+    if let Ok(id) = HeaderValue::try_from(format!("{:x}", cluster.id)) {
+        response.headers_mut().insert("X-Etcd-Cluster-ID", id);
+    }
+    response
+}
+
+async fn scrape(Extract(state): Extract<State>, method: Method) -> Response {
+    if method != Method::GET && method != Method::HEAD {
+        return method_not_allowed();
+    }
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.inc();
+    if let Some(member) = state.member() {
+        member.refresh_metrics();
+    }
+    let text = metrics::render();
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_IN_FLIGHT.dec();
+    metrics::PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL
+        .with_label_values(&["200"])
+        .inc();
+    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
+}
+
+/// A few variables of the process, under the names Go programs publish.
+async fn debug_vars(Extract(state): Extract<State>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed();
+    }
+    let status = state.member().map(Member::status).unwrap_or_default();
+    let body = serde_json::json!({
+        "cmdline": std::env::args_os()
+            .map(|arg| arg.to_string_lossy().into_owned())
+            .collect::<Vec<_>>(),
+        "file_descriptor_limit": metrics::OS_FD_LIMIT.get(),
+        "raft.status": {
+            "id": format!("{:x}", status.member_id),
+            "term": status.term,
+            "lead": format!("{:x}", status.leader),
+            "commit": status.committed_index,
+            "applied": status.applied_index,
+        },
+    });
+    json(StatusCode::OK, body.to_string())
+}
+
+/// Go's router redirects the root of a subtree to its form with a trailing slash.
+async fn gateway_root(method: Method, uri: Uri) -> Response {
+    paths::redirection(&method, "/v3/", uri.query())
+}
+
+/// The gateway ignores client certificates. Like etcd, it refuses a client whose certificate
+/// names a user, instead of treating it as anonymous.
+async fn call_gateway(
+    gateway: Gateway,
+    Extract(state): Extract<State>,
+    request: Request,
+) -> Response {
+    let client = request.extensions().get::<Arc<Connection>>();
+    let common_name = client.and_then(|client| client.common_name.as_deref());
+    if common_name.is_some_and(|name| !name.is_empty())
+        && state.member().is_some_and(Member::is_auth_enabled)
+    {
+        let text = "CommonName of client sending a request against gateway will be ignored and \
+                    not used as expected";
+        return error(StatusCode::BAD_REQUEST, text);
+    }
+    gateway.respond(request).await
+}

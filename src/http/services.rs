@@ -1,0 +1,107 @@
+//! The services of a port: gRPC, gRPC-Web and plain HTTP.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::routing::future::RouteFuture;
+use axum::{BoxError, Router};
+use tokio_stream::StreamExt as _;
+use tonic_web::GrpcWebLayer;
+use tower::util::BoxCloneSyncService;
+use tower::{Layer as _, Service as _};
+
+use super::Connection;
+use super::access::{self, Access};
+use crate::h2;
+
+/// Serves gRPC calls directly on the streams of HTTP/2 connections.
+pub trait GrpcServer: Clone + Send + Sync + 'static {
+    type Service: h2::Service<Call: Send> + Send;
+
+    /// Creates the service of one connection.
+    fn connect(&self, client: Arc<Connection>) -> Self::Service;
+}
+
+/// The same calls as a tower service, for the JSON gateway and gRPC-Web.
+pub type GrpcChannel =
+    BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
+
+#[derive(Clone)]
+pub struct Services<G> {
+    pub(super) grpc: G,
+    pub(super) http: HttpServices,
+}
+
+impl<G: GrpcServer> Services<G> {
+    /// Sends gRPC calls to `grpc` and all other requests to `routes`.
+    pub fn new(grpc: G, routes: Router) -> Services<G> {
+        Services {
+            grpc,
+            http: HttpServices::new(routes),
+        }
+    }
+
+    /// Adds gRPC-Web, for the origins and hosts that `access` allows. A port without
+    /// `routes` refuses plain HTTP the way a gRPC server does.
+    pub fn with_grpc_web(
+        grpc: G,
+        channel: GrpcChannel,
+        access: Arc<Access>,
+        routes: Option<Router>,
+    ) -> Services<G> {
+        let translator = Router::new().fallback_service(GrpcWebLayer::new().layer(channel));
+        let mut services = Services::new(grpc, routes.unwrap_or_else(|| translator.clone()));
+        services.http.grpc_web = Some(access::guard(access, translator));
+        services
+    }
+}
+
+impl Services<Router> {
+    /// Sends every request to `router`.
+    pub fn from_router(router: Router) -> Services<Router> {
+        Services::new(router.clone(), router)
+    }
+}
+
+/// Answers everything except native gRPC, in both HTTP versions.
+#[derive(Clone)]
+pub(super) struct HttpServices {
+    routes: Router,
+    grpc_web: Option<Router>,
+    /// How long a client may pause while it holds memory.
+    pub(super) stall_limit: Duration,
+}
+
+impl HttpServices {
+    pub(super) fn new(routes: Router) -> HttpServices {
+        HttpServices {
+            routes,
+            grpc_web: None,
+            stall_limit: h2::STALL_LIMIT,
+        }
+    }
+
+    pub(super) fn call(
+        &self,
+        mut request: Request,
+        client: &Arc<Connection>,
+    ) -> RouteFuture<Infallible> {
+        request.extensions_mut().insert(Arc::clone(client));
+        match &self.grpc_web {
+            Some(web) if access::is_grpc_web(&request) || access::is_preflight(&request) => {
+                // gRPC-Web has no client streams, so a body has no reason to pause.
+                let request = request.map(|body| fail_on_stall(body, self.stall_limit));
+                web.clone().call(request)
+            }
+            _ => self.routes.clone().call(request),
+        }
+    }
+}
+
+fn fail_on_stall(body: Body, limit: Duration) -> Body {
+    let chunks = body.into_data_stream().timeout(limit);
+    Body::from_stream(chunks.map(|chunk| Ok::<_, BoxError>(chunk??)))
+}

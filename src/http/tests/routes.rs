@@ -1,0 +1,418 @@
+//! The responses of the plain HTTP paths, byte for byte.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::body::Body;
+use axum::extract::Request;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use tower::ServiceExt as _;
+
+use super::*;
+
+#[derive(Default)]
+pub(super) struct FakeMember {
+    status: Mutex<Status>,
+    alarms: Mutex<Vec<Alarm>>,
+    local_error: Mutex<Option<String>>,
+    linearizable_error: Mutex<Option<String>>,
+    is_refreshed: AtomicBool,
+    is_auth_enabled: AtomicBool,
+    cluster: Mutex<Cluster>,
+}
+
+impl FakeMember {
+    pub(super) fn healthy() -> Arc<FakeMember> {
+        let fake = FakeMember::default();
+        *fake.status.lock() = Status {
+            member_id: 1,
+            leader: 1,
+            term: 2,
+            ..Status::default()
+        };
+        Arc::new(fake)
+    }
+}
+
+impl Member for FakeMember {
+    fn status(&self) -> Status {
+        *self.status.lock()
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        self.alarms.lock().clone()
+    }
+
+    fn read_local(&self) -> Result<(), String> {
+        self.local_error.lock().clone().map_or(Ok(()), Err)
+    }
+
+    fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { self.linearizable_error.lock().clone().map_or(Ok(()), Err) })
+    }
+
+    fn cluster(&self) -> Cluster {
+        self.cluster.lock().clone()
+    }
+
+    fn is_auth_enabled(&self) -> bool {
+        self.is_auth_enabled.load(Ordering::Relaxed)
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        Some("3.7.0".to_owned())
+    }
+
+    fn refresh_metrics(&self) {
+        self.is_refreshed.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn state(fake: &Arc<FakeMember>) -> State {
+    let state = State::new(Versions {
+        server: "3.7.3".into(),
+        storage: "3.7.0".into(),
+    });
+    state.serve(Arc::clone(fake) as Arc<dyn Member>);
+    state
+}
+
+fn paths(fake: &Arc<FakeMember>) -> Router {
+    router(state(fake), Arc::default(), Some(gateway()))
+}
+
+/// Returns the response's status and body.
+async fn ask(router: &Router, method: &str, path: &str) -> (u16, String) {
+    let (status, _, body) = ask_whole(router, method, path, &[]).await;
+    (status, body)
+}
+
+async fn get(router: &Router, path: &str) -> (u16, String) {
+    ask(router, "GET", path).await
+}
+
+async fn ask_whole(
+    router: &Router,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> (u16, http::HeaderMap, String) {
+    let mut request = Request::builder().method(method).uri(path);
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let request = request.body(Body::empty()).unwrap();
+    let response = router.clone().oneshot(request).await.unwrap();
+    let (parts, body) = response.into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    (
+        parts.status.as_u16(),
+        parts.headers,
+        String::from_utf8(body.to_vec()).unwrap(),
+    )
+}
+
+fn owned(status: u16, body: &str) -> (u16, String) {
+    (status, body.to_owned())
+}
+
+/// As recorded from etcd 3.7.
+#[tokio::test]
+async fn the_peer_port_shows_members_and_versions_and_no_more() {
+    let fake = FakeMember::healthy();
+    *fake.cluster.lock() = Cluster {
+        id: 0x5c5d_d39c_8569_06c6,
+        members: vec![
+            ClusterMember {
+                id: 14_483_362_809_049_966_137,
+                peer_urls: vec!["http://127.0.0.1:31980".to_owned()],
+                name: "n1".to_owned(),
+                client_urls: vec!["http://127.0.0.1:31979".to_owned()],
+                is_learner: false,
+            },
+            ClusterMember {
+                id: 2,
+                peer_urls: vec!["http://b:1".to_owned()],
+                is_learner: true,
+                ..ClusterMember::default()
+            },
+        ],
+    };
+    let router = peer_router(state(&fake));
+    let (status, headers, body) = ask_whole(&router, "GET", "/members", &[]).await;
+    let expected = concat!(
+        r#"[{"id":14483362809049966137,"peerURLs":["http://127.0.0.1:31980"],"name":"n1","#,
+        r#""clientURLs":["http://127.0.0.1:31979"]},"#,
+        r#"{"id":2,"peerURLs":["http://b:1"],"isLearner":true}]"#,
+        "\n"
+    );
+    assert_eq!((status, body.as_str()), (200, expected));
+    assert_eq!(headers["x-etcd-cluster-id"], "5c5dd39c856906c6");
+    let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    assert_eq!(get(&router, "/version").await, owned(200, version));
+    assert_eq!(get(&router, "/health").await.0, 404);
+}
+
+#[tokio::test]
+async fn health_is_json_of_strings() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    let healthy = owned(200, r#"{"health":"true","reason":""}"#);
+    let unhealthy = |reason: &str| {
+        owned(
+            503,
+            &format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"),
+        )
+    };
+    assert_eq!(get(&router, "/health").await, healthy);
+    assert_eq!(get(&router, "/health?serializable=false").await, healthy);
+
+    fake.status.lock().leader = 0;
+    assert_eq!(get(&router, "/health").await, unhealthy("RAFT NO LEADER"));
+    assert_eq!(get(&router, "/health?serializable=true").await, healthy);
+    fake.status.lock().leader = 1;
+
+    *fake.linearizable_error.lock() = Some("etcdserver: request timed out".into());
+    let reason = "RANGE ERROR:etcdserver: request timed out";
+    assert_eq!(get(&router, "/health").await, unhealthy(reason));
+
+    *fake.alarms.lock() = vec![Alarm::NoSpace];
+    assert_eq!(get(&router, "/health").await, unhealthy("ALARM NOSPACE"));
+    assert_eq!(
+        get(&router, "/health?exclude=CORRUPT").await,
+        unhealthy("ALARM NOSPACE")
+    );
+    assert_eq!(
+        get(&router, "/health?exclude=NOSPACE&serializable=true").await,
+        healthy
+    );
+    *fake.alarms.lock() = vec![Alarm::Unknown];
+    assert_eq!(
+        get(&router, "/health?exclude=UNKNOWN").await,
+        unhealthy("ALARM UNKNOWN")
+    );
+}
+
+#[tokio::test]
+async fn only_get_is_answered() {
+    let router = paths(&FakeMember::healthy());
+    for path in ["/health", "/livez", "/readyz/non_learner", "/version"] {
+        let (status, headers, body) = ask_whole(&router, "POST", path, &[]).await;
+        assert_eq!(
+            (status, body.as_str()),
+            (405, "Method Not Allowed\n"),
+            "{path}"
+        );
+        assert_eq!(headers["allow"], "GET");
+    }
+}
+
+#[tokio::test]
+async fn checks_are_listed_on_request_and_on_failure() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    assert_eq!(get(&router, "/livez").await, owned(200, "ok\n"));
+    assert_eq!(
+        get(&router, "/livez?verbose").await,
+        owned(200, "[+]serializable_read ok\nok\n")
+    );
+    assert_eq!(
+        get(&router, "/readyz/linearizable_read").await,
+        owned(200, "ok\n")
+    );
+    assert_eq!(
+        get(&router, "/livez/linearizable_read").await,
+        owned(404, "404 page not found\n")
+    );
+
+    *fake.alarms.lock() = vec![Alarm::NoSpace];
+    assert_eq!(
+        get(&router, "/readyz").await,
+        owned(200, "ok\n"),
+        "only CORRUPT matters"
+    );
+    *fake.alarms.lock() = vec![Alarm::Corrupt];
+    fake.status.lock().is_learner = true;
+    let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\
+                  [+]serializable_read ok\n\
+                  [+]linearizable_read ok\n\
+                  [-]non_learner failed: not supported for learner\n\n";
+    assert_eq!(get(&router, "/readyz").await, owned(503, failed));
+    let excluded = "/readyz?exclude=data_corruption&exclude=non_learner&exclude=fancy";
+    assert_eq!(get(&router, excluded).await, owned(200, "ok\n"));
+    let one = "[-]non_learner failed: not supported for learner\n\n";
+    let path = "/readyz/non_learner?exclude=non_learner";
+    assert_eq!(get(&router, path).await, owned(503, one));
+    assert_eq!(
+        get(&router, "/livez?exclude=serializable_read").await,
+        owned(200, "ok\n")
+    );
+}
+
+#[tokio::test]
+async fn a_member_that_starts_is_not_healthy() {
+    let versions = Versions {
+        server: "".into(),
+        storage: "".into(),
+    };
+    let router = metrics_router(State::new(versions));
+    assert_eq!(get(&router, "/health").await.0, 503);
+    let livez = "[-]serializable_read failed: the member is starting\n\n";
+    assert_eq!(get(&router, "/livez").await, owned(503, livez));
+    assert_eq!(get(&router, "/readyz").await.0, 503);
+    assert_eq!(get(&router, "/metrics").await.0, 200);
+    assert_eq!(
+        get(&router, "/version").await.0,
+        404,
+        "not on a metrics listener"
+    );
+}
+
+#[tokio::test]
+async fn the_other_paths() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    assert_eq!(get(&router, "/version").await, owned(200, version));
+    assert_eq!(
+        get(&router, "/nowhere").await,
+        owned(404, "404 page not found\n")
+    );
+    let (status, headers, body) = ask_whole(&router, "GET", "/metrics", &[]).await;
+    assert_eq!(status, 200);
+    assert_eq!(
+        headers["content-type"],
+        "text/plain; version=0.0.4; charset=utf-8"
+    );
+    assert!(body.contains("\netcd_server_has_leader "));
+    assert!(fake.is_refreshed.load(Ordering::Relaxed));
+    let (_, vars) = get(&router, "/debug/vars").await;
+    let vars: serde_json::Value = serde_json::from_str(&vars).unwrap();
+    assert_eq!(vars["raft.status"]["term"], 2);
+    assert_eq!(ask(&router, "POST", "/v3/kv/range").await.0, 400);
+    let without = super::router(state(&fake), Arc::default(), None);
+    let missing = owned(404, "404 page not found\n");
+    assert_eq!(ask(&without, "POST", "/v3/kv/range").await, missing);
+}
+
+#[tokio::test]
+async fn origins_and_hosts_are_checked() {
+    let fake = FakeMember::healthy();
+    let access = Access {
+        origins: vec!["https://a.example".into()],
+        hosts: vec!["good.example".into(), "::1".into()],
+    };
+    let router = router(state(&fake), Arc::new(access), None);
+    let good = ("host", "good.example:2379");
+    for (host, status) in [
+        ("good.example", 200),
+        ("[::1]:1", 200),
+        ("evil.example", 421),
+    ] {
+        let answer = ask_whole(&router, "GET", "/version", &[("host", host)]).await;
+        assert_eq!(answer.0, status, "{host}");
+    }
+    let allowed = [good, ("origin", "https://a.example")];
+    let (_, headers, _) = ask_whole(&router, "GET", "/version", &allowed).await;
+    assert_eq!(headers["access-control-allow-origin"], "https://a.example");
+    let other = [good, ("origin", "https://b.example")];
+    let (_, headers, _) = ask_whole(&router, "GET", "/version", &other).await;
+    assert!(!headers.contains_key("access-control-allow-origin"));
+    let (status, _, body) = ask_whole(&router, "OPTIONS", "/anything", &[good]).await;
+    assert_eq!((status, body.as_str()), (200, ""));
+
+    let socket = async |origin| {
+        let upgrade = [good, ("upgrade", "websocket"), ("origin", origin)];
+        ask_whole(&router, "GET", "/version", &upgrade).await.0
+    };
+    assert_eq!(socket("https://b.example").await, 403);
+    assert_eq!(socket("null").await, 403);
+    assert_eq!(socket("https://a.example").await, 200);
+    assert_eq!(socket("http://good.example:2379").await, 200);
+
+    let open = paths(&fake);
+    let (_, headers, _) = ask_whole(&open, "GET", "/nowhere", &[]).await;
+    assert_eq!(headers["access-control-allow-origin"], "*");
+    assert_eq!(
+        headers["access-control-allow-methods"],
+        "POST, GET, OPTIONS, PUT, DELETE"
+    );
+    assert_eq!(
+        headers["access-control-allow-headers"],
+        "accept, content-type, authorization"
+    );
+}
+
+#[tokio::test]
+async fn a_name_in_a_certificate_is_refused_by_the_gateway() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    let ask = async |common_name: Option<&str>| {
+        let connection = Arc::new(Connection {
+            is_tls: true,
+            common_name: common_name.map(Into::into),
+            remote: None,
+        });
+        let request = Request::post("/v3/kv/range").extension(connection);
+        let request = request.body(Body::from(r#"{"key":"YQ"}"#)).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        response.status().as_u16()
+    };
+    assert_eq!(ask(Some("root")).await, 200);
+    fake.is_auth_enabled.store(true, Ordering::Relaxed);
+    assert_eq!(ask(Some("root")).await, 400);
+    assert_eq!(ask(Some("")).await, 200);
+    assert_eq!(ask(None).await, 200);
+}
+
+/// As recorded from etcd 3.7.3.
+#[tokio::test]
+async fn paths_that_are_not_simple_are_redirected() {
+    let fake = FakeMember::healthy();
+    let router = paths(&fake);
+    for (path, location) in [
+        ("//health", "/health"),
+        ("/./health", "/health"),
+        ("/a/../health", "/health"),
+        ("/../health", "/health"),
+        ("/livez/.", "/livez"),
+        ("/livez//serializable_read", "/livez/serializable_read"),
+        ("//health?exclude=NOSPACE", "/health?exclude=NOSPACE"),
+        ("//nope", "/nope"),
+        ("//", "/"),
+        ("/a/./b/../c/", "/a/c/"),
+        ("//a%2Fb", "/a%252Fb"),
+        ("//'q", "/%27q"),
+        ("/v3", "/v3/"),
+        ("/v3/kv//range", "/v3/kv/range"),
+    ] {
+        let (status, headers, body) = ask_whole(&router, "GET", path, &[]).await;
+        assert_eq!(status, 307, "{path}");
+        assert_eq!(headers["location"], location);
+        assert_eq!(headers["content-type"], "text/html; charset=utf-8");
+        let link = format!("<a href=\"{location}\">Temporary Redirect</a>.\n\n");
+        assert_eq!(body, link);
+        assert_eq!(headers["access-control-allow-origin"], "*");
+        let (status, headers, body) = ask_whole(&router, "POST", path, &[]).await;
+        assert_eq!((status, body.as_str()), (307, ""));
+        assert_eq!(headers["location"], location);
+        assert!(!headers.contains_key("content-type"));
+        assert_eq!(ask(&router, "OPTIONS", path).await, owned(200, ""));
+    }
+    let (_, _, body) = ask_whole(&router, "GET", "//a?b='", &[]).await;
+    assert_eq!(body, "<a href=\"/a?b=&#39;\">Temporary Redirect</a>.\n\n");
+    assert_eq!(get(&router, "/%68ealth").await.0, 200);
+    assert_eq!(get(&router, "/livez/%73erializable_read").await.0, 200);
+    for nowhere in [
+        "/health/",
+        "/%2Fhealth",
+        "/livez/",
+        "/livez/x/y",
+        "/metrics/",
+    ] {
+        let missing = owned(404, "404 page not found\n");
+        assert_eq!(get(&router, nowhere).await, missing, "{nowhere}");
+    }
+    assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
+    assert_eq!(get(&peer_router(state(&fake)), "//members").await.0, 307);
+}

@@ -1,0 +1,74 @@
+//! Clients that stop reading or sending must not hold memory forever.
+
+use std::time::Instant;
+
+use axum::Extension;
+use axum::body::Body;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::*;
+
+const NEVER: Duration = Duration::from_secs(3600);
+const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+
+/// Connects to a server whose responses take the only permit of the returned semaphore.
+fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, Arc<Semaphore>) {
+    let memory = Arc::new(Semaphore::new(1));
+    let budget = Arc::clone(&memory);
+    let respond = move || async move {
+        let permit = Arc::new(budget.acquire_owned().await.unwrap());
+        (Extension(Share::new(permit, deadline)), vec![b'x'; 100_000])
+    };
+    let mut services = with_grpc_web(Router::new().fallback(respond));
+    services.http.stall_limit = stall_limit;
+    let (client, server) = tokio::io::duplex(4096);
+    tokio::spawn(serve_pipe(server, services));
+    (client, memory)
+}
+
+#[tokio::test]
+async fn a_response_holds_its_memory_until_it_is_written() {
+    let (mut client, memory) = connect(NEVER, None);
+    client.write_all(GET).await.unwrap();
+    client.read_exact(&mut [0; 90_000]).await.unwrap();
+    assert_eq!(memory.available_permits(), 0);
+    client.read_exact(&mut [0; 10_000]).await.unwrap();
+    assert!(timeout(TIME_LIMIT, memory.acquire()).await.is_ok());
+}
+
+#[tokio::test]
+async fn an_unread_response_is_dropped_at_the_stall_limit_or_deadline() {
+    for (stall_limit, deadline) in [(Duration::ZERO, None), (NEVER, Some(Instant::now()))] {
+        let (mut client, memory) = connect(stall_limit, deadline);
+        client.write_all(GET).await.unwrap();
+        client.read_u8().await.unwrap();
+        assert!(timeout(TIME_LIMIT, memory.acquire()).await.is_ok());
+        assert!(client.read_to_end(&mut Vec::new()).await.unwrap() < 4096);
+    }
+}
+
+#[tokio::test]
+async fn an_unread_http2_response_is_dropped_at_the_deadline() {
+    let (client, memory) = connect(NEVER, Some(Instant::now()));
+    let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(1000);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(client)).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::get("http://a/").body(Body::empty());
+    let _unread = sender.send_request(request.unwrap()).await;
+    assert!(timeout(TIME_LIMIT, memory.acquire()).await.is_ok());
+}
+
+#[tokio::test]
+async fn an_unfinished_grpc_web_body_ends_the_connection() {
+    let (mut client, _) = connect(Duration::ZERO, None);
+    let request = "POST /etcdserverpb.KV/Range HTTP/1.1\r\nhost: a\r\n\
+                   content-type: application/grpc-web\r\ncontent-length: 9\r\n\r\n\0";
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    let reading = timeout(TIME_LIMIT, client.read_to_string(&mut response));
+    reading.await.unwrap().unwrap();
+    assert!(response.contains("grpc-status: 3"), "{response}");
+}
