@@ -9,6 +9,7 @@ pub mod proto;
 
 pub mod bolt;
 pub mod storage;
+pub mod wal;
 
 pub mod auth;
 pub mod lease;

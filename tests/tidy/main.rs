@@ -27,6 +27,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The bottom: bytes in, bytes out. Not even the messages (see NO_PROTO).
     ("bolt", &[]),
     ("storage", &[]),
+    ("wal", &["storage"]),
     ("mvcc", &["storage"]),
     ("lease", &["storage"]),
     ("auth", &["storage"]),
@@ -146,7 +147,7 @@ const NO_PROTO: &[&str] = &["bolt", "storage", "config", "logging", "main"];
 /// A crate and the files that may name it (a path stands for all below it).
 const CRATES: &[(&str, &[&str])] = &[
     ("rocksdb", &["storage"]),
-    ("raft", &["consensus"]),
+    ("raft", &["consensus", "wal"]),
     ("raft_engine", &["consensus"]),
     ("protobuf", &["consensus"]),
     (

@@ -1,0 +1,58 @@
+//! Why the log cannot be opened, read or written.
+
+use std::io;
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+const WAY_OUT: &str =
+    "remove this member and add it again with empty directories, or restore a snapshot";
+
+/// A member cannot continue after any of these.
+#[derive(Debug, Error)]
+pub enum WalError {
+    #[error("cannot {action} the raft log at {path}: {source}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("{0} is in use by another process; stop that process first")]
+    Locked(PathBuf),
+    #[error("{path} is damaged at byte {offset}: {problem}; {WAY_OUT}")]
+    Damaged {
+        path: PathBuf,
+        offset: u64,
+        problem: &'static str,
+    },
+    #[error("the segment before {0} is missing; {WAY_OUT}")]
+    MissingSegment(PathBuf),
+    #[error("the raft log in {dir} lacks entry {index}; {WAY_OUT}")]
+    MissingEntry { dir: PathBuf, index: u64 },
+    #[error("{0} contains no raft log; check --wal-dir, or {WAY_OUT}")]
+    NoLog(PathBuf),
+    #[error("the raft log belongs to member {owner:x}, not to {member_id:x}")]
+    OtherMember { owner: u64, member_id: u64 },
+    #[error(
+        "etcd wrote the raft log in {0}; pass the --data-dir that belongs to it, or another \
+         --wal-dir"
+    )]
+    WrittenByEtcd(PathBuf),
+    /// The caller that got the first error has reported it.
+    #[error("an earlier write of the raft log has failed")]
+    FailedBefore,
+}
+
+impl WalError {
+    /// For `map_err`.
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> WalError {
+        move |source| WalError::Io {
+            action,
+            path: path.into(),
+            source,
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The open log.
+//!
+//! One thread may write while others read, trim and purge. Those never wait for a sync.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft::eraftpb::{Entry, HardState};
+
+use super::disk::Directory;
+use super::error::WalError;
+use super::index::{Index, Location};
+use super::record::{Envelope, Metadata, Record};
+use super::recovery::recover;
+use super::scan::CRC_MISMATCH;
+use super::segment::{self, Segment, SegmentId};
+use super::writer::{WalSettings, Writer};
+
+/// [`Wal::create`] on a real disk, for a log that is opened later.
+pub fn create(
+    dir: &Path,
+    metadata: Metadata,
+    base: (u64, u64),
+    hard_state: &HardState,
+    entries: &[Entry],
+) -> Result<(), WalError> {
+    Wal::create(
+        &WalSettings::on_disk(dir),
+        metadata,
+        base,
+        hard_state,
+        entries,
+    )
+    .map(drop)
+}
+
+/// A raft log that this process has locked.
+pub struct Wal {
+    dir: Arc<dyn Directory>,
+    /// `None` after a failure: a sync that succeeds after a failed one proves nothing.
+    writer: Mutex<Option<Writer>>,
+    /// Never locked during I/O.
+    durable: Mutex<Durable>,
+}
+
+/// The log as of the last completed write.
+struct Durable {
+    index: Index,
+    hard_state: HardState,
+    /// Oldest first.
+    ids: Vec<SegmentId>,
+    /// Reads share the writer's descriptor, because closing another would release the lock.
+    last: Arc<Segment>,
+}
+
+impl Wal {
+    /// Creates a log, atomically, in a directory that has none. `base` is the index and
+    /// term of the entry before the first one.
+    pub fn create(
+        settings: &WalSettings,
+        metadata: Metadata,
+        base: (u64, u64),
+        hard_state: &HardState,
+        entries: &[Entry],
+    ) -> Result<Wal, WalError> {
+        let id = SegmentId::default();
+        let mut writer = Writer::begin(settings.clone(), metadata, id, 0)?;
+        writer.encoder().snapshot(base);
+        writer.write(entries, hard_state)?;
+        let mut index = Index::after(base);
+        index_written(&mut index, entries, &writer);
+        Ok(Wal::new(
+            settings,
+            vec![id],
+            writer,
+            index,
+            hard_state.clone(),
+        ))
+    }
+
+    /// Opens the log of a member; `None` if the directory has none.
+    ///
+    /// The log must begin at or before entry `applied`. If it has them, it also offers
+    /// up to `history_entries` applied entries, for peers that lag behind.
+    pub fn open(
+        settings: &WalSettings,
+        member_id: u64,
+        applied: u64,
+        history_entries: u64,
+    ) -> Result<Option<Wal>, WalError> {
+        let ids = segment::list(&*settings.dir)?;
+        if ids.is_empty() {
+            return Ok(None);
+        }
+        let oldest = applied.saturating_sub(history_entries);
+        let (writer, index, hard_state) = recover(settings, &ids, member_id, applied, oldest)?;
+        Ok(Some(Wal::new(settings, ids, writer, index, hard_state)))
+    }
+
+    fn new(
+        settings: &WalSettings,
+        ids: Vec<SegmentId>,
+        writer: Writer,
+        index: Index,
+        hard_state: HardState,
+    ) -> Wal {
+        let durable = Durable {
+            index,
+            hard_state,
+            ids,
+            last: writer.segment.clone(),
+        };
+        Wal {
+            dir: settings.dir.clone(),
+            writer: Mutex::new(Some(writer)),
+            durable: Mutex::new(durable),
+        }
+    }
+
+    pub fn hard_state(&self) -> HardState {
+        self.durable.lock().hard_state.clone()
+    }
+
+    /// The index and term of the entry before the first one.
+    pub fn base(&self) -> (u64, u64) {
+        self.durable.lock().index.base()
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.durable.lock().index.last_index()
+    }
+
+    /// The term of an entry or of the base.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        self.durable.lock().index.term(index)
+    }
+
+    /// Persists entries and a hard state, atomically. With a `snapshot`, given as index
+    /// and term, the log first drops all entries and takes the snapshot as its base.
+    pub fn write(
+        &self,
+        snapshot: Option<(u64, u64)>,
+        entries: &[Entry],
+        hard_state: Option<HardState>,
+    ) -> Result<(), WalError> {
+        let mut slot = self.writer.lock();
+        let mut writer = slot.take().ok_or(WalError::FailedBefore)?;
+        let hard_state = hard_state.unwrap_or_else(|| self.hard_state());
+        if snapshot.is_some() || writer.is_full() {
+            let first_index = snapshot.map_or_else(|| self.last_index() + 1, |(index, _)| index);
+            let mut next = writer.begin_next(first_index)?;
+            match snapshot {
+                Some(snapshot) => next.encoder().snapshot(snapshot),
+                None => next.encoder().state(&self.hard_state()),
+            }
+            next.write(entries, &hard_state)?;
+            std::mem::replace(&mut writer, next).seal()?;
+        } else {
+            writer.write(entries, &hard_state)?;
+        }
+
+        let mut durable = self.durable.lock();
+        if durable.last.id != writer.segment.id {
+            durable.ids.push(writer.segment.id);
+            durable.last = writer.segment.clone();
+        }
+        if let Some(snapshot) = snapshot {
+            durable.index = Index::after(snapshot);
+        }
+        index_written(&mut durable.index, entries, &writer);
+        durable.hard_state = hard_state;
+        *slot = Some(writer);
+        Ok(())
+    }
+
+    /// Reads and verifies the entries `[low, high)`, or as many as fit in `max_bytes`
+    /// but at least one. The caller must not trim them meanwhile.
+    pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
+        let locations = self.locate(low, high, max_bytes)?;
+        let mut entries = Vec::with_capacity(locations.len());
+        for run in locations.chunk_by(|a, b| a.sequence == b.sequence) {
+            let segment = self.segment(run[0].sequence)?;
+            let start = run[0].offset;
+            let bytes = segment.read(start, run[run.len() - 1].end())?;
+            for location in run {
+                let record = Envelope::parse(&bytes, (location.offset - start) as usize)
+                    .filter(|(envelope, _)| envelope.follows(location.previous_crc))
+                    .and_then(|(envelope, _)| envelope.into_record());
+                match record {
+                    Some(Record::Entry(entry)) => entries.push(entry),
+                    _ => return Err(segment.damaged(location.offset, CRC_MISMATCH)),
+                }
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Makes entry `index` the base, if the log contains it. The store must be durable up
+    /// to that entry. Nothing changes on disk until [`Wal::purge`].
+    pub fn trim(&self, index: u64) {
+        self.durable.lock().index.trim(index);
+    }
+
+    /// Deletes the segments before the base.
+    pub fn purge(&self) -> Result<(), WalError> {
+        let mut durable = self.durable.lock();
+        let unneeded = segment::first_needed(&durable.ids, durable.index.base().0).unwrap_or(0);
+        let purged: Vec<_> = durable.ids.drain(..unneeded).collect();
+        drop(durable);
+        for id in purged {
+            let removed = self.dir.remove(&id.name());
+            removed.map_err(WalError::io("purge", id.path(&*self.dir)))?;
+        }
+        Ok(())
+    }
+
+    fn locate(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Location>, WalError> {
+        let durable = self.durable.lock();
+        let (mut locations, mut bytes) = (Vec::new(), 0);
+        for index in low..high {
+            let Some(location) = durable.index.location(index) else {
+                let dir = self.dir.path().to_owned();
+                return Err(WalError::MissingEntry { dir, index });
+            };
+            bytes += u64::from(location.frame_bytes);
+            if bytes > max_bytes && index > low {
+                break;
+            }
+            locations.push(location);
+        }
+        Ok(locations)
+    }
+
+    /// Opens an older segment anew for each read, so a long log needs no more descriptors.
+    fn segment(&self, sequence: u64) -> Result<Arc<Segment>, WalError> {
+        let durable = self.durable.lock();
+        if durable.last.id.sequence == sequence {
+            return Ok(durable.last.clone());
+        }
+        let id = durable.ids.iter().rfind(|id| id.sequence == sequence);
+        let id = *id.expect("segments with indexed entries are not purged");
+        drop(durable);
+        Segment::open(&*self.dir, id).map(Arc::new)
+    }
+}
+
+fn index_written(index: &mut Index, entries: &[Entry], writer: &Writer) {
+    for (entry, location) in entries.iter().zip(&writer.locations) {
+        index.insert((entry.index, entry.term), *location);
+    }
+}

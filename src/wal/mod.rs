@@ -1,0 +1,53 @@
+//! The raft log on disk, in the format of etcd's write-ahead log.
+//!
+//! The log is a directory of segments. A segment is a sequence of records whose
+//! checksums form one chain through the whole log:
+//!
+//! ```text
+//! 0000000000000000-0000000000000000.wal   crc metadata snapshot state | entry entry state | ...
+//! 0000000000000001-0000000000006b2a.wal   crc metadata state | entry state | state | 0 0 0 ...
+//! sequence         first index                                 one write             preallocated
+//! ```
+//!
+//! - A write is durable when it returns. It ends with a state record, and after a
+//!   crash it counts only if that record is there: all of a write survives, or none.
+//! - An entry replaces all earlier records with the same or a higher index.
+//! - A torn last write is removed with a warning. Other damage is an error that names
+//!   the file and the offset.
+//! - After a failed write or sync, all later writes fail.
+//!
+//! Two protobuf fields are our own, and etcd's tools skip them: the context of an
+//! entry, and [`Metadata::is_stele`]. This module does not look into an entry's data.
+//!
+//! | file | job |
+//! |---|---|
+//! | `log` | [`Wal`]: the open log, shared by the threads that write, read and purge it |
+//! | `record` | the bytes of a record |
+//! | `segment` | file names, and which segment contains an entry |
+//! | `writer` | appending, preallocating, starting a segment |
+//! | `scan` | reading segments in order; telling a torn write from damage |
+//! | `recovery` | opening an existing log |
+//! | `index` | where each entry is |
+//! | `reader` | reading a log that etcd wrote |
+//! | `disk` | the file operations, which a simulation replaces |
+
+mod disk;
+mod error;
+mod index;
+mod log;
+mod reader;
+mod record;
+mod recovery;
+mod scan;
+mod segment;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use disk::{Directory, DiskDirectory, SegmentFile};
+pub use error::WalError;
+pub use log::{Wal, create};
+pub use raft::eraftpb::{Entry, EntryType, HardState};
+pub use reader::{Contents, Reader, first_index, metadata};
+pub use record::Metadata;
+pub use writer::WalSettings;

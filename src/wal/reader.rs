@@ -1,0 +1,136 @@
+//! Reads a log that etcd wrote, by etcd's rules and without changing it.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use raft::eraftpb::{Entry, HardState};
+
+use super::disk::DiskDirectory;
+use super::error::WalError;
+use super::record::{Metadata, Record};
+use super::scan::{self, ENTRY_GAP, Remainder};
+use super::segment::{self, Segment, SegmentId};
+
+/// The owner of the log in `dir`; `None` if there is no log.
+///
+/// Do not call this while this process has the log open: it would release the lock.
+pub fn metadata(dir: &Path) -> Result<Option<Metadata>, WalError> {
+    let dir = DiskDirectory(dir.to_owned());
+    let last = segment::list(&dir)?.pop();
+    last.map(|id| scan::metadata(&Segment::open(&dir, id)?))
+        .transpose()
+}
+
+/// The index in the name of the oldest segment after which none is missing. A store that
+/// has applied less cannot start with this log. `None` if there is no log.
+pub fn first_index(dir: &Path) -> Result<Option<u64>, WalError> {
+    let ids = segment::list(&DiskDirectory(dir.to_owned()))?;
+    Ok(ids
+        .get(segment::after_last_gap(&ids))
+        .map(|id| id.first_index))
+}
+
+/// Holds etcd's lock on a log until it is dropped.
+pub struct Reader {
+    dir: DiskDirectory,
+    ids: Vec<SegmentId>,
+    last: Segment,
+}
+
+/// The records of a log, from some segment on.
+#[derive(Debug, Default)]
+pub struct Contents {
+    pub metadata: Metadata,
+    pub hard_state: HardState,
+    /// The index and term of each snapshot that the commit index covers, oldest first.
+    pub snapshots: Vec<(u64, u64)>,
+    /// Consecutive entries. They begin later than requested if the member has purged the
+    /// earlier ones, or has received a snapshot in their place.
+    pub entries: Vec<Entry>,
+}
+
+impl Reader {
+    pub fn open(path: &Path) -> Result<Reader, WalError> {
+        let dir = DiskDirectory(path.to_owned());
+        let ids = segment::list(&dir)?;
+        let last = ids.last().ok_or_else(|| WalError::NoLog(path.to_owned()))?;
+        let last = Segment::lock(&dir, *last)?;
+        Ok(Reader { dir, ids, last })
+    }
+
+    /// Reads the entries from index `from` on. Skips a torn last write with a warning.
+    pub fn read(&self, from: u64) -> Result<Contents, WalError> {
+        self.read_with(from, |_| true)
+    }
+
+    /// Like [`Reader::read`], but to save memory an entry keeps its data only if
+    /// `keep_data` says so.
+    pub fn read_with(
+        &self,
+        from: u64,
+        keep_data: impl Fn(&Entry) -> bool,
+    ) -> Result<Contents, WalError> {
+        let first = segment::first_needed(&self.ids, from).unwrap_or(0);
+        let after_gap = segment::after_last_gap(&self.ids);
+        if first < after_gap {
+            return Err(WalError::MissingSegment(
+                self.ids[after_gap].path(&self.dir),
+            ));
+        }
+        let mut contents = Contents::default();
+        let earlier = &self.ids[first..self.ids.len() - 1];
+        let scanned = scan::scan(&self.dir, earlier, &self.last, |mut record, _, _| {
+            if let Record::Entry(entry) = &mut record {
+                // A slice would keep the whole read buffer alive.
+                entry.data = match entry.index >= from && keep_data(entry) {
+                    true => Bytes::copy_from_slice(&entry.data),
+                    false => Bytes::new(),
+                };
+            }
+            contents.add(record, from)
+        })?;
+        if scanned.remainder == Remainder::TornWrite {
+            let (file, offset) = (self.last.path.display(), scanned.end);
+            tracing::warn!(%file, offset, "ignored an incomplete write at the end of the raft log");
+        }
+        contents.metadata = scanned.metadata;
+        let commit = contents.hard_state.commit;
+        contents.snapshots.retain(|(index, _)| *index <= commit);
+        Ok(contents)
+    }
+}
+
+impl Contents {
+    fn add(&mut self, record: Record, from: u64) -> Result<(), &'static str> {
+        match record {
+            Record::State(state) => self.hard_state = state,
+            Record::Snapshot(snapshot) => self.snapshots.push(snapshot),
+            Record::Entry(entry) => {
+                while self
+                    .entries
+                    .pop_if(|last| last.index >= entry.index)
+                    .is_some()
+                {}
+                if self
+                    .entries
+                    .last()
+                    .is_some_and(|last| last.index + 1 < entry.index)
+                {
+                    if !self
+                        .snapshots
+                        .iter()
+                        .any(|(index, _)| *index == entry.index - 1)
+                    {
+                        return Err(ENTRY_GAP);
+                    }
+                    self.entries.clear();
+                }
+                if entry.index >= from {
+                    self.entries.push(entry);
+                }
+            }
+            Record::Crc | Record::Metadata(_) => {}
+        }
+        Ok(())
+    }
+}

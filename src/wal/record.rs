@@ -1,0 +1,258 @@
+//! The bytes of a record.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 8 | little-endian: `n` in the low 56 bits; the top byte is `0x80 + p` if `p > 0` |
+//! | `n` | protobuf: type = 1, crc = 2, data = 3 |
+//! | `p` | zeros up to a multiple of 8, so that a length never spans two sectors |
+//!
+//! The three together are a frame. The crc is the previous record's CRC-32C, continued
+//! over this record's data. It covers neither the length nor the type.
+
+use bytes::Bytes;
+use crc32c::crc32c_append;
+use prost::Message;
+use prost::encoding::{self, WireType, encode_key, encode_varint, uint64};
+use raft::eraftpb::{Entry, EntryType, HardState};
+
+pub(super) const LENGTH_BYTES: usize = 8;
+const MAX_CRC_BYTES: usize = 5;
+
+const METADATA: u64 = 1;
+const ENTRY: u64 = 2;
+const STATE: u64 = 3;
+const CRC: u64 = 4;
+const SNAPSHOT: u64 = 5;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Record {
+    /// The first record of a segment. It repeats the last checksum of the previous one.
+    Crc,
+    /// The second record of a segment.
+    Metadata(Metadata),
+    Entry(Entry),
+    State(HardState),
+    /// The index and term of a snapshot.
+    Snapshot((u64, u64)),
+}
+
+/// The owner of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Metadata {
+    #[prost(uint64, required, tag = "1")]
+    pub member_id: u64,
+    #[prost(uint64, required, tag = "2")]
+    pub cluster_id: u64,
+    /// The entries contain stele's commands. Some of them differ from etcd's.
+    #[prost(bool, tag = "100")]
+    pub is_stele: bool,
+}
+
+/// etcd's `walpb.Record`.
+#[derive(Message)]
+pub(super) struct Envelope {
+    #[prost(uint64, tag = "1")]
+    kind: u64,
+    #[prost(uint32, tag = "2")]
+    pub(super) crc: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    data: Bytes,
+}
+
+#[derive(Message)]
+struct StoredEntry {
+    #[prost(uint64, tag = "1")]
+    kind: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    data: Bytes,
+    /// The proposal's id. The member that proposed the entry finds its caller by it.
+    #[prost(bytes = "bytes", tag = "6")]
+    context: Bytes,
+}
+
+/// `required` writes zeros too, which etcd's tools expect.
+#[derive(Message)]
+struct StoredState {
+    #[prost(uint64, required, tag = "1")]
+    term: u64,
+    #[prost(uint64, required, tag = "2")]
+    vote: u64,
+    #[prost(uint64, required, tag = "3")]
+    commit: u64,
+}
+
+#[derive(Message)]
+struct StoredSnapshot {
+    #[prost(uint64, required, tag = "1")]
+    index: u64,
+    #[prost(uint64, required, tag = "2")]
+    term: u64,
+}
+
+/// The sizes of the record and of the frame that `bytes` begin with.
+pub(super) fn frame_sizes(bytes: &[u8]) -> Option<(usize, usize)> {
+    let field = u64::from_le_bytes(*bytes.first_chunk()?);
+    let record = usize::try_from(field & (u64::MAX >> 8)).ok()?;
+    let padding = if field >> 63 == 1 {
+        (field >> 56) & 7
+    } else {
+        0
+    };
+    let frame = record.checked_add(LENGTH_BYTES + padding as usize)?;
+    Some((record, frame))
+}
+
+impl Envelope {
+    /// Parses the frame at `offset`, and returns it with its size.
+    pub(super) fn parse(bytes: &Bytes, offset: usize) -> Option<(Envelope, usize)> {
+        let rest = bytes.get(offset..)?;
+        let (record, frame) = frame_sizes(rest)?;
+        if record == 0 || frame > rest.len() || !frame.is_multiple_of(LENGTH_BYTES) {
+            return None;
+        }
+        let start = offset + LENGTH_BYTES;
+        let envelope = Envelope::decode(bytes.slice(start..start + record)).ok()?;
+        Some((envelope, frame))
+    }
+
+    pub(super) fn is_state(&self) -> bool {
+        self.kind == STATE
+    }
+
+    /// Whether the checksum is right, given that of the previous record.
+    pub(super) fn follows(&self, previous_crc: u32) -> bool {
+        crc32c_append(previous_crc, &self.data) == self.crc
+    }
+
+    /// An entry shares its data with the buffer that it was parsed from.
+    pub(super) fn into_record(self) -> Option<Record> {
+        Some(match self.kind {
+            CRC => Record::Crc,
+            METADATA => Record::Metadata(Metadata::decode(self.data).ok()?),
+            ENTRY => {
+                let stored = StoredEntry::decode(self.data).ok()?;
+                Record::Entry(Entry {
+                    entry_type: match stored.kind {
+                        0 => EntryType::EntryNormal,
+                        1 => EntryType::EntryConfChange,
+                        // Neither etcd nor stele writes joint changes.
+                        _ => return None,
+                    },
+                    term: stored.term,
+                    index: stored.index,
+                    data: stored.data,
+                    context: stored.context,
+                    ..Entry::default()
+                })
+            }
+            STATE => {
+                let stored = StoredState::decode(self.data).ok()?;
+                Record::State(HardState {
+                    term: stored.term,
+                    vote: stored.vote,
+                    commit: stored.commit,
+                    ..HardState::default()
+                })
+            }
+            SNAPSHOT => {
+                let stored = StoredSnapshot::decode(self.data).ok()?;
+                Record::Snapshot((stored.index, stored.term))
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Appends frames to a buffer.
+#[derive(Default)]
+pub(super) struct Encoder {
+    pub(super) buffer: Vec<u8>,
+    /// The checksum of the last record.
+    pub(super) crc: u32,
+}
+
+impl Encoder {
+    pub(super) fn segment_header(&mut self, metadata: &Metadata) {
+        self.frame(CRC, 0, |_| {});
+        self.message(METADATA, metadata);
+    }
+
+    /// Writes the fields of [`StoredEntry`] without building one, which would cost two
+    /// reference counts per entry.
+    pub(super) fn entry(&mut self, entry: &Entry) {
+        let numbers = [
+            (1, entry.entry_type as u64),
+            (2, entry.term),
+            (3, entry.index),
+        ];
+        let numbers = || numbers.iter().filter(|(_, value)| *value != 0);
+        let strings = [(4, &entry.data), (6, &entry.context)];
+        let strings = || strings.into_iter().filter(|(_, value)| !value.is_empty());
+        let lengths = numbers()
+            .map(|(tag, value)| uint64::encoded_len(*tag, value))
+            .chain(strings().map(|(tag, value)| encoding::bytes::encoded_len(tag, value)));
+        self.frame(ENTRY, lengths.sum(), |buffer| {
+            numbers().for_each(|(tag, value)| uint64::encode(*tag, value, buffer));
+            for (tag, value) in strings() {
+                encode_length(tag, value.len(), buffer);
+                buffer.extend_from_slice(value);
+            }
+        });
+    }
+
+    pub(super) fn state(&mut self, state: &HardState) {
+        let (term, vote, commit) = (state.term, state.vote, state.commit);
+        self.message(STATE, &StoredState { term, vote, commit });
+    }
+
+    pub(super) fn snapshot(&mut self, (index, term): (u64, u64)) {
+        self.message(SNAPSHOT, &StoredSnapshot { index, term });
+    }
+
+    fn message(&mut self, kind: u64, message: &impl Message) {
+        self.frame(kind, message.encoded_len(), |buffer| {
+            message.encode_raw(buffer);
+        });
+    }
+
+    fn frame(&mut self, kind: u64, data_bytes: usize, write_data: impl FnOnce(&mut Vec<u8>)) {
+        let buffer = &mut self.buffer;
+        let start = buffer.len();
+        buffer.extend_from_slice(&[0; LENGTH_BYTES]);
+        uint64::encode(1, &kind, buffer);
+        encode_key(2, WireType::Varint, buffer);
+        let crc_end = buffer.len() + MAX_CRC_BYTES;
+        buffer.resize(crc_end, 0);
+        if data_bytes > 0 {
+            encode_length(3, data_bytes, buffer);
+            write_data(buffer);
+            self.crc = crc32c_append(self.crc, &buffer[buffer.len() - data_bytes..]);
+        }
+
+        // The checksum precedes the data. One in 16 is shorter than the space left for it.
+        let mut space = &mut buffer[crc_end - MAX_CRC_BYTES..crc_end];
+        encode_varint(self.crc.into(), &mut space);
+        let unused = space.len();
+        buffer.drain(crc_end - unused..crc_end);
+
+        let record = buffer.len() - start - LENGTH_BYTES;
+        let padding = record.next_multiple_of(LENGTH_BYTES) - record;
+        buffer.resize(buffer.len() + padding, 0);
+        let top_byte = if padding > 0 {
+            0x80 | padding as u64
+        } else {
+            0
+        };
+        let field = top_byte << 56 | record as u64;
+        buffer[start..start + LENGTH_BYTES].copy_from_slice(&field.to_le_bytes());
+    }
+}
+
+fn encode_length(tag: u32, length: usize, buffer: &mut Vec<u8>) {
+    encode_key(tag, WireType::LengthDelimited, buffer);
+    encode_varint(length as u64, buffer);
+}

@@ -1,0 +1,151 @@
+//! Opens an existing log: rebuilds the index, and removes a torn last write.
+//!
+//! A log that is refused stays unchanged.
+
+use std::io;
+
+use raft::eraftpb::HardState;
+
+use super::disk::Directory;
+use super::error::WalError;
+use super::index::{Index, Location};
+use super::record::{LENGTH_BYTES, Record};
+use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
+use super::segment::{self, Segment, SegmentId};
+use super::writer::{WalSettings, Writer};
+
+/// A start reads at most this many segments (32 MB) that only lagging peers may need.
+const MAX_HISTORY_SEGMENTS: usize = 4;
+
+/// Recovers the log that consists of `ids`, at least one. It must reach back to entry
+/// `applied`, and is indexed back to entry `oldest` if possible.
+pub(super) fn recover(
+    settings: &WalSettings,
+    ids: &[SegmentId],
+    member_id: u64,
+    applied: u64,
+    oldest: u64,
+) -> Result<(Writer, Index, HardState), WalError> {
+    let dir = &*settings.dir;
+    let last = Segment::lock(dir, ids[ids.len() - 1])?;
+    let metadata = scan::metadata(&last)?;
+    if !metadata.is_stele {
+        return Err(WalError::WrittenByEtcd(dir.path().to_owned()));
+    }
+    let owner = metadata.member_id;
+    if owner != member_id {
+        return Err(WalError::OtherMember { owner, member_id });
+    }
+
+    // Deletions are not synced, so there may be gaps among the segments that are not needed.
+    let ids = &ids[segment::after_last_gap(ids)..];
+    let needed = segment::first_needed(ids, applied);
+    let needed = needed.ok_or_else(|| WalError::MissingSegment(ids[0].path(dir)))?;
+    let wanted = segment::first_needed(ids, oldest).unwrap_or(0);
+    let first = wanted.max(needed.saturating_sub(MAX_HISTORY_SEGMENTS));
+
+    let mut replay = Replay::default();
+    let earlier = &ids[first..ids.len() - 1];
+    let scanned = scan::scan(dir, earlier, &last, |record, location, crc| {
+        replay.add(record, location, crc)
+    })?;
+    let last_state = replay
+        .last_state
+        .filter(|(state, _)| state.sequence == last.id.sequence);
+    let Some((end, crc)) = last_state.map(|(state, crc)| (state.end(), crc)) else {
+        return Err(last.damaged(scanned.end, "the segment's first write is incomplete"));
+    };
+    let mut index = replay.index.unwrap_or_default();
+    if index.base().0 > applied {
+        return Err(WalError::MissingEntry {
+            dir: dir.path().to_owned(),
+            index: applied + 1,
+        });
+    }
+    index.trim(oldest);
+
+    let remainder = match end < scanned.end {
+        true => Remainder::TornWrite,
+        false => scanned.remainder,
+    };
+    repair(dir, &last, end, remainder).map_err(WalError::io("repair", &last.path))?;
+    let writer = Writer::resume(settings.clone(), metadata, last, end, crc)?;
+    Ok((writer, index, replay.hard_state))
+}
+
+/// Makes the segment durable, with nothing but zeros after `offset`.
+fn repair(
+    dir: &dyn Directory,
+    last: &Segment,
+    offset: u64,
+    remainder: Remainder,
+) -> io::Result<()> {
+    let file = last.path.display();
+    match remainder {
+        Remainder::Zeros => {}
+        Remainder::Nothing => tracing::warn!(
+            %file,
+            offset,
+            "the raft log ends abruptly; if this file was truncated or a later segment was \
+             deleted, writes are lost"
+        ),
+        Remainder::TornWrite => {
+            let copy = format!("{}.broken", last.id.name());
+            let content = last.file.read(0, last.file.size()? as usize)?;
+            dir.create(&copy)?.write(0, &content)?;
+            tracing::warn!(%file, offset, copy, "cut an incomplete write off the end of the raft log");
+        }
+    }
+    if remainder != Remainder::Zeros {
+        last.file.truncate(offset)?;
+        last.file.write(offset, &[0; LENGTH_BYTES])?;
+    }
+    // The previous process may have been killed before it synced what we have just read.
+    last.file.sync()?;
+    dir.sync()
+}
+
+/// The log as of the last complete write.
+#[derive(Default)]
+struct Replay {
+    /// `None` until the first entry or snapshot.
+    index: Option<Index>,
+    hard_state: HardState,
+    /// The location and checksum of the last state record.
+    last_state: Option<(Location, u32)>,
+    /// The index, term and location of the entries after that record.
+    pending: Vec<((u64, u64), Location)>,
+}
+
+impl Replay {
+    fn add(&mut self, record: Record, location: Location, crc: u32) -> Result<(), &'static str> {
+        match record {
+            Record::Entry(entry) => self.pending.push(((entry.index, entry.term), location)),
+            Record::Snapshot(base) => self.index = Some(Index::after(base)),
+            Record::State(state) => {
+                // No checksum covers the type, and one flipped bit turns an entry into a
+                // state. Its term is then the entry's type, 0 or 1.
+                if state.term < self.hard_state.term {
+                    return Err(MALFORMED);
+                }
+                self.index_pending()?;
+                self.hard_state = state;
+                self.last_state = Some((location, crc));
+            }
+            Record::Crc | Record::Metadata(_) => {}
+        }
+        Ok(())
+    }
+
+    fn index_pending(&mut self) -> Result<(), &'static str> {
+        for (entry, location) in self.pending.drain(..) {
+            match &mut self.index {
+                Some(index) if entry.0 > index.last_index() + 1 => return Err(ENTRY_GAP),
+                Some(index) if entry.0 > index.base().0 => index.insert(entry, location),
+                // The scan began in the middle of the log. The lowest entry is the base.
+                _ => self.index = Some(Index::after(entry)),
+            }
+        }
+        Ok(())
+    }
+}

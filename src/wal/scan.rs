@@ -1,0 +1,236 @@
+//! Reads segments in order, verifies every record, and tells a torn write from damage.
+//!
+//! A power loss during a write leaves some of its sectors zero, or the file too short.
+//! So etcd takes an unreadable record in the last segment for torn if it reaches beyond
+//! the file or has a sector of zeros. Any other unreadable record is damage.
+//!
+//! That rule also accepts a zeroed page or a wrong length in the middle of a segment.
+//! For our own logs we are stricter: a write is synced before the next one begins, so
+//! a later write proves that the unreadable record was complete once.
+
+use bytes::{Buf as _, Bytes};
+
+use super::disk::Directory;
+use super::error::WalError;
+use super::index::Location;
+use super::record::{Envelope, LENGTH_BYTES, Metadata, Record, frame_sizes};
+use super::segment::{Segment, SegmentId};
+
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: u64 = 512;
+
+/// Read at a time. It fits the processor's cache.
+const CHUNK_BYTES: usize = 256 << 10;
+
+pub(super) const CRC_MISMATCH: &str = "crc mismatch";
+pub(super) const MALFORMED: &str = "malformed record";
+pub(super) const ENTRY_GAP: &str = "entries are missing before this record";
+
+/// What follows the last readable record of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remainder {
+    Nothing,
+    Zeros,
+    TornWrite,
+}
+
+/// The result of a scan.
+pub(super) struct Scanned {
+    pub(super) metadata: Metadata,
+    /// Where the last readable record of the last segment ends.
+    pub(super) end: u64,
+    pub(super) remainder: Remainder,
+}
+
+/// Passes the entries, states and snapshots of consecutive segments to `visit`, each with
+/// its location and checksum. `visit` may refuse a record by naming the problem.
+pub(super) fn scan(
+    dir: &dyn Directory,
+    earlier: &[SegmentId],
+    last: &Segment,
+    mut visit: impl FnMut(Record, Location, u32) -> Result<(), &'static str>,
+) -> Result<Scanned, WalError> {
+    let metadata = Cursor::new(last, None)?.header()?;
+    let mut crc = None;
+    let mut scan_one = |segment: &Segment| {
+        let mut cursor = Cursor::new(segment, crc)?;
+        if cursor.header()? != metadata {
+            return Err(segment.damaged(0, "the last segment belongs to another member"));
+        }
+        while let Some((record, location, crc)) = cursor.next()? {
+            let visited = match record {
+                Record::Crc | Record::Metadata(_) => Err(MALFORMED),
+                record => visit(record, location, crc),
+            };
+            visited.map_err(|problem| segment.damaged(location.offset, problem))?;
+        }
+        crc = cursor.crc;
+        Ok(Scanned {
+            metadata,
+            end: cursor.offset,
+            remainder: cursor.remainder(metadata.is_stele)?,
+        })
+    };
+    for id in earlier {
+        let segment = Segment::open(dir, *id)?;
+        let scanned = scan_one(&segment)?;
+        if scanned.remainder == Remainder::TornWrite {
+            return Err(segment.damaged(scanned.end, "incomplete record before the last segment"));
+        }
+    }
+    scan_one(last)
+}
+
+/// Reads only the beginning of a segment.
+pub(super) fn metadata(segment: &Segment) -> Result<Metadata, WalError> {
+    Cursor::new(segment, None)?.header()
+}
+
+struct Cursor<'a> {
+    segment: &'a Segment,
+    size: u64,
+    offset: u64,
+    /// Some of the file's bytes from `offset` on.
+    buffer: Bytes,
+    /// The checksum of the previous record; `None` at the start of a scan.
+    crc: Option<u32>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(segment: &'a Segment, crc: Option<u32>) -> Result<Cursor<'a>, WalError> {
+        Ok(Cursor {
+            segment,
+            size: segment.size()?,
+            offset: 0,
+            buffer: Bytes::new(),
+            crc,
+        })
+    }
+
+    /// A segment gets its name after its header is durable, so a header is never torn.
+    fn header(&mut self) -> Result<Metadata, WalError> {
+        if let Some((Record::Crc, ..)) = self.next()?
+            && let Some((Record::Metadata(metadata), ..)) = self.next()?
+        {
+            return Ok(metadata);
+        }
+        let problem = match self.offset == 0 && self.crc.is_some() {
+            true => "it does not continue the previous segment",
+            false => "unreadable header",
+        };
+        Err(self.segment.damaged(self.offset, problem))
+    }
+
+    /// `None` at the first frame that is unreadable.
+    fn next(&mut self) -> Result<Option<(Record, Location, u32)>, WalError> {
+        self.fill(LENGTH_BYTES)?;
+        if let Some((_, frame_bytes)) = frame_sizes(&self.buffer) {
+            self.fill(frame_bytes)?;
+        }
+        let Some((envelope, frame_bytes)) = Envelope::parse(&self.buffer, 0) else {
+            return Ok(None);
+        };
+        let crc = envelope.crc;
+        let location = Location {
+            sequence: self.segment.id.sequence,
+            offset: self.offset,
+            frame_bytes: frame_bytes as u32,
+            previous_crc: self.crc.unwrap_or(crc),
+        };
+        if !envelope.follows(location.previous_crc) {
+            return Ok(None);
+        }
+        let record = envelope.into_record();
+        let record = record.ok_or_else(|| self.segment.damaged(self.offset, MALFORMED))?;
+        self.buffer.advance(frame_bytes);
+        (self.offset, self.crc) = (location.end(), Some(crc));
+        Ok(Some((record, location, crc)))
+    }
+
+    /// Buffers at least `bytes`, or the rest of the file.
+    fn fill(&mut self, bytes: usize) -> Result<(), WalError> {
+        if self.buffer.len() < bytes {
+            let end = self.offset + bytes.max(CHUNK_BYTES) as u64;
+            self.buffer = self.segment.read(self.offset, end.min(self.size))?;
+        }
+        Ok(())
+    }
+
+    /// Classifies the rest of the file, after `next` has returned `None`.
+    fn remainder(&self, is_strict: bool) -> Result<Remainder, WalError> {
+        if self.offset == self.size {
+            return Ok(Remainder::Nothing);
+        }
+        if self.is_rest_zero()? {
+            return Ok(Remainder::Zeros);
+        }
+        let rest = self.segment.read(self.offset, self.size)?;
+        if !looks_torn(&rest, self.offset) {
+            let problem = Envelope::parse(&rest, 0).map_or(MALFORMED, |_| CRC_MISMATCH);
+            return Err(self.segment.damaged(self.offset, problem));
+        }
+        if is_strict && has_later_write(&rest) && !is_overtaken_copy(&rest, self.offset) {
+            return Err(self
+                .segment
+                .damaged(self.offset, "incomplete record before later writes"));
+        }
+        Ok(Remainder::TornWrite)
+    }
+
+    /// In chunks, because etcd preallocates 64 MB.
+    fn is_rest_zero(&self) -> Result<bool, WalError> {
+        for start in (self.offset..self.size).step_by(CHUNK_BYTES) {
+            let end = self.size.min(start + CHUNK_BYTES as u64);
+            if !is_zero(&self.segment.read(start, end)?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// etcd's rule (`isTornEntry`) for the frame at the start of `rest`.
+fn looks_torn(rest: &[u8], offset: u64) -> bool {
+    let record = frame_sizes(rest).and_then(|(_, frame)| rest.get(LENGTH_BYTES..frame));
+    record.is_none_or(|record| {
+        let (first, others) = split_at_sector(record, offset + LENGTH_BYTES as u64);
+        is_zero(first) || others.chunks(SECTOR_BYTES as usize).any(is_zero)
+    })
+}
+
+/// Whether `rest` contains a state record, which ends a write, and a valid record after it.
+fn has_later_write(rest: &Bytes) -> bool {
+    (0..rest.len()).step_by(LENGTH_BYTES).any(|offset| {
+        let state = Envelope::parse(rest, offset).filter(|(envelope, _)| envelope.is_state());
+        state.is_some_and(|(state, frame_bytes)| {
+            let next = Envelope::parse(rest, offset + frame_bytes);
+            next.is_some_and(|(next, _)| next.follows(state.crc))
+        })
+    })
+}
+
+/// A program that copies a live log can read the zeros after the last write, and then
+/// later writes further on. Those zeros begin at a frame, inside a sector. A disk loses
+/// whole sectors.
+fn is_overtaken_copy(rest: &[u8], offset: u64) -> bool {
+    let (sector, _) = split_at_sector(rest, offset);
+    // One flipped bit can clear a length, so that alone is not enough.
+    !offset.is_multiple_of(SECTOR_BYTES) && sector.len() > LENGTH_BYTES && is_zero(sector)
+}
+
+/// Splits bytes from a file's `offset` where the next sector begins.
+fn split_at_sector(bytes: &[u8], offset: u64) -> (&[u8], &[u8]) {
+    bytes.split_at(
+        bytes
+            .len()
+            .min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize),
+    )
+}
+
+/// Compares slices, which is many times faster than testing each byte.
+fn is_zero(bytes: &[u8]) -> bool {
+    const ZEROS: &[u8] = &[0; SECTOR_BYTES as usize];
+    bytes
+        .chunks(ZEROS.len())
+        .all(|chunk| ZEROS.starts_with(chunk))
+}

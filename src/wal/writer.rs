@@ -1,0 +1,230 @@
+//! Appends to the last segment, and starts the next one.
+//!
+//! A sync is cheapest when the write has only replaced bytes on the disk. If it has grown
+//! the file or used a block for the first time, the file system must sync its own records
+//! too. So space is allocated ahead, and ahead of small writes it is also filled with zeros.
+//!
+//! The last segment always ends in zeros, and the others are truncated to their records.
+//! So a start notices when the last segment was cut short or deleted.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use fail::fail_point;
+use raft::eraftpb::{Entry, HardState};
+
+use super::disk::{Directory, DiskDirectory};
+use super::error::WalError;
+use super::index::Location;
+use super::record::{Encoder, Metadata};
+use super::segment::{Segment, SegmentId};
+use crate::metrics;
+
+/// Only whole segments are read at a start or deleted, so they are smaller than etcd's
+/// 64 MB. Starting one costs one extra sync.
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// A segment grows in steps of 2 MB, so a new member stays small.
+const ALLOCATIONS_PER_SEGMENT: u64 = 4;
+
+/// Filled with zeros at a time.
+const ZEROED_BYTES: u64 = 256 << 10;
+
+/// Ahead of larger writes, the zeros cost more than they save.
+const SMALL_WRITE_BYTES: u64 = 32 << 10;
+
+/// Zeros are written page by page. Linux would cache a larger write as one unit, and every
+/// later append would mark all of it dirty.
+const PAGE_BYTES: u64 = 4096;
+
+/// A larger write is passed to the kernel in parts, which bounds the buffer.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// The name of a segment until its first write is durable. etcd's tools ignore it.
+const TEMPORARY: &str = "0.tmp";
+
+/// Where and how a log is written.
+#[derive(Clone)]
+pub struct WalSettings {
+    pub dir: Arc<dyn Directory>,
+    /// A segment of this size takes no further write.
+    pub segment_bytes: u64,
+    /// Appends return before they are durable.
+    pub unsafe_no_fsync: bool,
+}
+
+impl WalSettings {
+    pub fn on_disk(dir: &Path) -> WalSettings {
+        WalSettings {
+            dir: Arc::new(DiskDirectory(dir.to_owned())),
+            segment_bytes: SEGMENT_BYTES,
+            unsafe_no_fsync: false,
+        }
+    }
+}
+
+/// Writes one segment.
+pub(super) struct Writer {
+    settings: WalSettings,
+    metadata: Metadata,
+    pub(super) segment: Arc<Segment>,
+    /// Where the encoder's buffer belongs in the file.
+    offset: u64,
+    file_size: u64,
+    /// Where the zeros that were written ahead end.
+    zeroed: u64,
+    is_temporary: bool,
+    encoder: Encoder,
+    /// The locations of the entries of the last write.
+    pub(super) locations: Vec<Location>,
+}
+
+impl Writer {
+    /// Continues a segment whose last record ends at `offset` and has the checksum `crc`.
+    pub(super) fn resume(
+        settings: WalSettings,
+        metadata: Metadata,
+        segment: Segment,
+        offset: u64,
+        crc: u32,
+    ) -> Result<Writer, WalError> {
+        Ok(Writer {
+            settings,
+            metadata,
+            file_size: segment.size()?,
+            segment: Arc::new(segment),
+            offset,
+            zeroed: offset,
+            is_temporary: false,
+            encoder: Encoder {
+                buffer: Vec::new(),
+                crc,
+            },
+            locations: Vec::new(),
+        })
+    }
+
+    /// Begins a segment. It becomes part of the log with its first write.
+    pub(super) fn begin(
+        settings: WalSettings,
+        metadata: Metadata,
+        id: SegmentId,
+        crc: u32,
+    ) -> Result<Writer, WalError> {
+        let path = id.path(&*settings.dir);
+        let file = settings
+            .dir
+            .create(TEMPORARY)
+            .map_err(WalError::io("create", &path))?;
+        let mut writer = Writer::resume(settings, metadata, Segment { id, path, file }, 0, crc)?;
+        writer.is_temporary = true;
+        writer.encoder.segment_header(&metadata);
+        Ok(writer)
+    }
+
+    /// Begins the segment after this one.
+    pub(super) fn begin_next(&self, first_index: u64) -> Result<Writer, WalError> {
+        let id = SegmentId {
+            sequence: self.segment.id.sequence + 1,
+            first_index,
+        };
+        Writer::begin(self.settings.clone(), self.metadata, id, self.encoder.crc)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.offset >= self.settings.segment_bytes
+    }
+
+    /// For records that precede the entries of the next write.
+    pub(super) fn encoder(&mut self) -> &mut Encoder {
+        &mut self.encoder
+    }
+
+    /// Writes the entries and the state, and syncs them.
+    pub(super) fn write(&mut self, entries: &[Entry], state: &HardState) -> Result<(), WalError> {
+        let (start, began) = (self.offset, Instant::now());
+        let written = self.write_records(entries, state);
+        written.map_err(WalError::io("write", &self.segment.path))?;
+        let sync_began = Instant::now();
+        metrics::DISK_WAL_WRITE_BYTES_TOTAL.add((self.offset - start) as i64);
+        metrics::DISK_WAL_WRITE_DURATION_SECONDS.observe((sync_began - began).as_secs_f64());
+        if self.is_temporary || !self.settings.unsafe_no_fsync {
+            self.sync()
+                .map_err(WalError::io("sync", &self.segment.path))?;
+            metrics::DISK_WAL_FSYNC_DURATION_SECONDS.observe(sync_began.elapsed().as_secs_f64());
+        }
+        Ok(())
+    }
+
+    /// Frees the preallocated space, once the next segment is durable.
+    pub(super) fn seal(self) -> Result<(), WalError> {
+        let truncated = self.segment.file.truncate(self.offset);
+        truncated.map_err(WalError::io("truncate", &self.segment.path))
+    }
+
+    fn write_records(&mut self, entries: &[Entry], state: &HardState) -> io::Result<()> {
+        let start = self.offset;
+        self.locations.clear();
+        for entry in entries {
+            if self.encoder.buffer.len() >= BUFFER_BYTES {
+                self.write_buffer()?;
+            }
+            let (before, previous_crc) = (self.encoder.buffer.len(), self.encoder.crc);
+            self.encoder.entry(entry);
+            self.locations.push(Location {
+                sequence: self.segment.id.sequence,
+                offset: self.offset + before as u64,
+                frame_bytes: (self.encoder.buffer.len() - before) as u32,
+                previous_crc,
+            });
+        }
+        self.encoder.state(state);
+        self.write_buffer()?;
+        if self.offset >= self.zeroed && self.offset - start <= SMALL_WRITE_BYTES {
+            self.write_zeros()?;
+        }
+        Ok(())
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        fail_point!("wal_write", |_| Err(io::ErrorKind::StorageFull.into()));
+        let end = self.offset + self.encoder.buffer.len() as u64;
+        if end >= self.file_size {
+            let step = self.settings.segment_bytes / ALLOCATIONS_PER_SEGMENT;
+            self.file_size = (end + 1).next_multiple_of(step);
+            self.segment.file.allocate(self.file_size)?;
+        }
+        self.segment.file.write(self.offset, &self.encoder.buffer)?;
+        self.encoder.buffer.clear();
+        self.offset = end;
+        Ok(())
+    }
+
+    fn write_zeros(&mut self) -> io::Result<()> {
+        let end = self
+            .file_size
+            .min(self.settings.segment_bytes)
+            .min(self.offset + ZEROED_BYTES);
+        self.zeroed = self.offset.next_multiple_of(PAGE_BYTES);
+        while self.zeroed + PAGE_BYTES <= end {
+            self.segment
+                .file
+                .write(self.zeroed, &[0; PAGE_BYTES as usize])?;
+            self.zeroed += PAGE_BYTES;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.segment.file.sync()?;
+        if std::mem::take(&mut self.is_temporary) {
+            self.settings
+                .dir
+                .rename(TEMPORARY, &self.segment.id.name())?;
+            self.settings.dir.sync()?;
+        }
+        Ok(())
+    }
+}
