@@ -137,9 +137,6 @@ fn targets(level: Level) -> Targets {
     };
     Targets::new()
         .with_default(theirs)
-        // raft-engine preallocates its files. At every start it mistakes the unused space after the
-        // last entry for a broken tail, and warns.
-        .with_target("raft_engine", LevelFilter::ERROR)
         .with_target("stele", ours)
 }
 

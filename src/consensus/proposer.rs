@@ -7,7 +7,6 @@
 
 mod batch;
 mod permits;
-pub(super) mod waiter;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,39 +18,31 @@ use prost::Message as _;
 use raft::eraftpb::ConfChangeType;
 use tokio::sync::oneshot;
 
-use super::replica::{Payload, Proposal};
-use super::shared::SharedState;
-use super::threads::drive::DriveEvent;
-use super::threads::queue::{Sender, TrySendError};
-use super::threads::waiting::{Refused, WaitPlace};
-use super::transport::inbox;
-use super::{ConsensusSettings, GroupStatus, Progress, ProposeError};
+use super::error::ProposeError;
+use super::queues::callers::{CallerQueue, CallerQueues, Refused};
+use super::queues::channel::{Sender, TrySendError};
+use super::queues::inbox::DriveEvent;
+use super::queues::waiter::{Reader, Waiter};
+use super::replica::{Payload, Progress, Proposal};
+use super::settings::ConsensusSettings;
+use super::shared::{GroupStatus, SharedState};
 use crate::machine::Published;
-use crate::machine::command::{
-    Body, Command, MemberChange, MemberChangeKind, MemberChangeReply, Origin, Reply, Request,
-};
+use crate::machine::command::{Body, Command, MemberChangeKind, Origin, Reply, Request};
 use crate::metrics;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use batch::Callers;
 pub use batch::{Batch, timeout_at};
 use permits::{PERMITS, Permits};
-use waiter::{Reader, Waiter};
 
 /// Readers that wait for one round: requests of clients, bounded by their
 /// connections long before.
-pub(super) const MAX_READERS: usize = 1 << 16;
+const MAX_READERS: usize = 1 << 16;
 
 /// Proposals beyond those of the permits' holders, which need none.
 const FIRST_PROPOSALS: usize = 256;
 
 /// Proposals that wait for the drive loop: all that can be under way.
-pub(super) const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
-
-/// Events from the other threads. If they use it up they wait.
-const OTHER_EVENTS: usize = 256;
-
-/// The drive loop's inbox holds whatever can be under way.
-pub(super) const INBOX_CAPACITY: usize = OTHER_EVENTS + inbox::MAX_MESSAGES;
+const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 
 /// LIM-7: more entries committed and not applied than this, and clients are
 /// told to slow down.
@@ -159,15 +150,13 @@ impl Consensus {
         }
         // Until then the log of the last run is being applied.
         inner.shared.lifecycle.caught_up().await;
-        if priority == Priority::Ordinary
-            && inner.shared.standing.apply_backlog() > MAX_APPLY_BACKLOG
-        {
+        if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
         }
         let (reply, outcome) = oneshot::channel();
         let (mut proposal, bytes) = self.encode(origin, request.into(), reply)?;
         if priority == Priority::Ordinary {
-            proposal.waiter._permit = Some(inner.permits.acquire(bytes).await?);
+            proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
         }
         batch::add(self, |callers| callers.proposals.push(proposal));
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
@@ -208,7 +197,7 @@ impl Consensus {
         let waiter = Waiter {
             reply,
             changes_data_only: command.changes_data_only(),
-            _permit: None,
+            permit: None,
         };
         Ok((
             Proposal {
@@ -252,22 +241,13 @@ impl Consensus {
     fn cause_of_timeout(&self, began: Instant) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
-        if shared.standing.lost_leader_since(began, two_elections) {
+        if shared.raft.lost_leader_since(began, two_elections) {
             ProposeError::TimeoutLeaderFailed
-        } else if shared.standing.lost_contact_since(began) {
+        } else if shared.raft.lost_contact_since(began) {
             ProposeError::TimeoutConnectionLost
         } else {
             ProposeError::Timeout
         }
-    }
-
-    /// Has the membership changed; the machine decides whether it may be.
-    /// Answers all members after the change.
-    pub async fn change_membership(
-        &self,
-        change: MemberChange,
-    ) -> Result<MemberChangeReply, ProposeError> {
-        self.propose(Origin::Member, change).await
     }
 
     /// Returns when everything that was acknowledged before the call, on any
@@ -315,16 +295,16 @@ impl Consensus {
             return Ok(());
         }
         self.send(DriveEvent::TransferLeadership(to))?;
-        let standing = &self.inner.shared.standing;
-        let leads = standing.wait_for_leader(|leader| leader == to);
+        let raft = &self.inner.shared.raft;
+        let leads = raft.wait_for_leader(|leader| leader == to);
         let leads = tokio::time::timeout(self.inner.request_timeout, leads);
         leads.await.map_err(|_| ProposeError::LeaderTransferTimeout)
     }
 
     /// Resolves when the leader known here is not `from`; 0 means no leader.
     pub async fn leader_changed(&self, from: u64) {
-        let standing = &self.inner.shared.standing;
-        standing.wait_for_leader(|leader| leader != from).await;
+        let raft = &self.inner.shared.raft;
+        raft.wait_for_leader(|leader| leader != from).await;
     }
 
     /// How far another member is now, as the leader knows; `None` elsewhere and
@@ -376,11 +356,11 @@ impl Consensus {
 
 /// Returns whether the drive loop must be woken.
 fn add_or_fail<T>(
-    place: &WaitPlace<T>,
+    queue: &CallerQueue<T>,
     callers: &mut Vec<T>,
     fail: impl Fn(T, ProposeError),
 ) -> bool {
-    let error = match place.add_all(callers) {
+    let error = match queue.add_all(callers) {
         Ok(must_wake) => return must_wake,
         Err(Refused::Full) => ProposeError::TooManyRequests,
         Err(Refused::Closed) => ProposeError::Stopped,
@@ -430,8 +410,6 @@ impl Drop for Pending {
     }
 }
 
-/// Ids start anywhere, so that neither another member nor an earlier run of
-/// this one has used them: clocks can go back, and members' ids can be alike.
-pub(super) fn first_id() -> u64 {
-    rand::random()
+pub(super) fn caller_queues() -> CallerQueues {
+    CallerQueues::new(MAX_PROPOSALS, MAX_READERS)
 }

@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use tokio::task::JoinSet;
 
-use super::log::{Append, Log, OpenedLog as _};
-use super::stepped::{LogTask, Stepped, SteppedStart};
+use super::queues::inbox::DriveEvent;
+use super::stepped::{MemberParts, Stepped, open_log};
 use super::*;
 use crate::machine::command::Origin;
 use crate::machine::members::{Identity, Start};
-use crate::machine::{Effects, LeaseChange, Machine};
+use crate::machine::{CommandError, Effects, LeaseChange, Machine};
 use crate::mvcc::Store;
 use crate::proto::command::Publish;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -25,7 +25,8 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use crate::storage::Engine;
+use crate::storage::{Engine, StorageError};
+use crate::wal::{Wal, WalError, WalSettings};
 
 const MEMBER: u64 = 0x8e9e_05c5_2164_694d;
 
@@ -263,9 +264,9 @@ async fn concurrent_puts_are_all_there_after_a_crash() {
 async fn the_log_is_trimmed_and_a_crash_replays_little() {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path());
-    // Twice the bytes between two flushes.
+    // Enough for one flush.
     let value = Bytes::from(vec![b'v'; 1 << 20]);
-    for i in 0..72 {
+    for i in 0..40 {
         let request = put(format!("big/{i:03}"), value.clone());
         member
             .consensus
@@ -275,10 +276,12 @@ async fn the_log_is_trimmed_and_a_crash_replays_little() {
     }
     let deadline = Instant::now() + Duration::from_secs(20);
     let log = member.threads.log.clone();
-    while log.recover().unwrap().truncated.0 < 32 {
+    while log.base().0 < 32 {
         assert!(Instant::now() < deadline, "never trimmed");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    // No segment may disappear during the copy.
+    log.purge().unwrap();
     drop(log);
     let crashed = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), crashed.path());
@@ -286,9 +289,9 @@ async fn the_log_is_trimmed_and_a_crash_replays_little() {
 
     let member = open(crashed.path());
     member.consensus.read_barrier().await.unwrap();
-    assert_eq!(member.count("big/"), 72);
+    assert_eq!(member.count("big/"), 40);
     let replayed = member.events_seen();
-    assert!(replayed < 72, "{replayed} applied again");
+    assert!(replayed < 40, "{replayed} applied again");
     member.stop().await;
 }
 
@@ -309,10 +312,11 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     (entry.index, entry.term) = (status.applied_index + 1, status.term);
     // A header, and a field that no command has.
     entry.data = Bytes::from_static(&[0xa2, 0x06, 0x02, 0x08, 0x07, 0xfa, 0x7f, 0x00]);
-    let log = Log::open(&dir.path().join("raft")).unwrap();
-    let mut append = Append::default();
-    append.add_entries(&[entry]).unwrap();
-    log.write(append, true).unwrap();
+    let wal = WalSettings::on_disk(&dir.path().join("raft"));
+    let log = Wal::open(&wal, MEMBER, status.applied_index, 0)
+        .unwrap()
+        .unwrap();
+    log.write(None, &[entry], None).unwrap();
     drop(log);
 
     let member = open(dir.path());
@@ -563,11 +567,17 @@ async fn a_foreign_or_missing_log_is_refused() {
     let mut other = settings(dir.path());
     other.member_id = 5;
     let error = try_open(other).err().expect("another member's log");
-    assert!(matches!(error, StartError::ForeignLog { .. }), "{error}");
+    assert!(
+        matches!(error, StartError::Log(WalError::OtherMember { .. })),
+        "{error}"
+    );
 
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
     let error = try_open(settings(dir.path())).err().expect("no log");
-    assert!(matches!(error, StartError::LogMismatch { .. }), "{error}");
+    assert!(
+        matches!(error, StartError::Log(WalError::NoLog(_))),
+        "{error}"
+    );
 }
 
 #[cfg(feature = "failpoints")]
@@ -611,7 +621,32 @@ async fn a_failure_lets_nothing_more_through() {
     }
 }
 
-/// Sends nothing: nobody is there.
+impl Links {
+    /// For a member whose peers, if any, are played by the test.
+    pub(crate) fn none() -> Links {
+        Links {
+            transport: Box::new(Nowhere),
+            source: Box::new(NoSnapshots),
+            installer: Box::new(NoSnapshots),
+        }
+    }
+}
+
+pub(crate) struct NoSnapshots;
+
+impl SnapshotSource for NoSnapshots {
+    fn offer(&self, _: u64, _: &SnapshotMetadata, _: u64) -> Option<Snapshot> {
+        None
+    }
+}
+
+impl SnapshotInstaller for NoSnapshots {
+    fn install(&mut self, _: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
+        panic!("unexpected snapshot {:?}", snapshot.get_metadata());
+    }
+}
+
+/// Drops all messages.
 struct Nowhere;
 
 impl Transport for Nowhere {
@@ -622,9 +657,9 @@ impl Transport for Nowhere {
 
 /// A follower of member 2 whose threads the test plays.
 struct SteppedFollower {
-    stepped: Stepped<Arc<Log>>,
+    stepped: Stepped,
     inbox: PeerInbox,
-    log: Arc<Log>,
+    log: Arc<Wal>,
     _dir: tempfile::TempDir,
 }
 
@@ -637,27 +672,27 @@ impl SteppedFollower {
         );
         let engine = Arc::new(engine.unwrap());
         bootstrap(&engine, &[MEMBER, 2]);
-        let log = Arc::new(Log::open(&dir.path().join("raft")).unwrap());
+        let settings = ConsensusSettings {
+            catch_up_entries: Some(0),
+            ..settings(dir.path())
+        };
+        let wal = WalSettings {
+            unsafe_no_fsync: true,
+            ..WalSettings::on_disk(&settings.raft_dir)
+        };
+        let machine = Machine::open(engine.clone()).unwrap().0;
+        let log = open_log(&settings, &wal, &machine, &engine).unwrap();
         let (inbox, events) = inbox();
-        let start = SteppedStart {
-            settings: ConsensusSettings {
-                catch_up_entries: Some(0),
-                ..settings(dir.path())
-            },
-            machine: Machine::open(engine).unwrap().0,
+        let parts = MemberParts {
+            machine,
             log: log.clone(),
             events,
-            links: Links {
-                transport: Box::new(Nowhere),
-                ..Links::none()
-            },
+            links: Links::none(),
             on_effects: Box::new(|_| {}),
-            run: 1,
-            election_ticks: 10,
-            has_lease_reads: false,
+            first_id: 1,
         };
         SteppedFollower {
-            stepped: Stepped::start(start).unwrap().1,
+            stepped: Stepped::start(&settings, parts, |_| {}).unwrap().1,
             inbox,
             log,
             _dir: dir,
@@ -680,17 +715,8 @@ impl SteppedFollower {
 
     /// Writes what is queued for the log. Returns whether there was anything.
     fn persist(&mut self) -> bool {
-        let tasks = self.stepped.log_tasks();
-        let has_any = !tasks.is_empty();
-        for task in tasks {
-            let LogTask::Save(save) = task else {
-                panic!("there is nothing else to do yet");
-            };
-            let mut append = Append::default();
-            append.add_entries(&save.entries).unwrap();
-            self.log.write(append, false).unwrap();
-            self.stepped.persisted(save.number, save.messages);
-        }
+        let has_any = self.stepped.write_log();
+        self.stepped.report_persisted();
         self.stepped.drive();
         has_any
     }
@@ -711,10 +737,12 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
     for index in 10..400 {
         follower.follow(index, Bytes::new());
     }
-    follower.stepped.flushed(applied);
+    follower.stepped.flushed(applied.0);
     follower.stepped.drive();
     follower.stepped.tick();
-    assert!(follower.stepped.log_tasks().len() > 200);
+    assert_eq!(follower.log.base(), applied);
+    assert!(follower.persist());
+    assert!((200..399).contains(&follower.log.last_index()));
 }
 
 #[test]
@@ -741,7 +769,7 @@ fn a_follower_queues_only_so_many_bytes_for_applying() {
 #[test]
 fn the_outcome_of_a_snapshot_reaches_a_full_inbox() {
     let (inbox, events) = inbox();
-    for _ in 0..proposer::INBOX_CAPACITY {
+    for _ in 0..queues::inbox::CAPACITY {
         inbox.unreachable(2);
     }
     inbox.snapshot_sent(2, true);

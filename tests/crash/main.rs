@@ -22,6 +22,7 @@
 // `pub` marks what a file offers to the others; there is no public interface.
 #![allow(unreachable_pub)]
 
+mod damage;
 mod deletion;
 mod history;
 mod load;
@@ -68,8 +69,7 @@ async fn nothing_acknowledged_is_lost() {
 const PASSES_OF_A_START: u32 = 20;
 
 /// The server dies at named points between the log and the reply, and when its
-/// disk fails: the last two points are in `raft-engine`, and make a write or a
-/// sync of the log an error.
+/// disk fails: the last two points make a write or a sync of the log fail.
 #[cfg(feature = "failpoints")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_between_log_and_reply() {
@@ -79,8 +79,8 @@ async fn nothing_is_lost_between_log_and_reply() {
         "apply_before_commit",
         "apply_after_commit",
         "before_reply",
-        "log_file::write::err",
-        "log_fd::sync::err",
+        "wal_write",
+        "wal_sync",
     ];
     let rounds: u64 = setting("STELE_CRASH_FAILPOINT_ROUNDS", 2);
     let mut trial = Trial::begin(Program::Stele);

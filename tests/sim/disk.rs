@@ -1,312 +1,255 @@
-//! The disk under a raft log, simulated.
+//! A simulated disk under the real raft log.
 //!
-//! Owns what is durable, what is written and what is only queued. A write is a
-//! group of operations, there whole or not at all (raft-engine checks each one
-//! by a checksum); a crash keeps the durable ones and, of those after it, as
-//! many of the first as chance has it: the others are lost or torn.
+//! The process sees its file operations at once. The disk carries them out later, in
+//! order, so a crash can fall between any two. A power loss then also undoes some of what
+//! was not synced: each sector, each file size and each name is old or new by chance.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raft::eraftpb::{Entry, HardState, Message};
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::consensus::LogError;
-use stele::consensus::replica::{Recovered, StoredLog};
-use stele::consensus::stepped::{LogInstall, LogTask, OpenedLog};
+use stele::wal::{Directory, SegmentFile, WalSettings};
 
-/// A log on a disk that outlives its member's process. Cheap to clone.
+const SECTOR_BYTES: usize = 512;
+
+/// A directory that outlives its member's process. Clones share it.
 #[derive(Clone, Default)]
-pub struct Disk(Arc<Mutex<Contents>>);
+pub struct Disk(Arc<Mutex<Layers>>);
 
 #[derive(Default)]
-struct Contents {
-    durable: LogState,
-    /// As the process sees it: `durable` and the groups after it.
-    written: LogState,
-    unsynced: VecDeque<Vec<Op>>,
+struct Layers {
+    /// `cached` with the pending operations applied.
+    visible: Files,
+    pending: Vec<Operation>,
+    /// Survives a kill.
+    cached: Files,
+    /// Survives a power loss.
+    durable: Files,
+    /// One operation fails after this many others.
+    failure_in: Option<u32>,
 }
 
-#[derive(Default, Clone)]
-struct LogState {
-    owner: Option<u64>,
-    hard_state: HardState,
-    truncated: (u64, u64),
-    installing: Option<(u64, u64)>,
-    /// Contiguous; begins after `truncated`.
-    entries: VecDeque<Entry>,
+#[derive(Clone, Default)]
+struct Files {
+    names: BTreeMap<String, Inode>,
+    contents: Vec<Vec<u8>>,
 }
 
-#[derive(Clone)]
-enum Op {
-    Bootstrap(Recovered, u64),
-    Append(Vec<Entry>),
-    HardState(HardState),
-    Truncate((u64, u64)),
-    Installing((u64, u64)),
-    RestartAfter((u64, u64)),
-}
+type Inode = usize;
 
-impl LogState {
-    fn apply(&mut self, op: &Op) {
-        match op {
-            Op::Bootstrap(start, owner) => {
-                self.owner = Some(*owner);
-                self.hard_state = start.hard_state.clone();
-                self.truncated = start.truncated;
-            }
-            Op::Append(entries) => self.append(entries),
-            Op::HardState(hard_state) => self.hard_state = hard_state.clone(),
-            Op::Truncate(truncated) => {
-                if truncated.0 > self.truncated.0 {
-                    self.truncated = *truncated;
-                    self.entries.retain(|entry| entry.index > truncated.0);
-                }
-            }
-            Op::Installing(state) => self.installing = Some(*state),
-            Op::RestartAfter(state) => {
-                if self.hard_state.term < state.1 {
-                    (self.hard_state.term, self.hard_state.vote) = (state.1, 0);
-                }
-                self.hard_state.commit = state.0;
-                self.entries.clear();
-                self.truncated = *state;
-                self.installing = None;
-            }
-        }
-    }
-
-    fn append(&mut self, entries: &[Entry]) {
-        let Some(first) = entries.first() else { return };
-        assert!(
-            first.index > self.truncated.0 && first.index <= self.last_index() + 1,
-            "entry {} written to a log of {:?} to {}",
-            first.index,
-            self.truncated,
-            self.last_index()
-        );
-        self.entries
-            .truncate((first.index - self.truncated.0 - 1) as usize);
-        self.entries.extend(entries.iter().cloned());
-    }
-
-    fn last_index(&self) -> u64 {
-        self.truncated.0 + self.entries.len() as u64
-    }
-
-    fn entry(&self, index: u64) -> Option<&Entry> {
-        let offset = index.checked_sub(self.truncated.0 + 1)?;
-        self.entries.get(offset as usize)
-    }
+enum Operation {
+    Create(String, Inode),
+    Rename(String, String),
+    Remove(String),
+    SyncNames,
+    Write(Inode, usize, Vec<u8>),
+    Truncate(Inode, usize),
+    Sync(Inode),
 }
 
 impl Disk {
-    fn write(&self, group: Vec<Op>) {
-        let mut contents = self.0.lock();
-        for op in &group {
-            contents.written.apply(op);
-        }
-        contents.unsynced.push_back(group);
-    }
-
-    fn sync(&self) {
-        let mut contents = self.0.lock();
-        while let Some(group) = contents.unsynced.pop_front() {
-            for op in &group {
-                contents.durable.apply(op);
-            }
+    /// Segments are small, so that a run starts and deletes many.
+    pub fn wal_settings(&self) -> WalSettings {
+        WalSettings {
+            dir: Arc::new(self.clone()),
+            segment_bytes: 8 << 10,
+            unsafe_no_fsync: false,
         }
     }
 
-    fn write_synced(&self, op: Op) {
-        self.write(vec![op]);
-        self.sync();
+    /// Carries out all pending operations.
+    pub fn complete(&self) {
+        self.0.lock().complete();
     }
 
-    /// The process is gone; answers how many writes are lost with it.
+    /// Kills the process, and in two of three cases cuts the power. Returns how many
+    /// operations never reached the disk.
     pub fn crash(&self, rng: &mut StdRng) -> usize {
-        let mut contents = self.0.lock();
-        let kept = rng.random_range(0..=contents.unsynced.len());
-        for _ in 0..kept {
-            let group = contents.unsynced.pop_front().expect("counted");
-            for op in &group {
-                contents.durable.apply(op);
-            }
+        let mut layers = self.0.lock();
+        let reached = rng.random_range(0..=layers.pending.len());
+        let lost = layers.pending.split_off(reached).len();
+        layers.complete();
+        if rng.random_ratio(2, 3) {
+            layers.lose_power(rng);
         }
-        let lost = contents.unsynced.len();
-        contents.unsynced.clear();
-        contents.written = contents.durable.clone();
+        layers.visible = layers.cached.clone();
+        layers.failure_in = None;
         lost
     }
+
+    /// Makes one operation fail as on a full disk. A write stops at a sector near its middle.
+    pub fn fail_after(&self, operations: u32) {
+        self.0.lock().failure_in = Some(operations);
+    }
+
+    fn submit(&self, mut operation: Operation) -> io::Result<()> {
+        let mut layers = self.0.lock();
+        let mut outcome = Ok(());
+        if layers.failure_in.take_if(|left| *left == 0).is_some() {
+            outcome = Err(io::ErrorKind::StorageFull.into());
+            match &mut operation {
+                Operation::Write(_, offset, bytes) => {
+                    let middle = *offset + bytes.len() / 2;
+                    bytes.truncate(middle.next_multiple_of(SECTOR_BYTES) - *offset);
+                }
+                _ => return outcome,
+            }
+        }
+        layers.failure_in = layers.failure_in.map(|left| left - 1);
+        layers.visible.apply(&operation);
+        layers.pending.push(operation);
+        outcome
+    }
 }
 
-impl StoredLog for Disk {
-    fn entries(
-        &self,
-        low: u64,
-        high: u64,
-        max_bytes: Option<usize>,
-    ) -> Result<Vec<Entry>, raft::Error> {
-        let contents = self.0.lock();
-        let log = &contents.written;
-        if low <= log.truncated.0 {
-            return Err(raft::StorageError::Compacted.into());
+impl Layers {
+    fn complete(&mut self) {
+        for operation in self.pending.drain(..) {
+            self.cached.apply(&operation);
+            match operation {
+                Operation::Create(..) => self.durable.contents.push(Vec::new()),
+                Operation::SyncNames => self.durable.names.clone_from(&self.cached.names),
+                Operation::Sync(inode) => {
+                    self.durable.contents[inode].clone_from(&self.cached.contents[inode]);
+                }
+                _ => {}
+            }
         }
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        for index in low..high {
-            let Some(entry) = log.entry(index) else {
-                return Err(raft::StorageError::Unavailable.into());
+    }
+
+    fn lose_power(&mut self, rng: &mut StdRng) {
+        let (old, new) = (&mut self.durable, &self.cached);
+        let names: BTreeSet<_> = old.names.keys().chain(new.names.keys()).cloned().collect();
+        for name in names.into_iter().filter(|_| rng.random()) {
+            match new.names.get(&name) {
+                Some(inode) => old.names.insert(name, *inode),
+                None => old.names.remove(&name),
             };
-            bytes += protobuf::Message::compute_size(entry) as usize;
-            if !entries.is_empty() && max_bytes.is_some_and(|max| bytes > max) {
-                break;
-            }
-            entries.push(entry.clone());
         }
-        Ok(entries)
-    }
-
-    fn term(&self, index: u64) -> Result<u64, raft::Error> {
-        let contents = self.0.lock();
-        let entry = contents.written.entry(index);
-        let entry = entry.ok_or(raft::StorageError::Unavailable)?;
-        Ok(entry.term)
-    }
-}
-
-impl OpenedLog for Disk {
-    fn owner(&self) -> Result<Option<u64>, LogError> {
-        Ok(self.0.lock().written.owner)
-    }
-
-    fn bootstrap(&self, start: &Recovered, owner: u64) -> Result<(), LogError> {
-        self.write_synced(Op::Bootstrap(start.clone(), owner));
-        Ok(())
-    }
-
-    fn recover(&self) -> Result<Recovered, LogError> {
-        let contents = self.0.lock();
-        let log = &contents.written;
-        Ok(Recovered {
-            hard_state: log.hard_state.clone(),
-            truncated: log.truncated,
-            last_index: log.last_index(),
-        })
-    }
-
-    fn installing(&self) -> Result<Option<(u64, u64)>, LogError> {
-        Ok(self.0.lock().written.installing)
-    }
-
-    fn restart_after(&self, state: (u64, u64), _owner: u64) -> Result<(), LogError> {
-        self.write_synced(Op::RestartAfter(state));
-        Ok(())
+        for (old, new) in old
+            .contents
+            .iter_mut()
+            .zip(&new.contents)
+            .filter(|(old, new)| old != new)
+        {
+            if rng.random() {
+                old.resize(new.len(), 0);
+            }
+            let sectors = old.chunks_mut(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
+            for (old, new) in sectors.filter(|_| rng.random()) {
+                let length = old.len().min(new.len());
+                old[..length].copy_from_slice(&new[..length]);
+            }
+        }
+        self.cached = self.durable.clone();
     }
 }
 
-/// What the log writer's thread does: everything queued is one write with one
-/// sync, and what comes meanwhile is the next.
-pub struct Writer {
+impl Files {
+    fn apply(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Create(name, inode) => {
+                self.names.insert(name.clone(), *inode);
+                self.contents.push(Vec::new());
+            }
+            Operation::Rename(from, to) => {
+                let inode = self.names.remove(from).expect("the file exists");
+                self.names.insert(to.clone(), inode);
+            }
+            Operation::Remove(name) => {
+                self.names.remove(name).expect("the file exists");
+            }
+            Operation::Write(inode, offset, bytes) => {
+                let (content, end) = (&mut self.contents[*inode], offset + bytes.len());
+                content.resize(content.len().max(end), 0);
+                content[*offset..end].copy_from_slice(bytes);
+            }
+            Operation::Truncate(inode, size) => self.contents[*inode].resize(*size, 0),
+            Operation::SyncNames | Operation::Sync(_) => {}
+        }
+    }
+}
+
+impl Directory for Disk {
+    fn path(&self) -> &Path {
+        Path::new("simulated")
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.0.lock().visible.names.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        let inode = *self
+            .0
+            .lock()
+            .visible
+            .names
+            .get(name)
+            .ok_or(io::ErrorKind::NotFound)?;
+        let disk = self.clone();
+        Ok(Arc::new(OpenFile { disk, inode }))
+    }
+
+    fn lock(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        self.open(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        let inode = self.0.lock().visible.contents.len();
+        self.submit(Operation::Create(name.to_owned(), inode))?;
+        self.open(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.submit(Operation::Rename(from.to_owned(), to.to_owned()))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.submit(Operation::Remove(name.to_owned()))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.submit(Operation::SyncNames)
+    }
+}
+
+struct OpenFile {
     disk: Disk,
-    tasks: VecDeque<LogTask>,
-    /// Told when the running sync is done.
-    syncing: Option<Group>,
-    installing: Option<LogInstall>,
+    inode: Inode,
 }
 
-#[derive(Default)]
-struct Group {
-    persisted: Option<(u64, Vec<Message>)>,
-    install: Option<LogInstall>,
-}
-
-impl Writer {
-    pub fn new(disk: Disk) -> Writer {
-        Writer {
-            disk,
-            tasks: VecDeque::new(),
-            syncing: None,
-            installing: None,
-        }
+impl SegmentFile for OpenFile {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.disk.0.lock().visible.contents[self.inode].len() as u64)
     }
 
-    pub fn add(&mut self, tasks: Vec<LogTask>) {
-        self.tasks.extend(tasks);
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        Ok(self.disk.0.lock().visible.contents[self.inode][offset as usize..][..length].to_vec())
     }
 
-    /// Whether a received state waits for the log before it may be applied.
-    pub fn holds_apply(&self) -> bool {
-        let is_install = |task: &LogTask| matches!(task, LogTask::Install(_));
-        self.tasks.iter().any(is_install)
-            || matches!(&self.syncing, Some(group) if group.install.is_some())
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.disk.submit(Operation::Write(
+            self.inode,
+            offset as usize,
+            bytes.to_vec(),
+        ))
     }
 
-    /// Begins the next write if the disk is free and there is something;
-    /// answers whether a sync is now under way that was not before.
-    pub fn begin(&mut self) -> bool {
-        if self.syncing.is_some() {
-            return false;
-        }
-        let mut ops = Vec::new();
-        let mut must_sync = false;
-        if let Some(install) = &self.installing {
-            if !install.is_installed() {
-                return false;
-            }
-            ops.push(Op::RestartAfter(install.state));
-            must_sync = true;
-            self.installing = None;
-        }
-        let mut group = Group::default();
-        while let Some(task) = self.tasks.pop_front() {
-            match task {
-                LogTask::Save(save) => {
-                    let messages = save.messages;
-                    must_sync |= !save.entries.is_empty() || save.hard_state.is_some();
-                    ops.push(Op::Append(save.entries));
-                    ops.extend(save.hard_state.map(Op::HardState));
-                    let persisted = group.persisted.take();
-                    let mut all = persisted.map_or_else(Vec::new, |(_, messages)| messages);
-                    all.extend(messages);
-                    group.persisted = Some((save.number, all));
-                }
-                LogTask::Trim(truncated) => ops.push(Op::Truncate(truncated)),
-                LogTask::Install(install) => {
-                    ops.push(Op::Installing(install.state));
-                    must_sync = true;
-                    group.install = Some(install);
-                    break;
-                }
-            }
-        }
-        if ops.is_empty() {
-            return false;
-        }
-        self.disk.write(ops);
-        if must_sync || group.persisted.is_some() {
-            self.syncing = Some(group);
-            return true;
-        }
-        false
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        self.truncate(size)
     }
 
-    /// What is told too early when the planted fault is on: see
-    /// [`super::Fault::AcknowledgeBeforeSync`].
-    pub fn take_persisted(&mut self) -> Option<(u64, Vec<Message>)> {
-        self.syncing.as_mut()?.persisted.take()
+    fn truncate(&self, size: u64) -> io::Result<()> {
+        self.disk
+            .submit(Operation::Truncate(self.inode, size as usize))
     }
 
-    /// The running sync is done; answers the last save that is now durable and
-    /// the messages that waited for it.
-    pub fn end(&mut self) -> Option<(u64, Vec<Message>)> {
-        let group = self.syncing.take()?;
-        self.disk.sync();
-        if let Some(install) = group.install {
-            install.noted();
-            self.installing = Some(install);
-        }
-        group.persisted
+    fn sync(&self) -> io::Result<()> {
+        self.disk.submit(Operation::Sync(self.inode))
     }
 }

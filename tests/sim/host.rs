@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 use stele::auth::Tokens;
 use stele::consensus::replica::conf_state;
-use stele::consensus::stepped::{Stepped, SteppedStart};
+use stele::consensus::stepped::{MemberParts, Stepped, open_log};
 use stele::consensus::{
     self, Consensus, ConsensusSettings, Links, Peer, PeerInbox, SnapshotInstaller, SnapshotSource,
     Transport,
@@ -25,11 +25,12 @@ use stele::mvcc::Store;
 use stele::proto::etcdserverpb::Member;
 use stele::rpc::Authorizer;
 use stele::storage::{self, Engine, StorageError};
+use stele::wal::Wal;
 use stele::watch::{self, Hub, Sweep};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};
-use super::disk::{Disk, Writer};
+use super::disk::Disk;
 use super::oracle::Oracle;
 
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -39,7 +40,7 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 pub struct Host {
     pub id: u64,
     dir: PathBuf,
-    disk: Disk,
+    pub disk: Disk,
     pub life: Option<Life>,
     /// Raised with each start and each crash: what was planned for another
     /// life is void.
@@ -64,7 +65,7 @@ pub type Pending = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A running process.
 pub struct Life {
-    pub stepped: Stepped<Disk>,
+    pub stepped: Stepped,
     pub consensus: Consensus,
     pub inbox: PeerInbox,
     pub engine: Arc<Engine>,
@@ -73,13 +74,15 @@ pub struct Life {
     pub hub: Arc<Hub>,
     pub authorizer: Arc<Authorizer>,
     pub sweep: Sweep,
-    pub writer: Writer,
+    pub log: Arc<Wal>,
+    /// The disk has not completed the last write.
+    pub is_syncing: bool,
     outgoing: Arc<Mutex<Vec<Message>>>,
     summary: Arc<Mutex<Summary>>,
     pub is_apply_planned: bool,
     pub is_drive_planned: bool,
     pub is_leaving: bool,
-    pub flushing: Option<(u64, u64)>,
+    pub flushing: Option<u64>,
     /// Revocations that the chore waits for, and until when.
     pub chores: Vec<Pending>,
     pub chores_until: u64,
@@ -194,15 +197,17 @@ impl Host {
             catch_up_entries: self.catch_up_entries,
         };
         let (inbox, events) = consensus::inbox();
-        let start = SteppedStart {
-            settings,
+        let log = open_log(&settings, &self.disk.wal_settings(), &machine, &engine)
+            .unwrap_or_else(|error| panic!("the log of member {}: {error}", self.id));
+        self.disk.complete();
+        let parts = MemberParts {
             machine,
-            log: self.disk.clone(),
+            log: log.clone(),
             events,
             links,
             on_effects: Followers {
                 id: self.id,
-                log: self.disk.clone(),
+                log: log.clone(),
                 lessor: lessor.clone(),
                 hub: hub.clone(),
                 tokens: tokens.clone(),
@@ -210,11 +215,16 @@ impl Host {
                 around: around.clone(),
             }
             .listen(),
-            run: self.lives,
-            election_ticks: self.election_ticks,
-            has_lease_reads: around.fault == Some(Fault::LeaseReads),
+            first_id: self.id << 48 | self.lives << 24,
         };
-        let (consensus, stepped) = Stepped::start(start)
+        let configure = |config: &mut raft::Config| {
+            config.min_election_tick = self.election_ticks;
+            config.max_election_tick = self.election_ticks + 1;
+            if around.fault == Some(Fault::LeaseReads) {
+                config.read_only_option = raft::ReadOnlyOption::LeaseBased;
+            }
+        };
+        let (consensus, stepped) = Stepped::start(&settings, parts, configure)
             .unwrap_or_else(|error| panic!("member {} does not start: {error}", self.id));
         let authorizer = Authorizer::new(published, tokens, consensus.clone());
         self.life = Some(Life {
@@ -227,7 +237,8 @@ impl Host {
             lessor,
             hub,
             sweep: Sweep::default(),
-            writer: Writer::new(self.disk.clone()),
+            log,
+            is_syncing: false,
             outgoing,
             summary,
             is_apply_planned: false,
@@ -271,7 +282,7 @@ impl Life {
 /// Those that hear of each commit, as `node` has them.
 struct Followers {
     id: u64,
-    log: Disk,
+    log: Arc<Wal>,
     lessor: Arc<Lessor>,
     hub: Arc<Hub>,
     tokens: Arc<Tokens>,

@@ -17,7 +17,7 @@
 //! | STELE_SIM_SEED | only this one, with its last steps printed | |
 //! | STELE_SIM_STEPS | how many steps that are | 150 |
 //!
-//! Not simulated: RocksDB's and raft-engine's own files (tests/crash kills a
+//! Not simulated: RocksDB's files (tests/crash kills a
 //! real process), threads, and the transport (tests/robustness).
 
 // `pub` marks what a file offers to the others; there is no public interface.
@@ -31,6 +31,7 @@ mod disk;
 mod edge;
 mod ending;
 mod host;
+mod log;
 mod network;
 mod oracle;
 mod sessions;
@@ -44,7 +45,7 @@ mod world;
 use std::time::Instant;
 
 use self::oracle::Counts;
-use self::settings::setting;
+use self::settings::{seeds, setting};
 use self::world::{Outcome, run};
 
 /// Faults planted on purpose, to see that they are found.
@@ -91,12 +92,10 @@ fn no_seed_violates_anything() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         return;
     }
-    let first = setting("STELE_SIM_FIRST_SEED").unwrap_or(0);
-    let seeds = setting("STELE_SIM_SEEDS").unwrap_or(200);
     let began = Instant::now();
     let mut failed = Vec::new();
     let mut total = Counts::default();
-    for seed in first..first + seeds {
+    for seed in seeds() {
         let outcome = run_seed(seed, None, false);
         total.add(&outcome.counts);
         if let Some(violation) = outcome.violation {
@@ -112,7 +111,7 @@ fn no_seed_violates_anything() {
             outcome.violation
         );
     }
-    println!("{seeds} seeds in {:?}: {total:?}", began.elapsed());
+    println!("seeds {:?} in {:?}: {total:?}", seeds(), began.elapsed());
     assert!(
         failed.is_empty(),
         "violations in seeds {failed:?}; STELE_SIM_SEED=<seed> shows the steps"

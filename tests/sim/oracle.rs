@@ -11,12 +11,12 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::EntryType;
 use stele::auth::Permissions;
-use stele::consensus::replica::StoredLog;
 use stele::machine::command::Command;
 use stele::machine::members::FIRST_APPLIED;
 use stele::machine::{Effects, LeaseChange};
 use stele::mvcc::{EventKind, RevisionEvents};
 use stele::proto::mvccpb;
+use stele::wal::Wal;
 
 use super::accounts::Accounts;
 use super::clock::SECOND;
@@ -113,13 +113,13 @@ impl Oracle {
     }
 
     /// The entries that nobody has applied before, from the log of the first.
-    pub fn applied(&mut self, log: &impl StoredLog, applied_index: u64) {
+    pub fn applied(&mut self, log: &Wal, applied_index: u64) {
         if applied_index <= self.entry {
             return;
         }
         let first = self.entry.max(FIRST_APPLIED.0) + 1;
         self.entry = applied_index;
-        let entries = log.entries(first, applied_index + 1, None);
+        let entries = log.read(first, applied_index + 1, u64::MAX);
         for entry in entries.expect("it was applied from there") {
             if entry.entry_type != EntryType::EntryNormal || entry.data.is_empty() {
                 continue;

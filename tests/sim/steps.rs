@@ -24,23 +24,19 @@ impl World {
         match event {
             Event::Tick(..) => {
                 life.stepped.tick();
+                life.log.purge().unwrap();
                 life.hub.catch_up(&mut life.sweep);
                 let (tick, lives) = (host.tick, host.lives);
                 self.plan(tick, Event::Tick(at, lives));
             }
             Event::Synced(..) => {
-                if let Some((save, messages)) = life.writer.end() {
-                    life.stepped.persisted(save, messages);
-                }
+                host.disk.complete();
+                life.is_syncing = false;
+                life.stepped.report_persisted();
                 self.note(|| format!("member {number} has synced"));
             }
             Event::Apply(..) => {
                 life.is_apply_planned = false;
-                if life.writer.holds_apply() {
-                    // A state has come since this was planned: the thread would
-                    // wait for the log here.
-                    return;
-                }
                 life.apply();
                 let applied = life.stepped.machine().applied();
                 self.mix(applied.0);
@@ -207,8 +203,6 @@ impl World {
                 self.fail(format!("member {} has stopped by itself", at + 1));
                 return;
             }
-            let tasks = life.stepped.log_tasks();
-            life.writer.add(tasks);
             self.write(at);
             self.send(at);
             self.plan_apply(at);
@@ -235,14 +229,13 @@ impl World {
         let host = &mut self.hosts[at];
         let lives = host.lives;
         let Some(life) = &mut host.life else { return };
-        if !life.writer.begin() {
+        if life.is_syncing || !life.stepped.write_log() {
             return;
         }
+        life.is_syncing = true;
         let mut max = host.max_sync.max(200);
-        if self.around.fault == Some(Fault::AcknowledgeBeforeSync)
-            && let Some((save, messages)) = life.writer.take_persisted()
-        {
-            life.stepped.persisted(save, messages);
+        if self.around.fault == Some(Fault::AcknowledgeBeforeSync) {
+            life.stepped.report_persisted();
             // As long as an operating system keeps pages that nobody waits for.
             max = max.max(SECOND);
         }
@@ -286,7 +279,7 @@ impl World {
         let lives = host.lives;
         let max_apply = host.max_apply;
         let Some(life) = &mut host.life else { return };
-        if life.stepped.has_apply_work() && !life.is_apply_planned && !life.writer.holds_apply() {
+        if life.stepped.has_apply_work() && !life.is_apply_planned {
             life.is_apply_planned = true;
             let after = self.rng.random_range(10..=max_apply);
             self.plan(after, Event::Apply(at, lives));

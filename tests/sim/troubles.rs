@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use stele::machine::command::{MemberChange, MemberChangeKind};
+use stele::machine::command::{MemberChange, MemberChangeKind, Origin};
 use stele::machine::members;
 use stele::proto::etcdserverpb::Member;
 
@@ -297,7 +297,7 @@ impl World {
         self.note(|| format!("member {} is asked to {kind:?} {changed}", at + 1));
         let oracle = self.around.oracle.clone();
         let mut asking: Pending = Box::pin(async move {
-            if consensus.change_membership(change).await.is_ok() {
+            if consensus.propose(Origin::Member, change).await.is_ok() {
                 oracle.lock().counts.conf_changes += 1;
             }
         });

@@ -279,7 +279,7 @@ impl World {
         }
         let lost = self.hosts[at].crash(&mut self.rng);
         self.around.oracle.lock().counts.crashes += 1;
-        self.note(|| format!("member {} crashes, {lost} writes are lost", at + 1));
+        self.note(|| format!("member {} crashes, {lost} file operations are lost", at + 1));
     }
 
     pub fn now(&self) -> u64 {

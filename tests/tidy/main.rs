@@ -54,7 +54,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("watch", &["mvcc"]),
     // Peers are dialed as `http` dials: the transport holds the connections.
-    ("consensus", &["http", "machine", "storage"]),
+    ("consensus", &["http", "machine", "storage", "wal"]),
     (
         "chores",
         &[
@@ -148,7 +148,6 @@ const NO_PROTO: &[&str] = &["bolt", "storage", "config", "logging", "main"];
 const CRATES: &[(&str, &[&str])] = &[
     ("rocksdb", &["storage"]),
     ("raft", &["consensus", "wal"]),
-    ("raft_engine", &["consensus"]),
     ("protobuf", &["consensus"]),
     (
         "tonic",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-use crate::consensus::ProposeError;
+use crate::consensus::error::ProposeError;
 
 /// 8192 commands, 64 MB.
 pub(super) const PERMITS: u32 = 8192;
@@ -20,14 +20,14 @@ const WAITING_PERMITS: u32 = 8 * PERMITS;
 const BYTES_PER_PERMIT: usize = 8 << 10;
 
 pub(super) struct Permits {
-    under_way: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
     waiting: Semaphore,
 }
 
 impl Permits {
     pub(super) fn new() -> Permits {
         Permits {
-            under_way: Arc::new(Semaphore::new(PERMITS as usize)),
+            in_flight: Arc::new(Semaphore::new(PERMITS as usize)),
             waiting: Semaphore::new(WAITING_PERMITS as usize),
         }
     }
@@ -40,14 +40,14 @@ impl Permits {
         let needed = u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(PERMITS);
         let needed = needed.clamp(1, PERMITS);
         // This cannot overtake waiting callers, because released permits go to them first.
-        match self.under_way.clone().try_acquire_many_owned(needed) {
+        match self.in_flight.clone().try_acquire_many_owned(needed) {
             Ok(permit) => return Ok(permit),
             Err(TryAcquireError::Closed) => return Err(ProposeError::Stopped),
             Err(TryAcquireError::NoPermits) => {}
         }
         let place = self.waiting.try_acquire_many(needed);
         let _place = place.map_err(|_| ProposeError::TooManyRequests)?;
-        let permit = self.under_way.clone().acquire_many_owned(needed).await;
+        let permit = self.in_flight.clone().acquire_many_owned(needed).await;
         permit.map_err(|_| ProposeError::Stopped)
     }
 }

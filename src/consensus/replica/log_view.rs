@@ -7,19 +7,14 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage};
 
-use crate::consensus::transfer::SnapshotSource;
+use crate::consensus::snapshot::SnapshotSource;
 
 /// Where entries that have been saved are read again: the log on disk, or the
 /// memory of a simulated one.
 pub trait StoredLog {
     /// The entries `[low, high)`, or as many of the first ones as fit in
     /// `max_bytes` (at least one).
-    fn entries(
-        &self,
-        low: u64,
-        high: u64,
-        max_bytes: Option<usize>,
-    ) -> Result<Vec<Entry>, raft::Error>;
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, raft::Error>;
 
     fn term(&self, index: u64) -> Result<u64, raft::Error>;
 }
@@ -135,11 +130,6 @@ impl<L: StoredLog> LogView<L> {
         self.applied = (state.index, state.get_conf_state().clone());
     }
 
-    #[cfg(test)]
-    pub(in crate::consensus) fn recent_len(&self) -> usize {
-        self.recent.len()
-    }
-
     fn recent_start(&self) -> u64 {
         let first = self.recent.front();
         first.map_or(self.last_index + 1, |entry| entry.index)
@@ -165,12 +155,11 @@ impl<L: StoredLog> Storage for LogView<L> {
             high <= self.last_index + 1,
             "entries up to {high} asked for"
         );
-        let max_size = max_size.into();
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let recent_start = self.recent_start();
         let mut entries = Vec::new();
         if low < recent_start {
             let stored_high = high.min(recent_start);
-            let max_bytes = max_size.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
             entries = self.log.entries(low, stored_high, max_bytes)?;
             if (entries.len() as u64) < stored_high - low {
                 return Ok(entries);
@@ -179,9 +168,13 @@ impl<L: StoredLog> Storage for LogView<L> {
         if high > recent_start {
             let from = (low.max(recent_start) - recent_start) as usize;
             let to = (high - recent_start) as usize;
-            entries.extend(self.recent.range(from..to).cloned());
+            let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
+            let fitting = self.recent.range(from..to).take_while(|entry| {
+                bytes += entry_bytes(entry);
+                bytes <= max_bytes || entry.index == low
+            });
+            entries.extend(self.recent.range(from..from + fitting.count()).cloned());
         }
-        raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }
 
@@ -223,4 +216,10 @@ impl<L: StoredLog> Storage for LogView<L> {
         self.asked.borrow_mut().push((to, offered));
         offer.ok_or_else(|| raft::StorageError::SnapshotTemporarilyUnavailable.into())
     }
+}
+
+/// An upper bound of the encoded size, which is cheaper to compute than the size.
+fn entry_bytes(entry: &Entry) -> u64 {
+    const MAX_OTHER_FIELDS_BYTES: usize = 32;
+    (entry.data.len() + entry.context.len() + MAX_OTHER_FIELDS_BYTES) as u64
 }

@@ -4,19 +4,19 @@
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 
-use super::{Replica, StoredLog, Waits};
+use super::{Caller, Replica, StoredLog};
 use crate::machine::Conf;
 
 /// A change of the members that was handed out for applying.
 pub(super) struct PendingConf {
     pub(super) index: u64,
     /// The save that makes its commitment durable.
-    pub(super) save: u64,
+    pub(super) write: u64,
     /// The members after it, once the machine has decided.
     pub(super) decided: Option<Conf>,
 }
 
-impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
+impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
     /// The machine has decided about the change at `index`: these are the
     /// members now.
     pub fn conf_applied(&mut self, index: u64, conf: Conf) {
@@ -62,7 +62,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     /// durable.
     pub(super) fn apply_confs(&mut self) {
         while let Some(pending) = self.pending_confs.front()
-            && pending.save <= self.last_persisted
+            && pending.write <= self.writes.persisted
             && let Some(conf) = &pending.decided
         {
             let (index, conf) = (pending.index, conf.clone());
@@ -122,8 +122,8 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     /// Whether winning an election now would find raft in order.
     pub(super) fn may_campaign(&self) -> bool {
         let is_log_durable =
-            self.is_saved() && self.node.raft.raft_log.unstable_entries().is_empty();
-        self.installing.is_none() && (is_log_durable || !self.is_sole_voter())
+            self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
+        !self.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
     /// Lets a candidate try again after 4, 6 or 8 tenths of an election timeout,

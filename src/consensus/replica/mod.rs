@@ -10,7 +10,7 @@
 //! Rules for the caller, which the safety of the group rests on:
 //!
 //! - An [`Output`] is carried out in its order: `messages` may leave at once,
-//!   those in a [`Save`] only when it is durable. Saves become durable in
+//!   those in a [`LogWrite`] only when it is durable. Saves become durable in
 //!   order; [`Replica::persisted`] says so.
 //! - `apply` goes to the machine in order; [`Replica::tick`] is told how far it
 //!   is, [`Replica::conf_applied`] what became of a change of the members.
@@ -41,32 +41,39 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod transfers;
+mod writes;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes, BytesMut};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message};
 use raft::{RawNode, StateRole};
+use rustc_hash::FxHashMap;
 
-use super::transfer::SnapshotSource;
+use super::snapshot::SnapshotSource;
 use crate::machine::Conf;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
 use members::PendingConf;
 pub use members::conf_state;
-pub use output::{Committed, Output, Role, Save};
+pub use output::{Committed, Output, Role};
 use reads::ReadRounds;
 use transfers::Transfers;
+pub use writes::LogWrite;
+use writes::WriteNumbers;
 
 /// How often the log is left as it is for the sake of a member that still
 /// needs it. The log is cut every 32 MB or 32,768 entries.
-const MAX_SPARED_TRIMS: u32 = 16;
+const MAX_POSTPONED_TRIMS: u32 = 16;
+
+/// One allocation holds the ids of 512 proposals.
+const CONTEXT_BLOCK_BYTES: usize = 4096;
 
 /// A caller that waits for an answer.
-pub trait Waits {
+pub trait Caller {
     /// Nobody will take the answer.
-    fn is_gone(&self) -> bool;
+    fn has_given_up(&self) -> bool;
 }
 
 /// What a replica is made with.
@@ -132,7 +139,9 @@ pub struct Replica<L: StoredLog, W, R> {
     /// the term it was taken in. On a leader a waiter that has given up stays,
     /// for the room its command takes, until the command is applied or may be
     /// lost.
-    waiters: HashMap<u64, (u64, W)>,
+    waiters: FxHashMap<u64, (u64, W)>,
+    /// The contexts of entries are slices of this, which saves an allocation each.
+    contexts: BytesMut,
     reads: ReadRounds<R>,
     /// Messages of peers that raft cannot take yet, with the tick they came at.
     held: VecDeque<(u64, Message)>,
@@ -141,33 +150,28 @@ pub struct Replica<L: StoredLog, W, R> {
     heard: Vec<(u64, u64)>,
     pending_confs: VecDeque<PendingConf>,
     /// The last committed entry that was handed out for applying.
-    last_handed_on: u64,
+    last_sent_to_apply: u64,
     /// To be sent at once though raft has changed its role since.
     urgent: Vec<Message>,
     /// A newer hard state than the one on disk that need not be there: it goes
     /// with the next write.
-    unsaved_hard_state: Option<HardState>,
-    /// Numbers of the last `Ready`, of the last one that was saved and of the
-    /// last one that is durable.
-    last_ready: u64,
-    last_save: u64,
-    last_persisted: u64,
-    /// Term and vote, and the number of the save that they are part of.
+    unwritten_hard_state: Option<HardState>,
+    writes: WriteNumbers,
+    /// The current term and vote.
     vote: (u64, u64),
-    vote_save: u64,
     /// The tick since which the oldest save has made no progress.
     waiting_since: Option<u64>,
     /// The number of the save that puts a received state in place of the log.
     installing: Option<u64>,
     last_role: Role,
-    spared_trims: u32,
+    postponed_trims: u32,
     transfers: Transfers,
     /// What was applied before the last flush of the state.
     last_flushed: u64,
     catch_up_entries: Option<u64>,
 }
 
-impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
+impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
     pub fn new(start: ReplicaStart<L>) -> Result<Replica<L, W, R>, raft::Error> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;
@@ -195,24 +199,22 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
             tick: 0,
             queued: Vec::new(),
             queued_confs: VecDeque::new(),
-            waiters: HashMap::new(),
+            waiters: FxHashMap::default(),
+            contexts: BytesMut::new(),
             reads: ReadRounds::new(id, start.run),
             held: VecDeque::new(),
             held_bytes: 0,
             heard: Vec::new(),
             pending_confs: VecDeque::new(),
-            last_handed_on: config.applied,
+            last_sent_to_apply: config.applied,
             urgent: Vec::new(),
-            unsaved_hard_state: None,
-            last_ready: 0,
-            last_save: 0,
-            last_persisted: 0,
+            unwritten_hard_state: None,
+            writes: WriteNumbers::default(),
             vote,
-            vote_save: 0,
             waiting_since: None,
             installing: None,
             last_role,
-            spared_trims: 0,
+            postponed_trims: 0,
             transfers: Transfers::default(),
             last_flushed: 0,
             catch_up_entries: start.catch_up_entries,
@@ -234,8 +236,12 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
             payload,
             waiter,
         } = proposal;
+        if self.contexts.capacity() == 0 {
+            self.contexts = BytesMut::with_capacity(CONTEXT_BLOCK_BYTES);
+        }
+        self.contexts.put_u64(id);
         let mut entry = Entry {
-            context: Bytes::copy_from_slice(&id.to_be_bytes()),
+            context: self.contexts.split().freeze(),
             ..Entry::default()
         };
         match payload {
@@ -287,10 +293,10 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     pub fn tick(&mut self, applied: u64) -> bool {
         self.tick += 1;
         self.applied(applied);
-        self.drop_what_nobody_waits_for();
+        self.drop_abandoned_proposals();
         let context = self
             .reads
-            .retry(self.tick, self.read_retry_ticks, R::is_gone);
+            .retry(self.tick, self.read_retry_ticks, R::has_given_up);
         let is_read_slow = self.reads.is_stalled(self.read_retry_ticks) || context.is_some();
         if let Some(context) = context {
             self.node.read_index(context);
@@ -324,19 +330,19 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
             let wanted = self.catch_up_entries;
             index = wanted.map_or(stretch, |entries| applied.saturating_sub(entries));
         }
-        if self.spared_trims < MAX_SPARED_TRIMS {
+        if self.postponed_trims < MAX_POSTPONED_TRIMS {
             index = index.min(self.needed_by_peers());
         }
         let needed_by_receivers = self.needed_by_receivers();
         let view = self.node.mut_store();
         if index.min(needed_by_receivers) <= view.truncated_index() {
             if index <= view.truncated_index() {
-                self.spared_trims += 1;
+                self.postponed_trims += 1;
             }
             return None;
         }
         let index = index.min(needed_by_receivers);
-        self.spared_trims = 0;
+        self.postponed_trims = 0;
         let term = raft::Storage::term(view, index).ok()?;
         view.truncate((index, term));
         Some((index, term))
@@ -356,11 +362,11 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     }
 
     /// Whether everything handed out is durable.
-    pub fn is_saved(&self) -> bool {
-        self.last_save == self.last_persisted
+    pub fn is_persisted(&self) -> bool {
+        self.writes.are_all_persisted()
     }
 
-    pub fn is_installing(&self) -> bool {
+    fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
@@ -430,19 +436,20 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         }
     }
 
-    fn drop_what_nobody_waits_for(&mut self) {
+    fn drop_abandoned_proposals(&mut self) {
         let waiters = &self.waiters;
         let is_awaited = |entry: &Entry| {
             let id = proposal_id(entry);
             id.and_then(|id| waiters.get(&id))
-                .is_some_and(|(_, waiter)| !waiter.is_gone())
+                .is_some_and(|(_, waiter)| !waiter.has_given_up())
         };
         self.queued.retain(is_awaited);
         self.queued_confs.retain(is_awaited);
         let is_leader = self.is_leader();
         let current_term = self.node.raft.term;
-        self.waiters
-            .retain(|_, (term, waiter)| (is_leader && *term == current_term) || !waiter.is_gone());
+        self.waiters.retain(|_, (term, waiter)| {
+            (is_leader && *term == current_term) || !waiter.has_given_up()
+        });
     }
 }
 

@@ -85,14 +85,14 @@ impl<R> ReadRounds<R> {
         &mut self,
         tick: u64,
         after_ticks: u64,
-        is_gone: impl Fn(&R) -> bool,
+        has_given_up: impl Fn(&R) -> bool,
     ) -> Option<Vec<u8>> {
-        self.waiting.retain(|reader| !is_gone(reader));
+        self.waiting.retain(|reader| !has_given_up(reader));
         let round = self.round.as_mut()?;
         if tick < round.asked_at_tick + after_ticks {
             return None;
         }
-        round.readers.retain(|reader| !is_gone(reader));
+        round.readers.retain(|reader| !has_given_up(reader));
         if round.readers.is_empty() {
             self.round = None;
             return None;

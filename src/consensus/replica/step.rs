@@ -6,7 +6,7 @@ use protobuf::Message as _;
 use raft::SnapshotStatus;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 
-use super::{Replica, StoredLog, Waits};
+use super::{Caller, Replica, StoredLog};
 use crate::machine::command::Command;
 use crate::machine::version;
 
@@ -18,7 +18,7 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 const MAX_HELD_MESSAGES: usize = 256;
 const MAX_HELD_BYTES: usize = 16 << 20;
 
-impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
+impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
     /// A message of a peer.
     pub fn step(&mut self, message: Message) {
         if message.to != self.id {
@@ -34,9 +34,18 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTimeoutNow => {
                 self.step_or_hold(self.tick, message);
             }
-            MessageType::MsgSnapshot if self.installing.is_some() => {}
+            MessageType::MsgSnapshot if self.is_installing() => {}
             MessageType::MsgAppendResponse if message.reject => self.step_rejection(message),
             _ => self.step_raft(message),
+        }
+    }
+
+    /// Gives raft the queued messages, proposals and reads that it can take now.
+    pub fn feed_raft(&mut self) {
+        if !self.is_installing() {
+            self.release_held();
+            self.propose_queued();
+            self.begin_round();
         }
     }
 
@@ -57,7 +66,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         self.transfers.sent(id, ok, self.tick);
     }
 
-    pub(super) fn step_raft(&mut self, message: Message) {
+    fn step_raft(&mut self, message: Message) {
         // Errors are about messages of strangers and of the past.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "raft has not taken a message");
@@ -67,7 +76,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     /// Keeps a rejection from setting a follower back behind what it has
     /// acknowledged since (raft-rs #557): raft would look for it below, where
     /// the log may have been cut off.
-    pub(super) fn step_rejection(&mut self, mut message: Message) {
+    fn step_rejection(&mut self, mut message: Message) {
         let raft = &self.node.raft;
         if let Some(progress) = raft.prs().get(message.from)
             && message.term == raft.term
@@ -91,7 +100,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         self.step_raft(message);
     }
 
-    pub(super) fn note_heard(&mut self, id: u64) {
+    fn note_heard(&mut self, id: u64) {
         match self.heard.iter_mut().find(|(heard, _)| *heard == id) {
             Some((_, tick)) => *tick = self.tick,
             None => self.heard.push((id, self.tick)),
@@ -104,7 +113,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     }
 
     /// Gives raft a message, or keeps it until raft would not drop it.
-    pub(super) fn step_or_hold(&mut self, came_at: u64, message: Message) {
+    fn step_or_hold(&mut self, came_at: u64, message: Message) {
         if !self.must_hold(&message) {
             self.step_raft(message);
             return;
@@ -116,7 +125,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         }
     }
 
-    pub(super) fn must_hold(&self, message: &Message) -> bool {
+    fn must_hold(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         let is_leader = self.is_leader();
         match message.get_msg_type() {
@@ -130,14 +139,14 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             MessageType::MsgTimeoutNow => {
                 // What has just been committed may change the members.
-                let has_news = raft.raft_log.committed > self.last_handed_on;
+                let has_news = raft.raft_log.committed > self.last_sent_to_apply;
                 has_news || !self.may_campaign() || !self.pending_confs.is_empty()
             }
             _ => false,
         }
     }
 
-    pub(super) fn release_held(&mut self) {
+    fn release_held(&mut self) {
         if self.held.is_empty() {
             return;
         }
@@ -152,7 +161,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
     }
 
     /// Gives raft all queued commands at once.
-    pub(super) fn propose_queued(&mut self) {
+    fn propose_queued(&mut self) {
         if self.queued.is_empty() && self.queued_confs.is_empty() {
             return;
         }
@@ -182,7 +191,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         }
     }
 
-    pub(super) fn step_proposal(&mut self, entries: Vec<Entry>) {
+    fn step_proposal(&mut self, entries: Vec<Entry>) {
         if entries.is_empty() {
             return;
         }
@@ -196,7 +205,7 @@ impl<L: StoredLog, W: Waits, R: Waits> Replica<L, W, R> {
         }
     }
 
-    pub(super) fn begin_round(&mut self) {
+    fn begin_round(&mut self) {
         let raft = &self.node.raft;
         if !self.reads.is_due() || raft.leader_id == 0 {
             return;

@@ -1,5 +1,5 @@
 //! Replicas without threads, disk or clock: each test decides which message
-//! arrives and which save is durable when.
+//! arrives and which write is durable when.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,8 +16,8 @@ use crate::machine::command::{Command, MemberChange};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Name(u64);
 
-impl Waits for Name {
-    fn is_gone(&self) -> bool {
+impl Caller for Name {
+    fn has_given_up(&self) -> bool {
         false
     }
 }
@@ -27,12 +27,7 @@ impl Waits for Name {
 struct MemoryLog(Rc<RefCell<Vec<Entry>>>);
 
 impl StoredLog for MemoryLog {
-    fn entries(
-        &self,
-        low: u64,
-        high: u64,
-        _max_bytes: Option<usize>,
-    ) -> Result<Vec<Entry>, raft::Error> {
+    fn entries(&self, low: u64, high: u64, _max_bytes: u64) -> Result<Vec<Entry>, raft::Error> {
         let entries = self.0.borrow();
         let wanted = entries
             .iter()
@@ -70,8 +65,8 @@ struct Member {
     commands: Vec<(Bytes, Option<Name>)>,
     reads: Vec<(u64, Name)>,
     failed_reads: Vec<Name>,
-    saves: VecDeque<Save>,
-    /// Saves become durable at once.
+    writes: VecDeque<LogWrite>,
+    /// Writes become durable at once.
     is_disk_fast: bool,
     /// The machine answers a change of the members at once, and agrees.
     is_conf_decided: bool,
@@ -135,7 +130,7 @@ fn member(id: u64, conf: &Conf) -> Member {
         commands: Vec::new(),
         reads: Vec::new(),
         failed_reads: Vec::new(),
-        saves: VecDeque::new(),
+        writes: VecDeque::new(),
         is_disk_fast: true,
         is_conf_decided: true,
         undecided: VecDeque::new(),
@@ -167,14 +162,19 @@ impl Member {
         });
     }
 
+    fn next_output(&mut self) -> Option<Output<Name, Name>> {
+        self.replica.feed_raft();
+        self.replica.take_output()
+    }
+
     /// Carries out what the replica wants; answers what it sends.
     fn carry_out(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
-        while let Some(output) = self.replica.take() {
+        while let Some(output) = self.next_output() {
             sent.extend(output.messages);
             self.failed_reads.extend(output.failed_reads);
-            self.saves.extend(output.save);
-            if let Some(state) = output.apply.state {
+            self.writes.extend(output.write);
+            if let Some(state) = output.apply.snapshot {
                 let metadata = state.get_metadata();
                 self.applied = metadata.index;
                 self.conf = conf(
@@ -224,21 +224,21 @@ impl Member {
         self.replica.conf_applied(index, self.conf.clone());
     }
 
-    /// All saves become durable; answers the messages that waited for that.
+    /// All writes become durable; answers the messages that waited for that.
     fn sync(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
-        while let Some(mut save) = self.saves.pop_front() {
+        while let Some(mut write) = self.writes.pop_front() {
             let mut log = self.log.0.borrow_mut();
-            if save.state.is_some() {
+            if write.snapshot.is_some() {
                 log.clear();
             }
-            if let Some(first) = save.entries.first() {
+            if let Some(first) = write.entries.first() {
                 log.retain(|entry| entry.index < first.index);
             }
-            log.append(&mut save.entries);
+            log.append(&mut write.entries);
             drop(log);
-            sent.append(&mut save.messages);
-            self.replica.persisted(save.number);
+            sent.append(&mut write.messages);
+            self.replica.persisted(write.number);
         }
         sent
     }
@@ -503,7 +503,7 @@ fn a_change_of_the_members_waits_for_the_machine_and_the_disk() {
     group.at(1).decide(true);
     assert_eq!(group.at(1).voters(), [1], "a restart would not know of it");
     let index = group.at(1).applied;
-    let saved = group.at(1).saves.back().unwrap();
+    let saved = group.at(1).writes.back().unwrap();
     assert!(saved.hard_state.as_ref().unwrap().commit >= index);
     group.at(1).sync();
     assert_eq!(group.at(1).voters(), [1, 2]);
@@ -741,7 +741,7 @@ fn a_joining_member_stays_quiet_and_takes_over_a_state() {
     for _ in 0..3 * ELECTION_TICKS {
         joining.replica.tick(50);
     }
-    assert!(joining.replica.take().is_none());
+    assert!(joining.next_output().is_none());
     let sent = joining.sync();
     assert!(!joining.replica.is_installing());
     let answer = sent
@@ -932,7 +932,7 @@ fn the_log_is_kept_for_a_state_on_its_way() {
     let state = group.states.pop().unwrap();
     let index = state.get_snapshot().get_metadata().index;
     let mut cut_to = 0;
-    for _ in 0..3 * MAX_SPARED_TRIMS {
+    for _ in 0..3 * MAX_POSTPONED_TRIMS {
         cut_to = write_and_trim(&mut group).map_or(cut_to, |(cut_to, _)| cut_to);
     }
     assert!(cut_to <= index, "cut to {cut_to}, above {index}");
@@ -940,7 +940,7 @@ fn the_log_is_kept_for_a_state_on_its_way() {
     group.at(3).is_disk_fast = false;
     group.at(3).replica.step(state);
     group.at(1).replica.snapshot_sent(3, true);
-    for _ in 0..3 * MAX_SPARED_TRIMS {
+    for _ in 0..3 * MAX_POSTPONED_TRIMS {
         cut_to = write_and_trim(&mut group).map_or(cut_to, |(cut_to, _)| cut_to);
     }
     assert!(cut_to <= index, "cut to {cut_to}, above {index}");

@@ -16,11 +16,11 @@ const MAX_INSTALL_ELECTIONS: u64 = 60;
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    by_receiver: BTreeMap<u64, OwedLog>,
+    by_receiver: BTreeMap<u64, Transfer>,
 }
 
 #[derive(Debug)]
-struct OwedLog {
+struct Transfer {
     /// The receiver needs the entries after this one.
     index: u64,
     stage: TransferStage,
@@ -50,7 +50,7 @@ impl Transfers {
         };
         let known = self.by_receiver.get(&receiver).map(|known| known.index);
         let index = offered.or(known).unwrap_or(applied);
-        let transfer = OwedLog { index, stage };
+        let transfer = Transfer { index, stage };
         self.by_receiver.insert(receiver, transfer);
     }
 

@@ -29,6 +29,11 @@ impl Membership {
             removed: watch::Sender::new(false),
         };
         membership.set(conf, 0);
+        // A member that joins knows no voters yet.
+        if !conf.voters.is_empty() && !conf.voters.contains(&member_id) && !membership.is_learner()
+        {
+            membership.set_removed();
+        }
         membership
     }
 

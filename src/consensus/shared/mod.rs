@@ -2,7 +2,7 @@
 //!
 //! | file | owns |
 //! |---|---|
-//! | `standing` | leader, term and indexes, lost contact |
+//! | `raft_status` | leader, term and indexes, lost contact |
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | catching up after a start, orderly stops, the latch that a failure closes |
 //!
@@ -11,39 +11,45 @@
 
 mod lifecycle;
 mod membership;
-mod standing;
+mod raft_status;
 
-use super::threads::waiting::WaitPlaces;
+use super::queues::callers::CallerQueues;
 use crate::machine::Conf;
 use lifecycle::Lifecycle;
 use membership::Membership;
-pub use standing::GroupStatus;
-use standing::Standing;
+pub use raft_status::GroupStatus;
+use raft_status::RaftStatus;
 
 pub(super) struct SharedState {
-    pub(super) standing: Standing,
+    pub(super) raft: RaftStatus,
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
     /// What the drive loop has not taken yet.
-    pub(super) waiting: WaitPlaces,
+    pub(super) waiting: CallerQueues,
 }
 
 impl SharedState {
     /// A member that is not alone has nothing to catch up with before it may
     /// speak: whoever leads says what is committed.
-    pub(super) fn new(member_id: u64, term: u64, applied_index: u64, conf: &Conf) -> SharedState {
+    pub(super) fn new(
+        member_id: u64,
+        term: u64,
+        applied_index: u64,
+        conf: &Conf,
+        waiting: CallerQueues,
+    ) -> SharedState {
         let membership = Membership::new(member_id, conf);
         SharedState {
-            standing: Standing::new(term, applied_index),
+            raft: RaftStatus::new(term, applied_index),
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
-            waiting: WaitPlaces::new(),
+            waiting,
         }
     }
 
     pub(super) fn status(&self) -> GroupStatus {
         let is_learner = self.membership.is_learner();
-        self.standing.status(is_learner)
+        self.raft.status(is_learner)
     }
 
     /// Whether all that was acknowledged so far, by anyone, is applied here:
@@ -57,12 +63,12 @@ impl SharedState {
     /// committed anything, or answered for it.
     pub(super) fn may_read_alone(&self) -> bool {
         let term = self.membership.alone_term();
-        term != 0 && term == self.standing.leading_term()
+        term != 0 && term == self.raft.leading_term()
     }
 
     /// An entry that opens `term` has been applied.
     pub(super) fn term_opened(&self, term: u64) {
-        if term >= self.standing.term() {
+        if term >= self.raft.term() {
             self.lifecycle.set_caught_up();
         }
     }

@@ -343,7 +343,7 @@ impl Cluster {
         loop {
             let outcome = self.nodes[&at]
                 .consensus
-                .change_membership(change.clone())
+                .propose(Origin::Member, change.clone())
                 .await;
             match outcome {
                 Ok(_) => return,
@@ -686,11 +686,14 @@ async fn a_learner_follows_and_is_promoted() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(cluster.nodes[&2].consensus.progress(1).await, Ok(None));
-    let refused = cluster.nodes[&1].consensus.change_membership(MemberChange {
-        kind: MemberChangeKind::AddLearner.into(),
-        member: Some(member_of(3)),
-        max_learners: 1,
-    });
+    let refused = cluster.nodes[&1].consensus.propose(
+        Origin::Member,
+        MemberChange {
+            kind: MemberChangeKind::AddLearner.into(),
+            member: Some(member_of(3)),
+            max_learners: 1,
+        },
+    );
     assert_eq!(
         refused.await,
         Err(ProposeError::Rejected(CommandError::TooManyLearners))
@@ -748,7 +751,7 @@ async fn a_member_far_behind_gets_the_state() {
     let value = "v".repeat(1 << 20);
     let deadline = Instant::now() + Duration::from_secs(60);
     let log = cluster.nodes[&leader].threads.log.clone();
-    while log.recover().unwrap().truncated.0 < 16 {
+    while log.base().0 < 16 {
         assert!(Instant::now() < deadline, "never trimmed");
         for i in 0..10 {
             cluster.put(leader, &format!("big/{i}"), &value).await;

@@ -20,25 +20,22 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use fail::fail_point;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Snapshot};
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
-use super::drive::DriveEvent;
-use super::queue::{Receiver, Sender, TrySendError};
-use super::trim::Applied;
-use crate::consensus::ProposeError;
-use crate::consensus::log::entry_bytes;
-use crate::consensus::proposer::waiter::{Outcome, Reader, Waiter};
+use crate::consensus::error::ProposeError;
+use crate::consensus::queues::channel::{Sender, TrySendError};
+use crate::consensus::queues::inbox::DriveEvent;
+use crate::consensus::queues::waiter::{Outcome, Reader, Waiter};
 use crate::consensus::replica::Committed;
+use crate::consensus::settings::ConsensusSettings;
 use crate::consensus::shared::SharedState;
-use crate::consensus::transfer::SnapshotInstaller;
-use crate::consensus::transport::peers_of;
+use crate::consensus::snapshot::SnapshotInstaller;
 use crate::machine::command::{Body, Command};
 use crate::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::metrics;
@@ -56,24 +53,7 @@ const BYTES_PER_FLUSH: usize = 32 << 20;
 /// batches, so that a compaction ends even if the queue is never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
 
-/// What raft has for the applier.
-pub(super) type Work = Committed<Waiter, Reader>;
-
-/// What the drive loop has for it.
-pub(super) struct ApplyBatch {
-    pub(super) work: Work,
-    /// Goes with a state in `work`.
-    pub(super) install: Option<InstallSteps>,
-}
-
-/// What the applier and the log writer tell each other when a received state
-/// takes the place of the old one.
-pub(super) struct InstallSteps {
-    /// The log says what is about to happen.
-    pub(super) noted: Receiver<()>,
-    /// The state is durable.
-    pub(super) installed: Sender<()>,
-}
+pub(super) type ApplyBatch = Committed<Waiter, Reader>;
 
 /// This member cannot go on applying.
 #[derive(Debug, Error)]
@@ -95,7 +75,10 @@ pub(super) enum ApplyFailure {
     #[error("putting a received state in place: {0}")]
     Install(#[source] StorageError),
     #[error("a received state is of {found:?}, not of {expected:?}")]
-    WrongState { found: Applied, expected: Applied },
+    WrongSnapshot {
+        found: (u64, u64),
+        expected: (u64, u64),
+    },
 }
 
 pub(super) struct Applier {
@@ -103,7 +86,7 @@ pub(super) struct Applier {
     on_effects: Box<dyn FnMut(&Effects) + Send>,
     drive: Sender<DriveEvent>,
     installer: Box<dyn SnapshotInstaller>,
-    flusher: Sender<Applied>,
+    flusher: Sender<u64>,
     shared: Arc<SharedState>,
     /// Applying a command for longer is worth a warning.
     slow_apply: Duration,
@@ -111,6 +94,8 @@ pub(super) struct Applier {
     entries_per_flush: u64,
     /// Outcomes that wait for the commit.
     replies: Vec<(oneshot::Sender<Outcome>, Outcome)>,
+    /// Their permits. Releasing them together locks the semaphore once.
+    permits: Option<OwnedSemaphorePermit>,
     /// Readers, and the index each waits for.
     readers: Vec<(u64, Vec<Reader>)>,
     /// The last term that an entry has opened, and whether one did since the
@@ -130,14 +115,13 @@ pub(super) struct Applier {
 
 impl Applier {
     pub(super) fn new(
+        settings: &ConsensusSettings,
         machine: Machine,
         on_effects: Box<dyn FnMut(&Effects) + Send>,
         drive: Sender<DriveEvent>,
         installer: Box<dyn SnapshotInstaller>,
-        flusher: Sender<Applied>,
+        flusher: Sender<u64>,
         shared: Arc<SharedState>,
-        slow_apply: Duration,
-        entries_per_flush: u64,
     ) -> Applier {
         Applier {
             machine,
@@ -146,10 +130,11 @@ impl Applier {
             installer,
             flusher,
             shared,
-            slow_apply,
-            times: ApplyTimes::default(),
-            entries_per_flush,
+            slow_apply: settings.slow_apply,
+            times: ApplyTimes::new(),
+            entries_per_flush: settings.entries_per_flush,
             replies: Vec::new(),
+            permits: None,
             readers: Vec::new(),
             opened_term: 0,
             has_opened_term: false,
@@ -176,6 +161,7 @@ impl Applier {
     pub(super) fn fail(&mut self, failure: ApplyFailure) {
         self.shared.lifecycle.fail(failure);
         self.replies.clear();
+        self.permits = None;
         self.readers.clear();
     }
 
@@ -185,14 +171,14 @@ impl Applier {
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
     ) -> Result<(), ApplyFailure> {
-        let mut has_entries = false;
+        let mut has_changes = false;
         for batch in batches {
-            has_entries |= self.apply_batch(batch)?;
+            has_changes |= self.apply_batch(batch)?;
             if self.machine.staged_bytes() >= MAX_STAGED_BYTES {
                 break;
             }
         }
-        if !has_entries {
+        if !has_changes {
             self.answer_readers();
             return Ok(());
         }
@@ -216,44 +202,40 @@ impl Applier {
 
     /// Answers whether there is something to commit.
     fn apply_batch(&mut self, batch: ApplyBatch) -> Result<bool, ApplyFailure> {
-        let ApplyBatch { work, install } = batch;
-        let mut has_entries = !work.entries.is_empty();
-        if let (Some(state), Some(install)) = (work.state, install) {
-            has_entries = true;
-            self.install(&state, &install)?;
+        let has_changes = !batch.entries.is_empty() || batch.snapshot.is_some();
+        if let Some(snapshot) = &batch.snapshot {
+            self.install(snapshot)?;
         }
-        for (entry, waiter) in work.entries {
+        self.times.restart_clock();
+        for (entry, waiter) in batch.entries {
             if self.is_removed {
                 break;
             }
             self.entries_since_flush += 1;
-            self.bytes_since_flush += entry_bytes(&entry);
-            self.apply_entry(&entry, waiter)?;
+            self.bytes_since_flush += entry.data.len();
+            self.apply_entry(entry, waiter)?;
             if self.machine.staged_bytes() >= MAX_STAGED_BYTES {
                 self.commit()?;
+                self.times.restart_clock();
             }
         }
-        self.readers.extend(work.reads);
-        Ok(has_entries)
+        self.readers.extend(batch.reads);
+        Ok(has_changes)
     }
 
-    /// Puts a received state in place. A caller that waited for an entry which is
-    /// part of it does not learn the outcome.
-    fn install(&mut self, state: &Snapshot, install: &InstallSteps) -> Result<(), ApplyFailure> {
+    /// Replaces the store by a received snapshot. Callers that wait for an entry within
+    /// the snapshot get no reply.
+    fn install(&mut self, snapshot: &Snapshot) -> Result<(), ApplyFailure> {
         self.commit()?;
-        // Gone when the log could not be written, which has been reported.
-        if install.noted.recv().is_err() {
-            return Ok(());
-        }
         metrics::SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL.set(1);
-        let installed = self.installer.install(&mut self.machine, state);
+        let installed = self.installer.install(&mut self.machine, snapshot);
         metrics::SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL.set(0);
         installed.map_err(ApplyFailure::Install)?;
-        let metadata = state.get_metadata();
+        let metadata = snapshot.get_metadata();
         let expected = (metadata.index, metadata.term);
         let found = self.machine.applied();
         if found != expected {
-            return Err(ApplyFailure::WrongState { found, expected });
+            return Err(ApplyFailure::WrongSnapshot { found, expected });
         }
         tracing::info!(
             index = found.0,
@@ -263,12 +245,12 @@ impl Applier {
         self.has_background_work = true;
         self.opened_term = self.opened_term.max(found.1);
         self.has_opened_term = true;
-        self.tell_members();
-        let _ = install.installed.send(());
+        self.notify(DriveEvent::MembersChanged);
+        self.notify(DriveEvent::SnapshotInstalled);
         Ok(())
     }
 
-    fn apply_entry(&mut self, entry: &Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
+    fn apply_entry(&mut self, entry: Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
         let index = entry.index;
         if entry.entry_type != EntryType::EntryNormal {
             return self.apply_conf_change(entry, waiter);
@@ -279,20 +261,21 @@ impl Applier {
             self.has_opened_term = true;
             return Ok(());
         }
-        self.apply_command(entry, entry.data.clone(), waiter)
+        self.apply_command(entry, waiter)
     }
 
     /// The command in it says what to do, and whether it may be done. Raft
     /// gets the members that come out, whatever the change says itself.
     fn apply_conf_change(
         &mut self,
-        entry: &Entry,
+        entry: Entry,
         waiter: Option<Waiter>,
     ) -> Result<(), ApplyFailure> {
         let index = entry.index;
         let change = ConfChange::parse_from_bytes(&entry.data)
             .map_err(|source| ApplyFailure::DecodeConfChange { index, source })?;
-        self.apply_command(entry, change.context, waiter)?;
+        let data = change.context;
+        self.apply_command(Entry { data, ..entry }, waiter)?;
         let conf = self.machine.conf();
         let id = self.shared.membership.member_id();
         self.is_removed = !conf.voters.contains(&id) && !conf.learners.contains(&id);
@@ -300,19 +283,13 @@ impl Applier {
         Ok(())
     }
 
-    fn apply_command(
-        &mut self,
-        entry: &Entry,
-        data: Bytes,
-        waiter: Option<Waiter>,
-    ) -> Result<(), ApplyFailure> {
+    fn apply_command(&mut self, entry: Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
         let index = entry.index;
         let command =
-            Command::decode(data).map_err(|source| ApplyFailure::Decode { index, source })?;
-        let began = Instant::now();
+            Command::decode(entry.data).map_err(|source| ApplyFailure::Decode { index, source })?;
         let outcome = self.machine.apply(index, entry.term, &command);
         let outcome = outcome.map_err(|source| ApplyFailure::Apply { index, source })?;
-        let spent = began.elapsed();
+        let spent = self.times.lap();
         if let Some(body) = &command.body {
             self.times.applied(body, outcome.is_ok(), spent);
         }
@@ -325,6 +302,11 @@ impl Applier {
         if let Some(waiter) = waiter {
             let outcome = outcome.map_err(ProposeError::Rejected);
             self.replies.push((waiter.reply, outcome));
+            match (&mut self.permits, waiter.permit) {
+                (Some(permits), Some(permit)) => permits.merge(permit),
+                (permits @ None, permit) => *permits = permit,
+                (Some(_), None) => {}
+            }
         }
         Ok(())
     }
@@ -344,16 +326,18 @@ impl Applier {
                 .membership
                 .set(&self.machine.conf(), self.opened_term);
         }
-        self.shared.standing.set_applied_index(applied.0);
+        self.shared.raft.set_applied_index(applied.0);
         if std::mem::take(&mut self.has_opened_term) {
             self.shared.term_opened(self.opened_term);
         }
         if effects.members_changed {
-            self.tell_members();
+            self.notify(DriveEvent::MembersChanged);
         }
-        for (index, conf) in self.confs.drain(..) {
-            let _ = self.drive.send(DriveEvent::ConfApplied { index, conf });
+        for (index, conf) in std::mem::take(&mut self.confs) {
+            self.notify(DriveEvent::ConfApplied { index, conf });
         }
+        self.times.publish();
+        self.permits = None;
         fail_point!("before_reply", |_| std::process::abort());
         for (reply, outcome) in self.replies.drain(..) {
             // A waiter that has given up is gone.
@@ -363,13 +347,13 @@ impl Applier {
         if self.is_removed {
             self.shared.membership.set_removed();
         }
-        self.flush_if_due(applied);
+        self.flush_if_due(applied.0);
         Ok(())
     }
 
     /// Readers whose index is applied may go on.
     fn answer_readers(&mut self) {
-        let applied = self.shared.standing.applied_index();
+        let applied = self.shared.raft.applied_index();
         for (_, readers) in self.readers.extract_if(.., |(index, _)| *index <= applied) {
             for reader in readers {
                 reader.answer();
@@ -377,16 +361,14 @@ impl Applier {
         }
     }
 
-    /// Tells the transport where the others are.
-    fn tell_members(&self) {
-        let id = self.shared.membership.member_id();
-        let peers = peers_of(&self.machine.published(), id);
-        let _ = self.drive.send(DriveEvent::Members(peers));
+    fn notify(&self, event: DriveEvent) {
+        // Fails when the drive loop has ended.
+        let _ = self.drive.send(event);
     }
 
     /// Asks for a flush now and then. While one runs the next has to wait:
     /// the counts go on, so it comes right after.
-    fn flush_if_due(&mut self, applied: Applied) {
+    fn flush_if_due(&mut self, applied: u64) {
         let has_few_entries = self.entries_since_flush < self.entries_per_flush;
         if has_few_entries && self.bytes_since_flush < BYTES_PER_FLUSH {
             return;

@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::apply::{Applier, ApplyBatch, ApplyFailure, Work};
-use super::queue::{Receiver, Sender, TryRecvError, bounded};
-use super::trim::Applied;
+use super::apply::{Applier, ApplyBatch, ApplyFailure};
+use crate::consensus::queues::channel::{Receiver, Sender, TryRecvError, bounded};
 use crate::machine::Machine;
 
 /// Batches waiting for the apply thread.
@@ -25,93 +24,87 @@ const CAPACITY: usize = 256;
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// The two ends of a queue that leads to `applier`.
-pub(super) fn apply_queue(applier: Applier) -> (ToApply, ApplyLoop) {
+pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
     let (sender, receiver) = bounded(CAPACITY);
-    let end = Arc::new(QueueEnd {
+    let shared = Arc::new(SharedApplier {
         applier: Mutex::new(applier),
-        under_way: AtomicUsize::new(0),
-        under_way_bytes: AtomicUsize::new(0),
+        in_flight: AtomicUsize::new(0),
+        in_flight_bytes: AtomicUsize::new(0),
     });
-    let to_apply = ToApply {
+    let queue = ApplyQueue {
         batches: sender,
-        end: end.clone(),
+        shared: shared.clone(),
     };
     let apply_loop = ApplyLoop {
         batches: receiver,
-        end,
+        shared,
     };
-    (to_apply, apply_loop)
+    (queue, apply_loop)
 }
 
 /// Where the queue leads to.
-struct QueueEnd {
+struct SharedApplier {
     applier: Mutex<Applier>,
     /// Batches sent and not applied yet.
-    under_way: AtomicUsize,
-    under_way_bytes: AtomicUsize,
+    in_flight: AtomicUsize,
+    in_flight_bytes: AtomicUsize,
 }
 
 /// The drive loop's end.
-pub(super) struct ToApply {
+pub(super) struct ApplyQueue {
     batches: Sender<ApplyBatch>,
-    end: Arc<QueueEnd>,
+    shared: Arc<SharedApplier>,
 }
 
-impl ToApply {
+impl ApplyQueue {
     pub(super) fn is_full(&self) -> bool {
         self.batches.room() == 0
-            || self.end.under_way_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
+            || self.shared.in_flight_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
     }
 
     /// Leaves a batch to the apply thread.
     pub(super) fn send(&self, batch: ApplyBatch) {
-        self.end.under_way.fetch_add(1, Ordering::Relaxed);
-        let bytes = batch.work.bytes();
-        self.end.under_way_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.in_flight.fetch_add(1, Ordering::Relaxed);
+        let bytes = batch.bytes();
+        self.shared
+            .in_flight_bytes
+            .fetch_add(bytes, Ordering::Relaxed);
         // The apply thread ends only when it has failed, which the loop sees.
         let _ = self.batches.send(batch);
     }
 
-    /// Applies `work` in this thread; gives it back when the apply thread has
-    /// something to do, which comes first. There is one sender, so nothing can
-    /// get between.
-    pub(super) fn apply_here(&self, work: Work) -> Result<(), Work> {
-        if self.end.under_way.load(Ordering::Acquire) > 0 {
-            return Err(work);
+    /// Applies a batch in this thread if the apply thread is idle. There is one sender, so
+    /// no other batch can overtake it.
+    pub(super) fn apply_or_send(&self, batch: ApplyBatch) {
+        if self.shared.in_flight.load(Ordering::Acquire) == 0
+            && let Some(mut applier) = self.shared.applier.try_lock()
+            && !applier.has_background_work()
+        {
+            if let Err(failure) = applier.apply_group([batch]) {
+                applier.fail(failure);
+            }
+        } else {
+            self.send(batch);
         }
-        let Some(mut applier) = self.end.applier.try_lock() else {
-            return Err(work);
-        };
-        if applier.has_background_work() {
-            return Err(work);
-        }
-        let batch = ApplyBatch {
-            work,
-            install: None,
-        };
-        if let Err(failure) = applier.apply_group([batch]) {
-            applier.fail(failure);
-        }
-        Ok(())
     }
 }
 
 /// The apply thread's end.
 pub(in crate::consensus) struct ApplyLoop {
     batches: Receiver<ApplyBatch>,
-    end: Arc<QueueEnd>,
+    shared: Arc<SharedApplier>,
 }
 
 impl ApplyLoop {
     /// Runs until the drive loop ends or applying fails. Answers what has been
     /// applied.
-    pub(super) fn run(self) -> Applied {
+    pub(super) fn run(self) -> u64 {
         let outcome = self.apply_all();
-        let mut applier = self.end.applier.lock();
+        let mut applier = self.shared.applier.lock();
         if let Err(failure) = outcome {
             applier.fail(failure);
         }
-        applier.machine().applied()
+        applier.machine().applied().0
     }
 
     fn apply_all(&self) -> Result<(), ApplyFailure> {
@@ -124,11 +117,11 @@ impl ApplyLoop {
     /// Waits for a batch; meanwhile the machine works in the background.
     /// `None` when there will be no more.
     fn next_batch(&self) -> Result<Option<ApplyBatch>, ApplyFailure> {
-        while self.end.applier.lock().has_background_work() {
+        while self.shared.applier.lock().has_background_work() {
             match self.batches.try_recv() {
                 Ok(batch) => return Ok(Some(batch)),
                 Err(TryRecvError::Disconnected) => return Ok(None),
-                Err(TryRecvError::Empty) => self.end.applier.lock().work_in_background()?,
+                Err(TryRecvError::Empty) => self.shared.applier.lock().work_in_background()?,
             }
         }
         Ok(self.batches.recv().ok())
@@ -140,11 +133,13 @@ impl ApplyLoop {
         let batches = std::iter::once(first).chain(self.batches.try_iter());
         let batches = batches.inspect(|batch| {
             taken += 1;
-            bytes += batch.work.bytes();
+            bytes += batch.bytes();
         });
-        self.end.applier.lock().apply_group(batches)?;
-        self.end.under_way_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.end.under_way.fetch_sub(taken, Ordering::Release);
+        self.shared.applier.lock().apply_group(batches)?;
+        self.shared
+            .in_flight_bytes
+            .fetch_sub(bytes, Ordering::Relaxed);
+        self.shared.in_flight.fetch_sub(taken, Ordering::Release);
         Ok(())
     }
 
@@ -153,7 +148,7 @@ impl ApplyLoop {
         let outcome = match self.batches.try_recv() {
             Ok(batch) => self.apply_queued(batch),
             Err(_) => {
-                let mut applier = self.end.applier.lock();
+                let mut applier = self.shared.applier.lock();
                 match applier.has_background_work() {
                     true => applier.work_in_background(),
                     false => Ok(()),
@@ -161,15 +156,15 @@ impl ApplyLoop {
             }
         };
         if let Err(failure) = outcome {
-            self.end.applier.lock().fail(failure);
+            self.shared.applier.lock().fail(failure);
         }
     }
 
     pub(in crate::consensus) fn has_work(&self) -> bool {
-        self.end.applier.lock().has_background_work() || !self.batches.is_empty()
+        self.shared.applier.lock().has_background_work() || !self.batches.is_empty()
     }
 
     pub(in crate::consensus) fn machine(&self) -> MappedMutexGuard<'_, Machine> {
-        MutexGuard::map(self.end.applier.lock(), Applier::machine)
+        MutexGuard::map(self.shared.applier.lock(), Applier::machine)
     }
 }

@@ -3,29 +3,54 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use prometheus::Histogram;
+use prometheus::local::LocalHistogram;
 
 use crate::machine::command::Body;
 use crate::metrics;
 
 /// Measured by the thread that applies.
-#[derive(Default)]
 pub(super) struct ApplyTimes {
     /// By kind, failure before success. Looked up once each: these histograms see
     /// every command.
-    kinds: Vec<(&'static str, [Histogram; 2])>,
+    kinds: Vec<(&'static str, [LocalHistogram; 2])>,
     /// Since when something is being removed.
     compacting_since: Option<Instant>,
+    lap_began: Instant,
 }
 
 impl ApplyTimes {
+    pub(super) fn new() -> ApplyTimes {
+        ApplyTimes {
+            kinds: Vec::new(),
+            compacting_since: None,
+            lap_began: Instant::now(),
+        }
+    }
+
+    pub(super) fn restart_clock(&mut self) {
+        self.lap_began = Instant::now();
+    }
+
+    /// The time since the previous command, at the cost of one clock read.
+    pub(super) fn lap(&mut self) -> Duration {
+        let began = self.lap_began;
+        self.restart_clock();
+        self.lap_began - began
+    }
+
+    /// Adds the commands since the last call to the shared histograms.
+    pub(super) fn publish(&self) {
+        let histograms = self.kinds.iter().flat_map(|(_, histograms)| histograms);
+        histograms.for_each(LocalHistogram::flush);
+    }
+
     /// A command was applied, or refused by the state.
     pub(super) fn applied(&mut self, body: &Body, is_success: bool, spent: Duration) {
         let Some(kind) = kind(body) else { return };
         let known = self.kinds.iter().position(|(name, _)| *name == kind);
         let position = known.unwrap_or_else(|| {
             let family = &metrics::SERVER_APPLY_DURATION_SECONDS;
-            let of = |success| family.with_label_values(&["v3", kind, success]);
+            let of = |success| family.with_label_values(&["v3", kind, success]).local();
             self.kinds.push((kind, ["false", "true"].map(of)));
             self.kinds.len() - 1
         });

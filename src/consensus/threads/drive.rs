@@ -24,28 +24,23 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft::eraftpb::Message;
-use tokio::sync::oneshot;
-
-use super::apply::{ApplyBatch, InstallSteps, Work};
-use super::apply_queue::ToApply;
-use super::log_writer::{Saver, WriterTask};
-use super::queue::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
-use crate::consensus::ProposeError;
-use crate::consensus::log::Log;
-use crate::consensus::proposer::waiter::{Reader, Waiter};
-use crate::consensus::replica::{Output, Progress, Replica, Save, StoredLog};
+use super::apply::ApplyBatch;
+use super::apply_queue::ApplyQueue;
+use super::log_writer::LogWriter;
+use crate::consensus::error::ProposeError;
+use crate::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
+use crate::consensus::queues::inbox::{DriveEvent, Persisted};
+use crate::consensus::queues::waiter::{Reader, Waiter};
+use crate::consensus::replica::{LogWrite, Output, Progress, Replica};
 use crate::consensus::shared::SharedState;
-use crate::consensus::transport::{Peer, Received, Transport};
-use crate::machine::Conf;
+use crate::consensus::transport::{Transport, peers_of};
+use crate::machine::Published;
 use crate::metrics;
+use crate::wal::Wal;
 
 /// Events taken in before raft is asked for what it has to say: as many as may
 /// be in flight, in practice all that have come.
 const EVENTS_PER_ROUND: usize = 8192;
-
-/// What one output of raft is to the log writer at most: a state and a save.
-const TASKS_PER_OUTPUT: usize = 2;
 
 /// How long to wait before looking again whether a full queue has room.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
@@ -56,48 +51,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeats come every tick; a member that was silent for that many is out of
 /// reach.
 const CONTACT_TICKS: u64 = 5;
-
-/// Everything the drive loop reacts to, besides the clock.
-pub(in crate::consensus) enum DriveEvent {
-    /// Commands or readers wait in [`SharedState`].
-    Waiting,
-    /// The save of this number, and all before it, are durable.
-    Persisted {
-        number: u64,
-        messages: Vec<Message>,
-    },
-    /// The machine has decided about a change of the members.
-    ConfApplied {
-        index: u64,
-        conf: Conf,
-    },
-    /// The other members, or where they are reached, have changed.
-    Members(Vec<Peer>),
-    /// The state up to this index is on disk: the log may be shortened.
-    Trim {
-        applied: u64,
-        written: Sender<()>,
-    },
-    TransferLeadership(u64),
-    /// How far is that member?
-    AskProgress {
-        member_id: u64,
-        reply: oneshot::Sender<Option<Progress>>,
-    },
-    /// A message of a peer.
-    Received(Received),
-    /// The last message to this peer was not sent.
-    Unreachable(u64),
-    /// A snapshot has reached a peer, or has failed.
-    SnapshotSent {
-        id: u64,
-        ok: bool,
-    },
-    /// The others go on without this member.
-    Removed,
-    /// Finish what is under way and end.
-    Stop,
-}
 
 /// The receiving end of the drive loop. A channel keeps what nobody will read;
 /// dropping this one drops that too, so that the waiters inside are woken.
@@ -114,25 +67,26 @@ impl Drop for Inbox {
     }
 }
 
-/// A replica whose callers wait in this process.
-pub(super) type LocalReplica<L> = Replica<L, Waiter, Reader>;
-
-/// What the drive loop is made of.
-pub(super) struct DriveParts<L: StoredLog = Arc<Log>> {
-    pub(super) replica: LocalReplica<L>,
+pub(super) struct DriveParts {
+    pub(super) replica: Replica<Arc<Wal>, Waiter, Reader>,
     pub(super) inbox: Inbox,
-    pub(super) log_writer: Sender<WriterTask>,
-    pub(super) apply: ToApply,
+    pub(super) log_writer: LogWriter,
+    /// Leads to the log writer's thread.
+    pub(super) log_queue: Sender<LogWrite>,
+    pub(super) apply: ApplyQueue,
     pub(super) transport: Box<dyn Transport>,
+    pub(super) published: Arc<Published>,
     pub(super) shared: Arc<SharedState>,
     pub(super) tick_interval: Duration,
     pub(super) election_timeout: Duration,
 }
 
-pub(in crate::consensus) struct Drive<L: StoredLog = Arc<Log>> {
-    parts: DriveParts<L>,
-    /// Saves while the member is alone. None in a simulation, which owns the log.
-    saver: Option<Saver>,
+pub(in crate::consensus) struct Drive {
+    parts: DriveParts,
+    /// The loop has its own thread. In a simulation it must not block.
+    may_block: bool,
+    /// The write that waits for [`DriveEvent::SnapshotInstalled`].
+    snapshot_write: Option<LogWrite>,
     last_tick: Instant,
     next_tick: Instant,
     stop_deadline: Option<Instant>,
@@ -140,58 +94,44 @@ pub(in crate::consensus) struct Drive<L: StoredLog = Arc<Log>> {
     hand_over_deadline: Option<Instant>,
 }
 
-impl<L: StoredLog> Drive<L> {
-    pub(super) fn new(parts: DriveParts<L>) -> Drive<L> {
+impl Drive {
+    pub(super) fn new(parts: DriveParts) -> Drive {
         let now = Instant::now();
         Drive {
             last_tick: now,
             next_tick: now + parts.tick_interval,
             parts,
-            saver: None,
+            may_block: false,
+            snapshot_write: None,
             stop_deadline: None,
             hand_over_deadline: None,
         }
     }
 
-    /// Has the log synced by this loop while the member is alone.
-    pub(super) fn with_saver(self, saver: Saver) -> Drive<L> {
-        Drive {
-            saver: Some(saver),
-            ..self
-        }
-    }
-
     /// Runs until it is stopped or another thread has failed.
     pub(super) fn run(mut self) {
+        self.may_block = true;
         self.begin();
         while !self.parts.shared.lifecycle.has_failed() && !self.is_drained() {
-            let has_room = self.carry_out();
-            let has_more = self.take_waiting();
-            let wait = match (has_more, has_room) {
-                (true, _) => Duration::ZERO,
-                (false, true) => self.next_tick.saturating_duration_since(Instant::now()),
-                (false, false) => FULL_QUEUE_RETRY,
-            };
-            match self.parts.inbox.events.recv_timeout(wait) {
-                Ok(event) => {
-                    self.take_event(event);
-                    for _ in 1..EVENTS_PER_ROUND {
-                        let Ok(event) = self.parts.inbox.events.try_recv() else {
-                            break;
-                        };
-                        self.take_event(event);
-                    }
+            let has_room = self.advance();
+            if !self.take_waiting() {
+                let deadline = match has_room {
+                    true => self.next_tick,
+                    false => Instant::now() + FULL_QUEUE_RETRY,
+                };
+                match self.parts.inbox.events.recv_until(deadline) {
+                    Ok(event) => self.handle(event),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => return,
                 }
-                Err(RecvTimeoutError::Timeout) => {}
-                // Nobody is left that could propose or stop.
-                Err(RecvTimeoutError::Disconnected) => return,
             }
+            self.handle_queued();
             self.tick_if_due();
         }
     }
 
-    /// Nobody else could win, so why wait for an election timeout.
     pub(in crate::consensus) fn begin(&mut self) {
+        self.update_peers();
         if let Err(error) = self.parts.replica.campaign_if_alone() {
             self.parts
                 .shared
@@ -202,13 +142,11 @@ impl<L: StoredLog> Drive<L> {
 
     /// What a round without waiting does: everything that has come.
     pub(in crate::consensus) fn round(&mut self) {
-        self.carry_out();
-        while let Ok(event) = self.parts.inbox.events.try_recv() {
-            self.take_event(event);
-        }
-        self.carry_out();
+        self.advance();
+        self.handle_queued();
+        self.advance();
         if self.take_waiting() {
-            self.carry_out();
+            self.advance();
         }
     }
 
@@ -220,21 +158,38 @@ impl<L: StoredLog> Drive<L> {
         !self.parts.inbox.events.is_empty()
     }
 
-    fn take_event(&mut self, event: DriveEvent) {
+    fn handle_queued(&mut self) {
+        for _ in 0..EVENTS_PER_ROUND {
+            match self.parts.inbox.events.try_recv() {
+                Ok(event) => self.handle(event),
+                Err(_) => break,
+            }
+        }
+    }
+
+    fn handle(&mut self, event: DriveEvent) {
         let replica = &mut self.parts.replica;
         match event {
             DriveEvent::Waiting => {
                 self.take_waiting();
             }
-            DriveEvent::Persisted { number, messages } => {
-                self.persisted(number, messages);
+            DriveEvent::Persisted(persisted) => {
+                self.persisted(persisted);
                 // Even if more is being synced: commands forwarded by followers do
                 // not wait here, and can keep the log busy without a gap.
-                self.take_commands(false);
+                self.take_proposals();
             }
             DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
-            DriveEvent::Members(peers) => self.parts.transport.set_peers(&peers),
-            DriveEvent::Trim { applied, written } => self.trim(applied, written),
+            DriveEvent::MembersChanged => self.update_peers(),
+            DriveEvent::SnapshotInstalled => {
+                let write = self.snapshot_write.take();
+                self.queue_write(write.expect("each snapshot comes with a write"));
+            }
+            DriveEvent::Flushed(applied) => {
+                if let Some((index, _)) = replica.trim(applied) {
+                    self.parts.log_writer.log.trim(index);
+                }
+            }
             DriveEvent::TransferLeadership(to) => {
                 // The caller looks for the outcome.
                 replica.transfer_leadership(to);
@@ -251,22 +206,28 @@ impl<L: StoredLog> Drive<L> {
         }
     }
 
-    /// Takes in the readers that wait, and the commands unless a leader's log is
-    /// busy with a sync: then these stay where they are, and become one group
-    /// with those that come until it is done. Answers whether there were any.
-    fn take_waiting(&mut self) -> bool {
-        let replica = &mut self.parts.replica;
-        let readers = self.parts.shared.waiting.readers.take(false);
-        let has_readers = !readers.is_empty();
-        replica.read(readers);
-        let must_wait = replica.is_leader() && !replica.is_saved();
-        self.take_commands(must_wait) || has_readers
+    fn update_peers(&mut self) {
+        let member_id = self.parts.shared.membership.member_id();
+        let peers = peers_of(&self.parts.published, member_id);
+        self.parts.transport.set_peers(&peers);
     }
 
-    /// Proposes the waiting commands, unless they `must_wait` for the end of a
-    /// sync. Returns whether it proposed any.
-    fn take_commands(&mut self, must_wait: bool) -> bool {
-        let proposals = self.parts.shared.waiting.proposals.take(must_wait);
+    /// Takes the queued readers and proposals, and returns whether there were any. During
+    /// a leader's sync the proposals stay queued, to form the next group.
+    fn take_waiting(&mut self) -> bool {
+        let replica = &mut self.parts.replica;
+        let readers = self.parts.shared.waiting.readers.take();
+        let has_readers = !readers.is_empty();
+        replica.read(readers);
+        if replica.is_leader() && !replica.is_persisted() {
+            self.parts.shared.waiting.proposals.mute();
+            return has_readers;
+        }
+        self.take_proposals() || has_readers
+    }
+
+    fn take_proposals(&mut self) -> bool {
+        let proposals = self.parts.shared.waiting.proposals.take();
         let has_any = !proposals.is_empty();
         for proposal in proposals {
             self.parts.replica.propose(proposal);
@@ -274,24 +235,24 @@ impl<L: StoredLog> Drive<L> {
         has_any
     }
 
-    /// Does what raft wants done, until it is silent or a queue is full;
-    /// answers whether the queues have room.
-    fn carry_out(&mut self) -> bool {
-        loop {
-            if self.parts.log_writer.room() < TASKS_PER_OUTPUT || self.parts.apply.is_full() {
-                return false;
+    /// Feeds raft and dispatches its output until there is no more. Returns false if a full
+    /// queue stops it earlier.
+    fn advance(&mut self) -> bool {
+        while self.parts.log_queue.room() > 0 && !self.parts.apply.is_full() {
+            let replica = &mut self.parts.replica;
+            // Writes become durable in order, so the log writer must be idle.
+            let is_inline = self.may_block && replica.is_alone() && replica.is_persisted();
+            replica.feed_raft();
+            match replica.take_output() {
+                Some(output) => self.dispatch(output, is_inline),
+                None => return true,
             }
-            // Saves become durable in order: nothing may be left at the log writer.
-            let replica = &self.parts.replica;
-            let saves_here = replica.is_alone() && replica.is_saved();
-            let Some(output) = self.parts.replica.take() else {
-                return true;
-            };
-            self.carry_out_one(output, saves_here);
         }
+        false
     }
 
-    fn carry_out_one(&mut self, output: Output<Waiter, Reader>, saves_here: bool) {
+    /// With `is_inline`, this thread may write and apply instead of waking another one.
+    fn dispatch(&mut self, output: Output<Waiter, Reader>, is_inline: bool) {
         let shared = &self.parts.shared;
         if let Some(role) = output.role {
             if role.leader != shared.status().leader {
@@ -299,113 +260,65 @@ impl<L: StoredLog> Drive<L> {
                 tracing::info!(leader, term = role.term, role = ?role.role, "the leader has changed");
             }
             let is_leader = role.role == raft::StateRole::Leader;
-            shared.standing.set_role(role.leader, role.term, is_leader);
+            shared.raft.set_role(role.leader, role.term, is_leader);
         }
         if !output.messages.is_empty() {
             self.parts.transport.send(output.messages);
         }
         if let Some(index) = output.committed {
-            shared.standing.set_committed_index(index);
+            shared.raft.set_committed_index(index);
         }
         for reader in output.failed_reads {
             metrics::SERVER_READ_INDEXES_FAILED_TOTAL.inc();
             reader.fail(ProposeError::LeaderChanged);
         }
-        let state = output.save.as_ref().and_then(|save| save.state.as_ref());
-        let install = state.map(|state| (state.index, state.term));
-        let install = install.map(|state| self.install(state));
-        match (output.save, self.saver.clone()) {
-            (Some(save), Some(saver)) if saves_here => {
-                // Applied meanwhile.
-                self.hand_to_apply(output.apply, install);
-                self.save(save, &saver);
+        match output.write {
+            None => self.apply(output.apply, is_inline),
+            Some(write) if write.snapshot.is_some() => {
+                self.snapshot_write = Some(write);
+                self.apply(output.apply, false);
             }
-            (None, Some(_)) if saves_here => self.apply(output.apply),
-            (save, _) => {
-                if let Some(save) = save {
-                    self.hand_to_log_writer(WriterTask::Save(save));
+            Some(write) if is_inline => {
+                // First, so that the apply thread works during the sync.
+                self.apply(output.apply, false);
+                self.parts.shared.waiting.proposals.mute();
+                if let Some(persisted) = self.parts.log_writer.write(write) {
+                    self.persisted(persisted);
                 }
-                self.hand_to_apply(output.apply, install);
+            }
+            Some(write) => {
+                self.queue_write(write);
+                self.apply(output.apply, false);
             }
         }
     }
 
-    /// What the log writer would do, and report.
-    fn save(&mut self, mut save: Save, saver: &Saver) {
-        // Commands that come meanwhile become the next group.
-        self.parts.shared.waiting.proposals.take(true);
-        let number = save.number;
-        let messages = std::mem::take(&mut save.messages);
-        match saver.save(save) {
-            Ok(()) => self.persisted(number, messages),
-            Err(error) => self.parts.shared.lifecycle.fail(error),
-        }
+    fn queue_write(&self, write: LogWrite) {
+        // `advance` has checked for room. The log writer ends only after a failure, which
+        // ends this loop too.
+        let _ = self.parts.log_queue.force_send(write);
     }
 
-    fn persisted(&mut self, number: u64, messages: Vec<Message>) {
-        if !messages.is_empty() {
-            self.parts.transport.send(messages);
+    fn persisted(&mut self, persisted: Persisted) {
+        if !persisted.messages.is_empty() {
+            self.parts.transport.send(persisted.messages);
         }
-        self.parts.replica.persisted(number);
+        self.parts.replica.persisted(persisted.number);
     }
 
-    /// Has the log note what will happen; it waits for the apply thread then.
-    fn install(&self, state: (u64, u64)) -> InstallSteps {
-        let (noted, is_noted) = bounded(1);
-        let (installed, is_installed) = bounded(1);
-        // If the log writer has failed the apply thread sees the end of `noted`.
-        self.hand_to_log_writer(WriterTask::Install {
-            state,
-            noted,
-            installed: is_installed,
-        });
-        InstallSteps {
-            noted: is_noted,
-            installed,
+    fn apply(&self, mut batch: ApplyBatch, is_inline: bool) {
+        let DriveParts { apply, shared, .. } = &self.parts;
+        // Readers whose index is applied need not wake the apply thread.
+        let is_applied = |(index, _): &mut (u64, _)| *index <= shared.raft.applied_index();
+        for (_, readers) in batch.reads.extract_if(.., is_applied) {
+            readers.into_iter().for_each(Reader::answer);
         }
-    }
-
-    /// Never waits: the log writer may be waiting for room in this loop's inbox.
-    fn hand_to_log_writer(&self, task: WriterTask) {
-        // The log writer ends only when it has failed, which the loop sees.
-        let sent = self.parts.log_writer.try_send(task);
-        assert!(
-            !matches!(sent, Err(TrySendError::Full(_))),
-            "room was looked for"
-        );
-    }
-
-    /// Here, if it is a lone command and nothing else is to be done.
-    fn apply(&self, work: Work) {
-        let is_lone = matches!(&work.entries[..], [(_, Some(waiter))] if waiter.changes_data_only);
-        let rest = match is_lone && self.parts.shared.waiting.proposals.is_empty() {
-            true => self.parts.apply.apply_here(work),
-            false => Err(work),
-        };
-        if let Err(work) = rest {
-            self.hand_to_apply(work, None);
-        }
-    }
-
-    fn hand_to_apply(&self, mut work: Work, install: Option<InstallSteps>) {
-        if !work.reads.is_empty() {
-            // What is applied already need not wake the apply thread.
-            let applied = self.parts.shared.standing.applied_index();
-            for (_, readers) in work.reads.extract_if(.., |(index, _)| *index <= applied) {
-                readers.into_iter().for_each(Reader::answer);
-            }
-        }
-        if !work.is_empty() {
-            self.parts.apply.send(ApplyBatch { work, install });
-        }
-    }
-
-    fn trim(&mut self, applied: u64, written: Sender<()>) {
-        // Else with the next flush: the trimmer sees the end of `written`.
-        if self.parts.log_writer.room() > 0
-            && let Some(truncated) = self.parts.replica.trim(applied)
-        {
-            self.hand_to_log_writer(WriterTask::Trim { truncated, written });
+        let is_single =
+            matches!(&batch.entries[..], [(_, Some(waiter))] if waiter.changes_data_only);
+        if is_inline && is_single && shared.waiting.proposals.is_empty() {
+            apply.apply_or_send(batch);
+        } else if !batch.is_empty() {
+            apply.send(batch);
         }
     }
 
@@ -427,7 +340,7 @@ impl<L: StoredLog> Drive<L> {
         let DriveParts {
             replica, shared, ..
         } = &mut self.parts;
-        if replica.tick(shared.standing.applied_index()) {
+        if replica.tick(shared.raft.applied_index()) {
             metrics::SERVER_SLOW_READ_INDEXES_TOTAL.inc();
         }
         let followers = replica.followers();
@@ -436,7 +349,7 @@ impl<L: StoredLog> Drive<L> {
             tracing::warn!("heartbeats leave late: the machine is overloaded");
         }
         if !replica.is_in_contact(CONTACT_TICKS) {
-            shared.standing.set_out_of_contact();
+            shared.raft.set_out_of_contact();
         }
     }
 
@@ -461,7 +374,7 @@ impl<L: StoredLog> Drive<L> {
         // Without a leader nothing comes to an end.
         let is_answered = !replica.has_waiters() || replica.role().leader == 0;
         let is_done = is_answered
-            && replica.is_saved()
+            && replica.is_persisted()
             && !replica.has_output()
             && self.hand_over_deadline.is_none();
         is_done || now >= deadline

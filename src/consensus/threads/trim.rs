@@ -11,30 +11,25 @@
 //! applying nor the log waits for it.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use super::drive::DriveEvent;
-use super::queue::{Receiver, RecvTimeoutError, Sender, bounded};
-use crate::consensus::log::{Log, LogError};
+use crate::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
+use crate::consensus::queues::inbox::DriveEvent;
 use crate::consensus::shared::SharedState;
 use crate::storage::{Engine, StorageError};
+use crate::wal::{Wal, WalError};
 
-/// Index and term of an entry whose effects, and those of all before it, were
-/// in the store when this was sent.
-pub(in crate::consensus) type Applied = (u64, u64);
+/// The interval between checks while no flush is requested.
+const IDLE_CHECK: Duration = Duration::from_millis(500);
 
-/// Without a request for so long the trimmer looks what else there is to do.
-const LOOK: Duration = Duration::from_millis(500);
+/// Files that a compaction has made obsolete wait for at most this many checks.
+const CHECKS_PER_FILE_DROP: u32 = 4;
 
-/// Files that a compaction has left wait for at most so many looks.
-const LOOKS_UNTIL_FILES_GO: u32 = 4;
-
-/// What a pause in writing is used for: bytes that are not flushed, times the
-/// looks it has lasted for, at most [`LONGEST_PAUSE`]. So a full memtable is
-/// flushed soon and smaller ones later; less than a quarter of this makes no
-/// read slow, and would only leave small files.
+/// A pause in writing causes a flush when the unflushed bytes, times the checks that the
+/// pause has lasted, reach this value. So a full memtable is flushed soon and a smaller one
+/// later. Less than a quarter of this slows no read, and would only make small files.
 const WORTH_A_FLUSH_BYTES: u64 = 4 << 20;
 const LONGEST_PAUSE: u64 = 4;
 
@@ -43,29 +38,29 @@ enum TrimFailure {
     #[error("flushing the store: {0}")]
     Flush(#[from] StorageError),
     #[error(transparent)]
-    Log(#[from] LogError),
+    Log(#[from] WalError),
 }
 
 pub(super) struct Trimmer {
     pub(super) engine: Arc<Engine>,
-    pub(super) log: Arc<Log>,
-    pub(super) requests: Receiver<Applied>,
+    pub(super) log: Arc<Wal>,
+    pub(super) requests: Receiver<u64>,
     pub(super) drive: Sender<DriveEvent>,
     pub(super) shared: Arc<SharedState>,
 }
 
 /// What the trimmer saw when there was nothing to trim.
 #[derive(Default)]
-struct Looks {
-    taken: u32,
+struct IdleChecks {
+    count: u32,
     unflushed_bytes: u64,
     /// How many in a row have seen no write.
     pause: u64,
 }
 
-impl Looks {
-    fn take(&mut self, unflushed_bytes: u64) {
-        self.taken = self.taken.wrapping_add(1);
+impl IdleChecks {
+    fn record(&mut self, unflushed_bytes: u64) {
+        self.count = self.count.wrapping_add(1);
         self.pause = if unflushed_bytes == self.unflushed_bytes {
             (self.pause + 1).min(LONGEST_PAUSE)
         } else {
@@ -82,16 +77,20 @@ impl Looks {
 impl Trimmer {
     /// Runs until the apply thread ends or something fails.
     pub(super) fn run(self) {
-        let mut looks = Looks::default();
+        if let Err(failure) = self.serve() {
+            self.shared.lifecycle.fail(failure);
+        }
+    }
+
+    fn serve(&self) -> Result<(), TrimFailure> {
+        let mut checks = IdleChecks::default();
         loop {
-            let done = match self.requests.recv_timeout(LOOK) {
-                Ok(applied) => self.trim(applied),
-                Err(RecvTimeoutError::Timeout) => self.tidy(&mut looks),
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
-            if let Err(failure) = done {
-                self.shared.lifecycle.fail(failure);
-                return;
+            let request = self.requests.recv_until(Instant::now() + IDLE_CHECK);
+            self.log.purge()?;
+            match request {
+                Ok(applied) => self.flush(applied)?,
+                Err(RecvTimeoutError::Timeout) => self.flush_if_useful(&mut checks)?,
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         }
     }
@@ -101,30 +100,21 @@ impl Trimmer {
     /// many versions of its keys, over which every list has to step: RocksDB
     /// notices, and flushes it with the next write. When writing has paused
     /// there is none.
-    fn tidy(&self, looks: &mut Looks) -> Result<(), TrimFailure> {
-        looks.take(self.engine.unflushed_bytes());
-        let do_files_go =
-            looks.taken.is_multiple_of(LOOKS_UNTIL_FILES_GO) && self.engine.has_droppable_files();
-        if looks.is_worth_a_flush() || do_files_go {
+    fn flush_if_useful(&self, checks: &mut IdleChecks) -> Result<(), TrimFailure> {
+        checks.record(self.engine.unflushed_bytes());
+        let frees_files =
+            checks.count.is_multiple_of(CHECKS_PER_FILE_DROP) && self.engine.has_droppable_files();
+        if checks.is_worth_a_flush() || frees_files {
             self.engine.flush()?;
         }
         Ok(())
     }
 
-    fn trim(&self, applied: Applied) -> Result<(), TrimFailure> {
+    fn flush(&self, applied: u64) -> Result<(), TrimFailure> {
         self.engine.flush()?;
-        let (written, is_written) = bounded(1);
-        let trim = DriveEvent::Trim {
-            applied: applied.0,
-            written,
-        };
-        // Both fail when the drive loop has ended: the log is trimmed by
-        // whoever stops it then, or by the next start. The second one also
-        // when a peer still needs the entries.
-        if self.drive.send(trim).is_ok() && is_written.recv().is_ok() {
-            self.log.purge()?;
-            tracing::debug!(index = applied.0, "flushed the store and trimmed the log");
-        }
+        tracing::debug!(index = applied, "flushed the store");
+        // Fails when the drive loop has ended. The stop or the next start trims the log.
+        let _ = self.drive.send(DriveEvent::Flushed(applied));
         Ok(())
     }
 }
@@ -135,18 +125,18 @@ mod tests {
 
     #[test]
     fn the_less_is_unflushed_the_longer_a_pause_must_be() {
-        let looks_until_flush = |unflushed_bytes| {
-            let mut looks = Looks::default();
-            looks.take(unflushed_bytes - 1);
+        let checks_until_flush = |unflushed_bytes| {
+            let mut checks = IdleChecks::default();
+            checks.record(unflushed_bytes - 1);
             (0..10).find(|_| {
-                looks.take(unflushed_bytes);
-                looks.is_worth_a_flush()
+                checks.record(unflushed_bytes);
+                checks.is_worth_a_flush()
             })
         };
-        // The first look still sees a write.
-        assert_eq!(looks_until_flush(64 << 20), Some(1));
-        assert_eq!(looks_until_flush(2 << 20), Some(2));
-        assert_eq!(looks_until_flush(1 << 20), Some(4));
-        assert_eq!(looks_until_flush((1 << 20) - 1), None);
+        // The first check still sees a write.
+        assert_eq!(checks_until_flush(64 << 20), Some(1));
+        assert_eq!(checks_until_flush(2 << 20), Some(2));
+        assert_eq!(checks_until_flush(1 << 20), Some(4));
+        assert_eq!(checks_until_flush((1 << 20) - 1), None);
     }
 }

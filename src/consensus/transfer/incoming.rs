@@ -27,8 +27,9 @@ use tonic::{Status, Streaming};
 
 use super::receiving::ReceivingState;
 use super::{STALL_LIMIT, TransferKey};
+use crate::consensus::queues::inbox::PeerInbox;
+use crate::consensus::snapshot::SnapshotInstaller;
 use crate::consensus::transport::{SnapshotReceiver, SnapshotReplies, wire};
-use crate::consensus::{PeerInbox, SnapshotInstaller};
 use crate::machine::Machine;
 use crate::metrics;
 use crate::proto::peer::snapshot_part::Part;

@@ -31,7 +31,6 @@ mod incoming;
 mod outgoing;
 mod pace;
 mod receiving;
-mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -46,13 +45,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::transport::{PeerInbox, Peers, SnapshotReplies};
+use super::queues::inbox::PeerInbox;
+use super::transport::{Peers, SnapshotReplies};
 use crate::proto::peer::SnapshotPart;
 use crate::storage::Engine;
 
 pub use incoming::IncomingStates;
 pub use outgoing::OutgoingStates;
-pub use snapshot::{NoSnapshots, SnapshotInstaller, SnapshotSource};
 
 /// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use super::super::transport::{SnapshotOutbox, SnapshotReplies};
 use super::super::{SnapshotInstaller, SnapshotSource};
 use super::*;
-use crate::consensus::PeerInbox;
-use crate::consensus::threads::drive::DriveEvent;
-use crate::consensus::threads::queue::{self, Receiver};
+use crate::consensus::queues::channel::{self, Receiver};
+use crate::consensus::queues::inbox::DriveEvent;
+use crate::consensus::queues::inbox::PeerInbox;
 use crate::machine::command::{MemberChange, MemberChangeKind};
 use crate::machine::members::{Identity, Start};
 use crate::machine::{Body, Command, Machine};
@@ -60,7 +60,7 @@ impl Member {
         let rows = [row(SENDER), row(RECEIVER)];
         identity.bootstrap(&engine, &rows, start).unwrap();
         let (machine, store) = Machine::open(engine.clone()).unwrap();
-        let (sender, events) = queue::bounded(16);
+        let (sender, events) = channel::bounded(16);
         let settings = TransferSettings {
             outgoing_dir: data_dir.outgoing_dir(),
             incoming_dir: data_dir.incoming_dir(),

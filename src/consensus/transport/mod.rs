@@ -8,7 +8,6 @@
 //! | file | owns |
 //! |---|---|
 //! | `outbox` | the drive loop's interface for sending |
-//! | `inbox` | the queue of received messages for the drive loop |
 //! | `remote` | one peer, and the task that sends to it |
 //! | `dialing` | connecting to a peer and monitoring the connection |
 //! | `way_back` | sending over the calls that the peer has opened |
@@ -25,7 +24,6 @@ mod calls;
 mod delivery;
 mod dialing;
 mod handshake;
-pub(super) mod inbox;
 mod lane;
 mod outbox;
 mod remote;
@@ -46,15 +44,14 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use super::queues::inbox::PeerInbox;
 use crate::http::dial::{self, Dialer};
 use crate::http::tls::ClientTls;
 use crate::http::{Url, listener};
 pub use calls::{Peers, members_of};
-pub(super) use inbox::Received;
-pub use inbox::{Full, PeerInbox};
 pub(super) use lane::MAX_WAITING_BYTES;
 pub(super) use outbox::peers_of;
-pub use outbox::{NoPeers, Peer, Transport};
+pub use outbox::{Peer, Transport};
 pub use remote::PeerLink;
 use remote::Remote;
 pub use service::{PeerCalls, SnapshotReceiver, SnapshotReplies};

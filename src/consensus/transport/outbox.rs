@@ -36,17 +36,3 @@ pub trait Transport: Send {
     /// Sets the list of other members. Called at startup and after each membership change.
     fn set_peers(&mut self, peers: &[Peer]);
 }
-
-/// The transport of a single-member cluster.
-pub struct NoPeers;
-
-impl Transport for NoPeers {
-    fn send(&mut self, messages: Vec<Message>) {
-        assert!(
-            messages.is_empty(),
-            "a single voter has nobody to write to: {messages:?}"
-        );
-    }
-
-    fn set_peers(&mut self, _peers: &[Peer]) {}
-}

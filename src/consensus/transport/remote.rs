@@ -26,7 +26,7 @@ use super::dialing::{Dialed, Dialing, Ended};
 use super::lane::{LaneKind, LaneReceiver, LaneSender, MAX_FRAME_BYTES, lane};
 use super::way_back::WaysBack;
 use super::{Local, PeerGroup, handshake};
-use crate::consensus::PeerInbox;
+use crate::consensus::queues::inbox::PeerInbox;
 use crate::http::Url;
 use crate::http::dial::Link;
 use crate::metrics;

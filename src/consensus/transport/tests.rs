@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::super::{Events, inbox};
 use super::*;
-use crate::consensus::threads::drive::DriveEvent;
+use crate::consensus::queues::inbox::DriveEvent;
 use crate::http::listener::{self, Listener, Services, SocketOptions};
 use crate::http::tls::{self, ClientAuth, KeyPair, Trust, Version};
 use crate::proto::etcdserverpb::{

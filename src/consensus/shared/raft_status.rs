@@ -24,7 +24,7 @@ pub struct GroupStatus {
     pub is_learner: bool,
 }
 
-pub(in crate::consensus) struct Standing {
+pub(in crate::consensus) struct RaftStatus {
     leader: AtomicU64,
     term: AtomicU64,
     /// The term this member leads, 0 while it does not. Written by the drive
@@ -42,9 +42,9 @@ pub(in crate::consensus) struct Standing {
     out_of_contact_millis: AtomicU64,
 }
 
-impl Standing {
-    pub(super) fn new(term: u64, applied_index: u64) -> Standing {
-        Standing {
+impl RaftStatus {
+    pub(super) fn new(term: u64, applied_index: u64) -> RaftStatus {
+        RaftStatus {
             leader: AtomicU64::new(0),
             term: AtomicU64::new(term),
             leading_term: AtomicU64::new(0),

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft::eraftpb::Message;
 use thiserror::Error;
+use tokio::sync::oneshot;
 
-use crate::consensus::threads::drive::DriveEvent;
-use crate::consensus::threads::queue::{Sender, TrySendError};
+use super::channel::{Receiver, Sender, bounded};
+use crate::consensus::replica::Progress;
+use crate::machine::Conf;
 
 /// Messages of peers that wait for the drive loop. Raft keeps some tens
 /// under way to one member; heartbeats and answers come on top.
@@ -18,6 +20,63 @@ pub(in crate::consensus) const MAX_MESSAGES: usize = 4096;
 /// And the bytes of their entries: a few dozen full appends. A drive loop that
 /// has not come round to them is behind, more would not help it.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
+
+/// The messages of peers, and events from the other threads. Those wait if it is full.
+pub(in crate::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
+
+/// Everything that the drive loop reacts to, besides the clock.
+pub(in crate::consensus) enum DriveEvent {
+    /// Proposals or readers are queued.
+    Waiting,
+    Persisted(Persisted),
+    /// The machine has accepted or refused a membership change.
+    ConfApplied {
+        index: u64,
+        conf: Conf,
+    },
+    /// The members or their URLs have changed.
+    MembersChanged,
+    /// A received snapshot has durably replaced the store.
+    SnapshotInstalled,
+    /// The store is durable up to this index, so the log may be trimmed.
+    Flushed(u64),
+    TransferLeadership(u64),
+    AskProgress {
+        member_id: u64,
+        reply: oneshot::Sender<Option<Progress>>,
+    },
+    Received(Received),
+    /// The last message to this peer was not sent.
+    Unreachable(u64),
+    /// A snapshot has reached a peer, or has failed.
+    SnapshotSent {
+        id: u64,
+        ok: bool,
+    },
+    /// A peer says that this member has been removed.
+    Removed,
+    /// Finish the work in flight, and end.
+    Stop,
+}
+
+/// A log write is durable, and so are all earlier ones.
+pub(in crate::consensus) struct Persisted {
+    pub(in crate::consensus) number: u64,
+    /// The messages that waited for it.
+    pub(in crate::consensus) messages: Vec<Message>,
+}
+
+/// The receiving end of a [`PeerInbox`], for [`start`](crate::consensus::start).
+pub struct Events {
+    pub(in crate::consensus) sender: Sender<DriveEvent>,
+    pub(in crate::consensus) receiver: Receiver<DriveEvent>,
+}
+
+/// Creates the drive loop's inbox.
+pub fn inbox() -> (PeerInbox, Events) {
+    let (sender, receiver) = bounded(CAPACITY);
+    (PeerInbox::new(sender.clone()), Events { sender, receiver })
+}
 
 /// The message was not taken: too many wait already, or the loop has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -29,17 +88,17 @@ pub struct Full;
 #[derive(Clone)]
 pub struct PeerInbox {
     events: Sender<DriveEvent>,
-    room: Arc<InboxRoom>,
+    usage: Arc<InboxUsage>,
 }
 
 /// What has been sent and not been taken yet.
 #[derive(Default)]
-struct InboxRoom {
+struct InboxUsage {
     messages: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl InboxRoom {
+impl InboxUsage {
     /// Makes room for one message of that size, if there is some.
     fn reserve(&self, bytes: usize) -> bool {
         let messages = self.messages.fetch_add(1, Ordering::Relaxed);
@@ -63,7 +122,7 @@ impl InboxRoom {
 pub(in crate::consensus) struct Received {
     message: Message,
     bytes: usize,
-    room: Arc<InboxRoom>,
+    usage: Arc<InboxUsage>,
 }
 
 impl Received {
@@ -74,7 +133,7 @@ impl Received {
 
 impl Drop for Received {
     fn drop(&mut self) {
-        self.room.release(self.bytes);
+        self.usage.release(self.bytes);
     }
 }
 
@@ -82,7 +141,7 @@ impl PeerInbox {
     pub(in crate::consensus) fn new(events: Sender<DriveEvent>) -> PeerInbox {
         PeerInbox {
             events,
-            room: Arc::default(),
+            usage: Arc::default(),
         }
     }
 
@@ -92,13 +151,13 @@ impl PeerInbox {
     /// When it has been dropped, which raft survives.
     pub fn step(&self, message: Message) -> Result<(), Full> {
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
-        if !self.room.reserve(bytes) {
+        if !self.usage.reserve(bytes) {
             return Err(Full);
         }
         let received = Received {
             message,
             bytes,
-            room: self.room.clone(),
+            usage: self.usage.clone(),
         };
         self.send(DriveEvent::Received(received))
     }
@@ -124,8 +183,6 @@ impl PeerInbox {
     }
 
     fn send(&self, event: DriveEvent) -> Result<(), Full> {
-        self.events.try_send(event).map_err(|error| match error {
-            TrySendError::Full(_) | TrySendError::Disconnected(_) => Full,
-        })
+        self.events.try_send(event).map_err(|_| Full)
     }
 }

@@ -30,18 +30,3 @@ pub trait SnapshotInstaller: Send {
     /// `machine.applied()` returns the snapshot's index and term.
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError>;
 }
-
-/// For members whose peers never need a snapshot.
-pub struct NoSnapshots;
-
-impl SnapshotSource for NoSnapshots {
-    fn offer(&self, _: u64, _: &SnapshotMetadata, _: u64) -> Option<Snapshot> {
-        None
-    }
-}
-
-impl SnapshotInstaller for NoSnapshots {
-    fn install(&mut self, _machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        panic!("nobody has sent {:?}", snapshot.get_metadata());
-    }
-}

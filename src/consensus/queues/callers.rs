@@ -8,29 +8,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::consensus::proposer::waiter::{Reader, Waiter};
-use crate::consensus::proposer::{MAX_PROPOSALS, MAX_READERS};
+use super::waiter::{Reader, Waiter};
 use crate::consensus::replica::Proposal;
 
 /// Both places, and whether anybody still comes to look.
-pub(in crate::consensus) struct WaitPlaces {
-    pub(in crate::consensus) proposals: WaitPlace<Proposal<Waiter>>,
-    pub(in crate::consensus) readers: WaitPlace<Reader>,
+pub(in crate::consensus) struct CallerQueues {
+    pub(in crate::consensus) proposals: CallerQueue<Proposal<Waiter>>,
+    pub(in crate::consensus) readers: CallerQueue<Reader>,
     /// The drive loop has ended and takes no events.
     is_closed: AtomicBool,
 }
 
-impl WaitPlaces {
-    pub(in crate::consensus) fn new() -> WaitPlaces {
-        WaitPlaces {
-            proposals: WaitPlace::new(MAX_PROPOSALS),
-            readers: WaitPlace::new(MAX_READERS),
+impl CallerQueues {
+    pub(in crate::consensus) fn new(max_proposals: usize, max_readers: usize) -> CallerQueues {
+        CallerQueues {
+            proposals: CallerQueue::new(max_proposals),
+            readers: CallerQueue::new(max_readers),
             is_closed: AtomicBool::new(false),
         }
     }
 
     /// What waits is dropped, and no more is taken.
-    pub(super) fn close(&self) {
+    pub(in crate::consensus) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.proposals.close();
         self.readers.close();
@@ -44,15 +43,15 @@ impl WaitPlaces {
 }
 
 /// A place for one kind of them.
-pub(in crate::consensus) struct WaitPlace<T> {
+pub(in crate::consensus) struct CallerQueue<T> {
     capacity: usize,
-    state: Mutex<PlaceState<T>>,
+    state: Mutex<QueueState<T>>,
 }
 
-struct PlaceState<T> {
+struct QueueState<T> {
     /// At most `capacity`; none once closed.
     items: Vec<T>,
-    is_patient: bool,
+    is_muted: bool,
     is_closed: bool,
 }
 
@@ -63,13 +62,13 @@ pub(in crate::consensus) enum Refused {
     Closed,
 }
 
-impl<T> WaitPlace<T> {
-    pub(super) fn new(capacity: usize) -> WaitPlace<T> {
-        WaitPlace {
+impl<T> CallerQueue<T> {
+    fn new(capacity: usize) -> CallerQueue<T> {
+        CallerQueue {
             capacity,
-            state: Mutex::new(PlaceState {
+            state: Mutex::new(QueueState {
                 items: Vec::new(),
-                is_patient: false,
+                is_muted: false,
                 is_closed: false,
             }),
         }
@@ -87,28 +86,28 @@ impl<T> WaitPlace<T> {
         if state.items.len() + items.len() > self.capacity {
             return Err(Refused::Full);
         }
-        let must_wake = !state.is_patient && state.items.is_empty();
+        let must_wake = !state.is_muted && state.items.is_empty();
         state.items.append(items);
         Ok(must_wake)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::consensus) fn is_empty(&self) -> bool {
         self.state.lock().items.is_empty()
     }
 
-    /// All that wait; none if the caller `must_wait` for a sync. Until the next
-    /// call nobody wakes it then.
-    pub(super) fn take(&self, must_wait: bool) -> Vec<T> {
+    /// New items do not wake the drive loop until its next [`CallerQueue::take`].
+    pub(in crate::consensus) fn mute(&self) {
+        self.state.lock().is_muted = true;
+    }
+
+    pub(in crate::consensus) fn take(&self) -> Vec<T> {
         let mut state = self.state.lock();
-        state.is_patient = must_wait;
-        if must_wait {
-            return Vec::new();
-        }
+        state.is_muted = false;
         std::mem::take(&mut state.items)
     }
 
     /// Takes no more, and drops those that wait.
-    pub(super) fn close(&self) {
+    pub(in crate::consensus) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         let items = std::mem::take(&mut state.items);
@@ -124,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    impl<T> WaitPlace<T> {
+    impl<T> CallerQueue<T> {
         fn add(&self, item: T) -> Result<bool, Refused> {
             self.add_all(&mut vec![item])
         }
@@ -132,28 +131,28 @@ mod tests {
 
     #[test]
     fn the_first_that_waits_wakes_for_all() {
-        let waiting = WaitPlace::new(8);
+        let waiting = CallerQueue::new(8);
         assert_eq!(waiting.add(1), Ok(true));
         assert_eq!(waiting.add(2), Ok(false));
-        assert_eq!(waiting.take(false), [1, 2]);
+        assert_eq!(waiting.take(), [1, 2]);
         assert_eq!(waiting.add(3), Ok(true));
     }
 
     #[test]
-    fn a_patient_loop_is_not_woken() {
-        let waiting = WaitPlace::new(8);
-        assert!(waiting.take(true).is_empty());
+    fn a_muted_queue_does_not_wake_the_loop() {
+        let waiting = CallerQueue::new(8);
+        waiting.mute();
         assert_eq!(waiting.add(1), Ok(false));
         assert_eq!(waiting.add(2), Ok(false));
-        assert!(waiting.take(true).is_empty());
-        assert_eq!(waiting.take(false), [1, 2]);
-        assert_eq!(waiting.add(3), Ok(true), "patience is over");
+        waiting.mute();
+        assert_eq!(waiting.take(), [1, 2]);
+        assert_eq!(waiting.add(3), Ok(true), "taking unmutes");
     }
 
     #[test]
-    fn a_full_place_and_a_closed_one_refuse() {
+    fn a_full_queue_and_a_closed_one_refuse() {
         const CAPACITY: usize = 100;
-        let waiting = WaitPlace::new(CAPACITY);
+        let waiting = CallerQueue::new(CAPACITY);
         let mut outcomes = Vec::new();
         for _ in 0..CAPACITY {
             let (reply, outcome) = oneshot::channel::<()>();

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -156,20 +156,18 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Waits for the next item, but not for longer than `timeout`.
-    pub(in crate::consensus) fn recv_timeout(
+    /// Waits for the next item until `deadline`.
+    pub(in crate::consensus) fn recv_until(
         &self,
-        timeout: Duration,
+        deadline: Instant,
     ) -> Result<T, RecvTimeoutError> {
         let mut state = self.0.state.lock();
-        let mut deadline = None;
         loop {
             match self.take(&mut state) {
                 Ok(item) => return Ok(item),
                 Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
                 Err(TryRecvError::Empty) => {}
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
             let waited = self.0.has_items.wait_until(&mut state, deadline);
             if waited.timed_out() && state.items.is_empty() {
                 return Err(RecvTimeoutError::Timeout);
@@ -213,6 +211,7 @@ impl<T> Drop for Receiver<T> {
 #[cfg(test)]
 mod tests {
     use std::thread;
+    use std::time::Duration;
 
     use super::*;
 
@@ -242,13 +241,13 @@ mod tests {
     #[test]
     fn an_empty_queue_times_out() {
         let (sender, receiver) = bounded(1);
-        let short = Duration::from_millis(1);
+        let soon = Instant::now() + Duration::from_millis(1);
         assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
-        assert_eq!(receiver.recv_timeout(short), Err(RecvTimeoutError::Timeout));
+        assert_eq!(receiver.recv_until(soon), Err(RecvTimeoutError::Timeout));
         sender.send("item").unwrap();
-        assert_eq!(receiver.recv_timeout(Duration::ZERO), Ok("item"));
+        assert_eq!(receiver.recv_until(soon), Ok("item"));
         drop(sender);
-        let ended = receiver.recv_timeout(Duration::from_secs(60));
+        let ended = receiver.recv_until(soon + Duration::from_secs(60));
         assert_eq!(ended, Err(RecvTimeoutError::Disconnected));
     }
 

@@ -3,8 +3,8 @@
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::consensus::ProposeError;
-use crate::consensus::replica::Waits;
+use crate::consensus::error::ProposeError;
+use crate::consensus::replica::Caller;
 use crate::machine::Reply;
 
 /// How a proposal ends.
@@ -15,11 +15,11 @@ pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) reply: oneshot::Sender<Outcome>,
     /// Of the command: see [`changes_data_only`](crate::machine::command::Command::changes_data_only).
     pub(in crate::consensus) changes_data_only: bool,
-    pub(in crate::consensus) _permit: Option<OwnedSemaphorePermit>,
+    pub(in crate::consensus) permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Waits for Waiter {
-    fn is_gone(&self) -> bool {
+impl Caller for Waiter {
+    fn has_given_up(&self) -> bool {
         self.reply.is_closed()
     }
 }
@@ -41,8 +41,8 @@ impl Reader {
     }
 }
 
-impl Waits for Reader {
-    fn is_gone(&self) -> bool {
+impl Caller for Reader {
+    fn has_given_up(&self) -> bool {
         self.0.is_closed()
     }
 }

@@ -1,0 +1,184 @@
+//! Logs and stores that disagree, raft's view of a real log, and logs of raft-engine.
+
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use raft::{GetEntriesContext, Storage as _};
+use tempfile::TempDir;
+
+use super::*;
+use crate::consensus::NoSnapshots;
+use crate::consensus::replica::LogView;
+
+const OWNER: Metadata = Metadata {
+    member_id: 1,
+    cluster_id: 7,
+    is_stele: true,
+};
+
+fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
+    let entry = |index| Entry {
+        index,
+        term,
+        data: format!("data of {index} in {term}").into(),
+        ..Entry::default()
+    };
+    indexes.map(entry).collect()
+}
+
+fn state(term: u64, vote: u64, commit: u64) -> HardState {
+    HardState {
+        term,
+        vote,
+        commit,
+        ..HardState::default()
+    }
+}
+
+fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, StartError> {
+    open(&WalSettings::on_disk(dir.path()), OWNER, applied, 0)
+}
+
+/// A log with the entries 2 to 10 of term 2, committed up to 4, and a vote in term 3.
+fn ten_entries() -> (TempDir, Wal) {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open_at(&dir, FIRST_APPLIED).unwrap();
+    log.write(None, &entries(2..11, 2), Some(state(3, 9, 4)))
+        .unwrap();
+    (dir, log)
+}
+
+#[test]
+fn the_log_restarts_only_after_a_store_that_it_does_not_lead_to() {
+    for (applied, last_index, hard_state) in [
+        ((5, 2), 10, state(3, 9, 5)),
+        ((5, 3), 5, state(3, 9, 5)),
+        ((20, 4), 20, state(4, 0, 20)),
+    ] {
+        let (dir, _) = ten_entries();
+        let expected = Recovered {
+            hard_state,
+            truncated: applied,
+            last_index,
+        };
+        for _ in 0..2 {
+            assert_eq!(
+                recovered(&open_at(&dir, applied).unwrap(), applied.0),
+                expected
+            );
+        }
+    }
+}
+
+#[test]
+fn a_store_that_contradicts_a_committed_entry_is_refused() {
+    let (dir, _) = ten_entries();
+    assert!(matches!(
+        open_at(&dir, (4, 3)),
+        Err(StartError::OtherHistory { index: 4 })
+    ));
+}
+
+#[test]
+fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
+    let (_dir, log) = ten_entries();
+    let start = recovered(&log, 1);
+    let mut view = LogView::new(
+        Arc::new(log),
+        start,
+        Default::default(),
+        Box::new(NoSnapshots),
+    );
+    view.append(&entries(6..9, 3));
+    view.truncate((2, 2));
+    assert_eq!((view.first_index(), view.last_index()), (Ok(3), Ok(8)));
+    assert_eq!(
+        [1, 2, 5, 6, 9].map(|index| view.term(index).ok()),
+        [None, Some(2), Some(2), Some(3), None]
+    );
+
+    let read = |low, max_bytes| view.entries(low, 9, max_bytes, GetEntriesContext::empty(false));
+    assert!(read(2, None).is_err());
+    let all = [entries(0..6, 2), entries(6..9, 3)].concat();
+    for low in 3..9 {
+        for (max_bytes, count) in [(Some(0), 1), (Some(100), 2), (None, 9)] {
+            let expected = all.iter().skip(low as usize).take(count);
+            assert!(
+                read(low, max_bytes).unwrap().iter().eq(expected),
+                "{low} {max_bytes:?}"
+            );
+        }
+    }
+}
+
+/// The base of the log in `tests/data/raft-engine`, which raft-engine 0.4.2 wrote with
+/// files of 1 KB. It was cleared once, and has rewritten entries, replaced entries and a
+/// recycled last file.
+const OLD_BASE: (u64, u64) = (300, 3);
+
+/// Copies that log, and returns the paths of its `.raftlog` files in order.
+fn copy_old_log(to: &TempDir) -> Vec<PathBuf> {
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/raft-engine");
+    let mut paths = Vec::new();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let path = to.path().join(file.file_name());
+        fs::copy(file.path(), &path).unwrap();
+        paths.push(path);
+    }
+    paths.retain(|path| path.extension().is_some_and(|end| end == "raftlog"));
+    paths.sort();
+    paths
+}
+
+#[test]
+fn an_interrupted_conversion_is_repeated_or_finished() {
+    let dir = tempfile::tempdir().unwrap();
+    let assert_converted = || {
+        let log = open_at(&dir, OLD_BASE).unwrap();
+        let expected = [entries(301..330, 3), entries(330..336, 4)].concat();
+        assert_eq!(
+            log.read(301, log.last_index() + 1, u64::MAX).unwrap(),
+            expected
+        );
+        assert_eq!(log.hard_state(), state(4, 2, 334));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    };
+    copy_old_log(&dir);
+    fs::write(dir.path().join("0.tmp"), [7; 10_000]).unwrap();
+    assert_converted();
+    fs::remove_file(copy_old_log(&dir).pop().unwrap()).unwrap();
+    assert_converted();
+}
+
+#[test]
+fn a_damaged_old_log_is_refused_and_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    // The files before these wait to be recycled.
+    for file in copy_old_log(&dir).into_iter().rev().take(3) {
+        let content = fs::read(&file).unwrap();
+        // The header, the entries and the items of the first batch.
+        for byte in 69..125 {
+            let mut damaged = content.clone();
+            damaged[byte] ^= 0x10;
+            fs::write(&file, &damaged).unwrap();
+            let error = open_at(&dir, OLD_BASE).err().unwrap().to_string();
+            assert!(
+                error.contains(&format!("{} is damaged at byte 69:", file.display())),
+                "{error}"
+            );
+            assert_eq!(fs::read(&file).unwrap(), damaged);
+        }
+        fs::write(&file, content).unwrap();
+    }
+}
+
+#[test]
+fn a_torn_end_of_an_old_log_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let last = copy_old_log(&dir).pop().unwrap();
+    let content = fs::read(&last).unwrap();
+    let entry = content.windows(8).position(|window| window == b"335 in 4");
+    fs::write(last, &content[..entry.unwrap()]).unwrap();
+    assert_eq!(open_at(&dir, OLD_BASE).unwrap().last_index(), 334);
+}

@@ -1,0 +1,185 @@
+//! Builds a member's loops and connects them. Threads run them, or a simulation does.
+
+use std::sync::Arc;
+
+use super::apply::Applier;
+use super::apply_queue::{ApplyLoop, apply_queue};
+use super::drive::{Drive, DriveParts, Inbox};
+use super::log_writer::LogWriter;
+use crate::consensus::error::StartError;
+use crate::consensus::log;
+use crate::consensus::proposer::{self, Consensus};
+use crate::consensus::queues::channel::{Receiver, Sender, bounded};
+use crate::consensus::queues::inbox::{DriveEvent, Events};
+use crate::consensus::replica::raft_logger::raft_logger;
+use crate::consensus::replica::{LogWrite, Replica, ReplicaStart};
+use crate::consensus::settings::ConsensusSettings;
+use crate::consensus::shared::SharedState;
+use crate::consensus::snapshot::{SnapshotInstaller, SnapshotSource};
+use crate::consensus::transport::Transport;
+use crate::machine::members::Identity;
+use crate::machine::{Conf, Effects, Machine};
+use crate::storage::Engine;
+use crate::wal::{Metadata, Wal, WalSettings};
+
+/// Writes that wait for the log writer. It merges the whole queue into one.
+const LOG_QUEUE: usize = 256;
+
+/// How consensus reaches the other members.
+pub struct Links {
+    pub transport: Box<dyn Transport>,
+    pub source: Box<dyn SnapshotSource>,
+    pub installer: Box<dyn SnapshotInstaller>,
+}
+
+/// The input of [`assemble`].
+pub struct MemberParts {
+    pub machine: Machine,
+    pub log: Arc<Wal>,
+    pub events: Events,
+    pub links: Links,
+    pub on_effects: Box<dyn FnMut(&Effects) + Send>,
+    /// The ids of proposals and read requests count up from here. They must not meet those
+    /// of another member, or of an earlier run of this one.
+    pub first_id: u64,
+}
+
+/// The loops of a member, and the ends of their queues.
+pub(in crate::consensus) struct Assembled {
+    pub(in crate::consensus) consensus: Consensus,
+    pub(in crate::consensus) drive: Drive,
+    pub(in crate::consensus) apply_loop: ApplyLoop,
+    pub(in crate::consensus) log_writer: LogWriter,
+    pub(in crate::consensus) drive_inbox: Sender<DriveEvent>,
+    pub(in crate::consensus) writes: Receiver<LogWrite>,
+    /// The applied index at each request to flush the store.
+    pub(in crate::consensus) flushes: Receiver<u64>,
+    pub(in crate::consensus) shared: Arc<SharedState>,
+}
+
+/// Opens the log that belongs to `machine`.
+pub fn open_log(
+    settings: &ConsensusSettings,
+    wal: &WalSettings,
+    machine: &Machine,
+    engine: &Engine,
+) -> Result<Arc<Wal>, StartError> {
+    let owner = Metadata {
+        member_id: settings.member_id,
+        cluster_id: Identity::load(engine)?.map_or(0, |identity| identity.cluster_id),
+        is_stele: true,
+    };
+    let history_entries = match machine.published().members().len() {
+        1 => 0,
+        _ => settings
+            .catch_up_entries
+            .unwrap_or(settings.entries_per_flush),
+    };
+    log::open(wal, owner, machine.applied(), history_entries).map(Arc::new)
+}
+
+/// Connects the parts of a member. Nothing runs yet.
+pub(in crate::consensus) fn assemble(
+    settings: &ConsensusSettings,
+    config: raft::Config,
+    parts: MemberParts,
+) -> Result<Assembled, StartError> {
+    let MemberParts {
+        mut machine,
+        log,
+        events,
+        links,
+        on_effects,
+        first_id,
+    } = parts;
+    let applied = machine.applied().0;
+    let recovered = log::recovered(&log, applied);
+    let term = recovered.hard_state.term;
+    let conf = initial_conf(settings, &mut machine, &log)?;
+    let queues = proposer::caller_queues();
+    let shared = Arc::new(SharedState::new(
+        settings.member_id,
+        term,
+        applied,
+        &conf,
+        queues,
+    ));
+    let replica = Replica::new(ReplicaStart {
+        config,
+        log: log.clone(),
+        recovered,
+        conf,
+        source: links.source,
+        logger: raft_logger(),
+        run: first_id,
+        read_retry_ticks: settings.read_retry_ticks(),
+        advance_election: settings.initial_election_tick_advance,
+        catch_up_entries: settings.catch_up_entries,
+    })?;
+
+    let published = machine.published();
+    let drive_inbox = events.sender;
+    let (log_queue, writes) = bounded(LOG_QUEUE);
+    let (flusher, flushes) = bounded(1);
+    let log_writer = LogWriter::new(settings, log, shared.clone());
+    let (apply, apply_loop) = apply_queue(Applier::new(
+        settings,
+        machine,
+        on_effects,
+        drive_inbox.clone(),
+        links.installer,
+        flusher,
+        shared.clone(),
+    ));
+    let drive = Drive::new(DriveParts {
+        replica,
+        inbox: Inbox {
+            events: events.receiver,
+            shared: shared.clone(),
+        },
+        log_writer: log_writer.clone(),
+        log_queue,
+        apply,
+        transport: links.transport,
+        published: published.clone(),
+        shared: shared.clone(),
+        tick_interval: settings.tick(),
+        election_timeout: settings.election_timeout,
+    });
+    let consensus = Consensus::new(
+        settings,
+        first_id,
+        drive_inbox.clone(),
+        shared.clone(),
+        published,
+    );
+    Ok(Assembled {
+        consensus,
+        drive,
+        apply_loop,
+        log_writer,
+        drive_inbox,
+        writes,
+        flushes,
+        shared,
+    })
+}
+
+/// The voters and learners that raft starts with.
+fn initial_conf(
+    settings: &ConsensusSettings,
+    machine: &mut Machine,
+    log: &Wal,
+) -> Result<Conf, StartError> {
+    if settings.is_forced_new && machine.applied().0 > 0 {
+        machine.force_alone(settings.member_id, log.hard_state().term)?;
+        tracing::warn!("this member is now a cluster of its own");
+    }
+    let mut conf = machine.conf();
+    if conf.voters.is_empty() && log.last_index() > 0 {
+        // The earliest single members added themselves through the log. A member that
+        // joins has no entries before its first snapshot.
+        conf.voters.push(settings.member_id);
+    }
+    Ok(conf)
+}

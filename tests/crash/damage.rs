@@ -1,0 +1,215 @@
+//! A server is killed, and its raft log is damaged before it starts again.
+//!
+//! It must have every acknowledged write, or name the damaged file in a warning or a
+//! refusal. A full disk is tested by the failpoint `wal_write` and in
+//! `tests/clients/full-disk`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use self::Outcome::{Refuses, Starts};
+use crate::support::process::{Program, Server, Settings};
+use crate::support::read_back;
+use crate::support::requests::put_request;
+
+const KEYS: usize = 20;
+const MIDDLE: usize = KEYS / 2;
+const LAST: usize = KEYS - 1;
+const PAGE_BYTES: u64 = 4096;
+
+#[derive(Debug, Clone, Copy)]
+enum Damage {
+    /// In the put with this number.
+    FlipInValue(usize),
+    FlipInLength(usize),
+    ZeroPage(usize),
+    TruncateInside(usize),
+    TruncateBefore(usize),
+    FlipInHeader,
+    FlipInUnusedSpace,
+    RemoveFirstSegment,
+    RemoveLastSegment,
+    RemoveOnlySegment,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Starts,
+    Refuses,
+}
+
+/// The damage, and the outcomes of stele and of etcd 3.7.
+const CASES: [(Damage, Outcome, Outcome); 13] = [
+    (Damage::FlipInValue(MIDDLE), Refuses, Refuses),
+    (Damage::FlipInValue(LAST), Refuses, Refuses),
+    (Damage::FlipInLength(LAST), Starts, Starts),
+    (Damage::FlipInHeader, Refuses, Refuses),
+    (Damage::FlipInUnusedSpace, Starts, Starts),
+    (Damage::ZeroPage(LAST), Starts, Starts),
+    (Damage::TruncateInside(MIDDLE), Starts, Starts),
+    (Damage::TruncateBefore(MIDDLE), Starts, Starts),
+    (Damage::RemoveFirstSegment, Refuses, Refuses),
+    (Damage::RemoveLastSegment, Starts, Starts),
+    // etcd takes these for a torn write, and drops the intact records after them.
+    (Damage::FlipInLength(MIDDLE), Refuses, Starts),
+    (Damage::ZeroPage(MIDDLE), Refuses, Starts),
+    // etcd takes itself for a new member.
+    (Damage::RemoveOnlySegment, Refuses, Starts),
+];
+
+#[tokio::test]
+async fn no_damage_loses_a_write_silently() {
+    for (damage, expected, _) in CASES {
+        let (server, outcome) = start_damaged(Program::Stele, damage).await;
+        let log = server.log_tail();
+        assert_eq!(outcome, expected, "{damage:?}\n{log}");
+        assert!(
+            log.contains(wal_dir(&server).to_str().unwrap()),
+            "{damage:?}\n{log}"
+        );
+        if outcome == Starts {
+            let (_, kvs) = read_back::everything(&server.clients(), 0).await.unwrap();
+            let found = kvs.iter().filter(|kv| kv.key.starts_with(b"key")).count();
+            assert_eq!(found, damage.first_damaged_put(), "{damage:?}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs real etcd; `make compat` runs it"]
+async fn etcd_has_the_listed_outcomes() {
+    for (damage, _, expected) in CASES {
+        let (server, outcome) = start_damaged(Program::Etcd, damage).await;
+        assert_eq!(outcome, expected, "{damage:?}\n{}", server.log_tail());
+    }
+}
+
+#[tokio::test]
+async fn two_servers_cannot_share_a_log() {
+    let first = start(Program::Stele).await;
+    let argument = format!("--wal-dir={}", wal_dir(&first).display());
+    let mut second = Server::create(Settings::new(Program::Stele).argument(&argument));
+    second.spawn();
+    second.wait_until_ready().await.unwrap_err();
+    let log = second.log_tail();
+    assert!(log.contains("in use by another process"), "{log}");
+}
+
+async fn start(program: Program) -> Server {
+    let mut server = Server::create(Settings::new(program).log_level("warn"));
+    let argument = format!("--wal-dir={}", wal_dir(&server).display());
+    server.settings_mut().arguments.push(argument);
+    server.restart().await;
+    server
+}
+
+async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
+    let mut server = start(program).await;
+    let mut kv = server.clients().kv;
+    for number in 0..KEYS {
+        let value = vec![b'v'; 3 * PAGE_BYTES as usize];
+        kv.put(put_request(&key(number), &value.into(), 0))
+            .await
+            .unwrap();
+    }
+    if matches!(
+        damage,
+        Damage::RemoveFirstSegment | Damage::RemoveLastSegment
+    ) {
+        // The lease does not exist. So these fill the log, and the store is not flushed.
+        let filler = put_request(&"filler".into(), &vec![b'f'; 1 << 20].into(), 1);
+        while segments(&server).len() < 2 {
+            kv.put(filler.clone()).await.unwrap_err();
+        }
+    }
+    server.kill();
+    damage.inflict(&segments(&server));
+    fs::remove_file(server.log_path()).unwrap();
+    server.spawn();
+    let outcome = server.wait_until_ready().await.map_or(Refuses, |()| Starts);
+    assert_eq!(
+        server.is_running(),
+        outcome == Starts,
+        "{damage:?}: it hangs"
+    );
+    (server, outcome)
+}
+
+impl Damage {
+    fn first_damaged_put(self) -> usize {
+        match self {
+            Damage::FlipInValue(number)
+            | Damage::FlipInLength(number)
+            | Damage::ZeroPage(number)
+            | Damage::TruncateInside(number)
+            | Damage::TruncateBefore(number) => number,
+            _ => KEYS,
+        }
+    }
+
+    fn inflict(self, segments: &[PathBuf]) {
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(&segments[0])
+            .unwrap();
+        let frame = |number| find_frame(&file, &key(number));
+        let flip = |offset| file.write_all_at(&[read::<1>(&file, offset)[0] ^ 0x10], offset);
+        let done = match self {
+            Damage::FlipInValue(number) => flip(frame(number) + 1000),
+            Damage::FlipInLength(number) => flip(frame(number) + 4),
+            Damage::FlipInHeader => flip(38),
+            Damage::FlipInUnusedSpace => flip(file.metadata().unwrap().len() - 1),
+            Damage::ZeroPage(number) => {
+                let page = (frame(number) + 1).next_multiple_of(PAGE_BYTES);
+                file.write_all_at(&[0; PAGE_BYTES as usize], page)
+            }
+            Damage::TruncateInside(number) => file.set_len(frame(number) + 1000),
+            Damage::TruncateBefore(number) => file.set_len(frame(number)),
+            Damage::RemoveFirstSegment | Damage::RemoveOnlySegment => fs::remove_file(&segments[0]),
+            Damage::RemoveLastSegment => fs::remove_file(&segments[1]),
+        };
+        done.unwrap();
+    }
+}
+
+/// The offset of the first frame that has `key` near its start.
+fn find_frame(file: &File, key: &[u8]) -> u64 {
+    let mut offset = 0;
+    loop {
+        let length = u32::from_le_bytes(read(file, offset));
+        let start = read::<100>(file, offset + 8);
+        if length > 100 && start.windows(key.len()).any(|window| window == key) {
+            return offset;
+        }
+        offset += 8 + u64::from(length).next_multiple_of(8);
+    }
+}
+
+fn read<const N: usize>(file: &File, offset: u64) -> [u8; N] {
+    let mut bytes = [0; N];
+    file.read_exact_at(&mut bytes, offset).unwrap();
+    bytes
+}
+
+fn key(number: usize) -> Bytes {
+    format!("key/{number:02}").into()
+}
+
+fn wal_dir(server: &Server) -> PathBuf {
+    server.data_dir().with_file_name("wal")
+}
+
+fn segments(server: &Server) -> Vec<PathBuf> {
+    let paths = fs::read_dir(wal_dir(server))
+        .unwrap()
+        .map(|file| file.unwrap().path());
+    let mut paths: Vec<_> = paths
+        .filter(|path| path.extension().is_some_and(|end| end == "wal"))
+        .collect();
+    paths.sort();
+    paths
+}
