@@ -34,21 +34,19 @@ use batch::Callers;
 pub use batch::{Batch, timeout_at};
 use permits::{PERMITS, Permits};
 
-/// Readers that wait for one round: requests of clients, bounded by their
-/// connections long before.
+/// Readers that may wait for one round. The limits of the connections are reached earlier.
 const MAX_READERS: usize = 1 << 16;
 
-/// Proposals beyond those of the permits' holders, which need none.
+/// Room for the proposals that need no permit.
 const FIRST_PROPOSALS: usize = 256;
 
-/// Proposals that wait for the drive loop: all that can be under way.
+/// The queue has room for all proposals in flight.
 const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 
-/// LIM-7: more entries committed and not applied than this, and clients are
-/// told to slow down.
+/// LIM-7: proposals are refused while more committed entries than this wait to be applied.
 const MAX_APPLY_BACKLOG: u64 = 5000;
 
-/// Consensus, for everybody who is not part of it. Cheap to clone.
+/// The public handle of consensus. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
     inner: Arc<ConsensusInner>,
@@ -65,7 +63,7 @@ struct ConsensusInner {
     election_timeout: Duration,
 }
 
-/// Whether a command waits for a free place, or must get through an overload.
+/// Whether a command needs a permit, or must get through an overload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Priority {
     Ordinary,
@@ -95,12 +93,12 @@ impl Consensus {
         }
     }
 
-    /// Has a command ordered, made durable and applied, and answers its reply.
-    /// What may not be done on behalf of `origin` is refused when it is applied.
+    /// Proposes a command, and returns its reply once it is durable and applied. The
+    /// machine checks the permissions of `origin`.
     ///
     /// # Errors
-    /// See [`ProposeError`]; after `Timeout` and `Stopped` the command may or
-    /// may not take effect.
+    /// See [`ProposeError`]. After `Timeout` or `Stopped` the command may still take
+    /// effect.
     pub fn propose<R: Request>(
         &self,
         origin: Origin,
@@ -109,9 +107,8 @@ impl Consensus {
         self.propose_as(origin, request, Priority::Ordinary)
     }
 
-    /// As [`Consensus::propose`], past the limits that hold back ordinary
-    /// writes: for the few commands of the member's own that must get through
-    /// when there are too many others. The caller bounds their number.
+    /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
+    /// own commands, and the caller must bound their number.
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
         self.propose_as(Origin::Member, request, Priority::First)
             .await
@@ -148,7 +145,7 @@ impl Consensus {
         if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
             return Err(ProposeError::Stopped);
         }
-        // Until then the log of the last run is being applied.
+        // After a start, the existing log is applied first.
         inner.shared.lifecycle.caught_up().await;
         if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
@@ -250,16 +247,14 @@ impl Consensus {
         }
     }
 
-    /// Returns when everything that was acknowledged before the call, on any
-    /// member, is applied on this one (GEN-10, GEN-15).
+    /// Returns when this member has applied every write that any member acknowledged before
+    /// the call (GEN-10, GEN-15).
     ///
-    /// For a member that is alone and leads that is always so: a reply is sent
-    /// only after its change is visible. Others ask the leader; all that wait
-    /// at the same time share the question.
+    /// A single member returns at once, because it replies only after applying. Others ask
+    /// the leader for a read index. Concurrent readers share one request.
     ///
     /// # Errors
-    /// `LeaderChanged` when another leader has come meanwhile, `Timeout` after
-    /// the request timeout.
+    /// `LeaderChanged` after an election, `Timeout` after the request timeout.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
         let shared = &self.inner.shared;
         if shared.lifecycle.has_failed() {
@@ -307,8 +302,7 @@ impl Consensus {
         raft.wait_for_leader(|leader| leader != from).await;
     }
 
-    /// How far another member is now, as the leader knows; `None` elsewhere and
-    /// for ids that are no members.
+    /// The replication progress of a member. `None` on a follower, and for an unknown id.
     pub async fn progress(&self, member_id: u64) -> Result<Option<Progress>, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.send(DriveEvent::AskProgress { member_id, reply })?;
@@ -369,7 +363,7 @@ fn add_or_fail<T>(
     false
 }
 
-/// What a command means to raft if it changes who takes part.
+/// The change for raft, if the command adds, promotes or removes a member.
 fn conf_change(command: &Command) -> Option<(ConfChangeType, u64)> {
     let Some(Body::MemberChange(change)) = &command.body else {
         return None;
@@ -383,9 +377,9 @@ fn conf_change(command: &Command) -> Option<(ConfChangeType, u64)> {
     Some((kind, change.member.as_ref().map_or(0, |member| member.id)))
 }
 
-/// Whether the command's depth depends on its client. prost decodes a hundred
-/// levels; a transaction that just came in may be one level too deep as a
-/// command. In the log it would stop every member.
+/// Whether the client controls the command's depth. prost decodes 100 levels, and a command
+/// is one level deeper than its request. An undecodable command in the log would stop every
+/// member.
 fn is_nested(command: &Command) -> bool {
     let Some(Body::Txn(txn)) = &command.body else {
         return false;

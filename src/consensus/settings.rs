@@ -1,37 +1,33 @@
-//! What consensus can be told, and the limits that it sets itself.
+//! The settings of consensus, and its fixed limits.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::transport::MAX_WAITING_BYTES;
 
-/// Entries applied between two flushes of the store unless told otherwise: what
-/// a restart after a crash has to apply again, at some 10 us each.
+/// The default number of entries between two flushes of the store. After a crash, up to
+/// this many are applied again, at about 10 us each.
 pub const ENTRIES_PER_FLUSH: u64 = 32_768;
 
-/// Committed entries that one `Ready` brings, in bytes: what a restart reads
-/// from the log at a time.
+/// The size of the committed entries in one `Ready`. A restart reads this much at a time.
 const COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
 
-/// Entries for a follower in one message, as etcd's.
+/// The size of the entries in one message to a follower, as in etcd.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Messages under way to a follower that has not answered. Raft counts them and
-/// not their bytes, and reads all of them at once from the disk when a follower
-/// comes back: 32 MB, some tens of milliseconds in which no heartbeat leaves.
-/// While a cluster is busy each message has what was proposed during a sync, so
-/// that this is many syncs ahead.
+/// Unacknowledged messages per follower. When a follower returns, raft reads all of them
+/// from disk at once: 32 MB, or some tens of milliseconds without heartbeats. In a busy
+/// cluster each message carries one sync's proposals, so this is many syncs ahead.
 const MAX_INFLIGHT_MESSAGES: usize = 32;
 
-// What waits for a follower would be dropped, and be read and sent again.
+// Otherwise the transport would drop messages, and raft would read and send them again.
 const _: () =
     assert!(MAX_INFLIGHT_MESSAGES as u64 * MAX_MESSAGE_BYTES <= MAX_WAITING_BYTES as u64 / 2);
 
-/// After that long without an answer the leader is asked again for its commit
-/// index (GEN-12).
+/// A read index request is repeated after this long (GEN-12).
 const READ_RETRY: Duration = Duration::from_millis(500);
 
-/// What a start needs to know.
+/// The settings of one member.
 #[derive(Debug, Clone)]
 pub struct ConsensusSettings {
     /// Created if it is missing.
@@ -44,21 +40,21 @@ pub struct ConsensusSettings {
     pub election_timeout: Duration,
     /// LIM-1: limit of an encoded command.
     pub max_request_bytes: usize,
-    /// Applying one command for longer is logged.
+    /// A command that takes longer to apply is logged.
     pub slow_apply: Duration,
-    /// Acknowledge before it is durable: for tests of others' software.
+    /// Acknowledge writes before they are durable. Only for testing other software.
     pub unsafe_no_fsync: bool,
-    /// Ask the others before standing for election.
+    /// Use raft's pre-vote before an election.
     pub pre_vote: bool,
     /// The first election after a start need not wait a whole timeout.
     pub initial_election_tick_advance: bool,
-    /// Make this member the only one of its group, with what it has.
+    /// Remove all other members, and keep the data.
     pub is_forced_new: bool,
-    /// Entries applied between two flushes of the store, after which the log
-    /// is shortened. Much data makes it earlier.
+    /// Entries between two flushes of the store; fewer if they are large. The log is
+    /// trimmed after each flush.
     pub entries_per_flush: u64,
-    /// Applied entries that stay in the log for members that lag behind; none:
-    /// those since the flush before the last.
+    /// Applied entries that the log keeps for lagging peers. `None` keeps those since the
+    /// previous flush.
     pub catch_up_entries: Option<u64>,
 }
 

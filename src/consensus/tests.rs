@@ -1,6 +1,5 @@
-//! The whole of consensus with a real machine, store and log: what is
-//! acknowledged is there after a stop and after a crash, the log stays short,
-//! limits hold, and a failure lets nothing more through.
+//! A single member with a real machine, store and log: stops, crashes, trimming, limits and
+//! failures.
 
 mod group;
 
@@ -30,7 +29,7 @@ use crate::wal::{Wal, WalError, WalSettings};
 
 const MEMBER: u64 = 0x8e9e_05c5_2164_694d;
 
-/// Failpoints are the process's: one test at a time sets them.
+/// Failpoints are global, so only one test at a time may set them.
 #[cfg(feature = "failpoints")]
 static FAILPOINTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
@@ -41,7 +40,7 @@ struct Member {
     effects: Arc<Mutex<Vec<Seen>>>,
 }
 
-/// What one commit has told its followers.
+/// The effects of one commit.
 struct Seen {
     thread: String,
     revision: i64,
@@ -66,8 +65,7 @@ fn settings(dir: &Path) -> ConsensusSettings {
     }
 }
 
-/// Makes an empty state one of a new cluster of these members; the first is
-/// this one.
+/// Founds a cluster in an empty store. The first member is this one.
 fn bootstrap(engine: &Engine, members: &[u64]) {
     if Identity::load(engine).unwrap().is_some() {
         return;
@@ -174,8 +172,7 @@ async fn put_many(consensus: &Consensus, prefix: &str, count: usize, concurrency
     clients.join_all().await;
 }
 
-/// As a crash leaves it: what has been synced or written, not what a stop
-/// would still flush.
+/// Copies a running member's files, which is how a kill would leave them.
 fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -330,8 +327,7 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     member.stop().await;
 }
 
-/// RocksDB flushes a memtable over which reads step for long with the next
-/// write; here none comes.
+/// RocksDB would flush a memtable that slows reads only at the next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_in_writing_is_used_to_flush() {
     let dir = tempfile::tempdir().unwrap();
@@ -450,7 +446,7 @@ async fn only_a_lone_clients_data_is_applied_by_the_drive_loop() {
     expected.extend(["stele-apply"; 2]);
     assert_eq!(threads, expected);
 
-    // Together they keep the order.
+    // The two threads apply in order.
     put_many(consensus, "many/", 500, 2).await;
     let revisions: Vec<i64> = {
         let effects = member.effects.lock().unwrap();
@@ -467,7 +463,7 @@ async fn the_limit_is_on_the_encoded_command() {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path());
     let max = 1_572_864;
-    // LIM-1: some dozens of bytes are the envelope's.
+    // LIM-1: the command adds some dozens of bytes to the request.
     let fits = put("abc", vec![0; max - 64]);
     member
         .consensus
@@ -592,8 +588,7 @@ async fn a_failure_lets_nothing_more_through() {
             .propose(Origin::Anybody, put("k/before", "v"))
             .await
             .unwrap();
-        // Failpoints are the process's; the other tests' threads pass.
-        // A member that is alone syncs its log on the drive thread.
+        // Failpoints are global, so only this member's threads may fail.
         let drive = member.threads.drive.as_ref().unwrap().thread().id();
         let apply = member.threads.apply.as_ref().unwrap().thread().id();
         let fails = move || {
@@ -614,7 +609,7 @@ async fn a_failure_lets_nothing_more_through() {
 
         let member = open(dir.path());
         member.consensus.read_barrier().await.unwrap();
-        // What was not acknowledged may be there or not; the rest is certain.
+        // The unacknowledged put may or may not have survived.
         let found = member.count("k/");
         assert!(found == 1 || found == 2, "{point}: {found}");
         member.stop().await;
@@ -699,7 +694,7 @@ impl SteppedFollower {
         }
     }
 
-    /// Receives an entry, and word that the one before it is committed.
+    /// Receives an entry, with a commit index that covers the previous one.
     fn follow(&mut self, index: u64, data: Bytes) {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);

@@ -33,10 +33,10 @@ impl World {
         }
     }
 
-    /// What a client does after the repair; nothing, if it has been answered.
+    /// A client's operation after the repair; `None` once it has succeeded.
     pub fn last_op(&mut self, number: usize) -> Option<Op> {
         if self.administrator == Some(number) {
-            // Once all is as it should be a change of the past may still come.
+            // Check again later, because a delayed change may still be applied.
             let change = last_change(self.around.oracle.lock().accounts.latest());
             if change.is_none() {
                 self.plan(200 * MILLISECOND, Event::Client(number));
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// One that has come to its member a moment ago is no violation.
+    /// A watch that has just reconnected may still be behind.
     fn catch_up_watches(&mut self) {
         for life in self.hosts.iter_mut().filter_map(|host| host.life.as_mut()) {
             while life.hub.catch_up(&mut life.sweep) {}

@@ -1,8 +1,7 @@
-//! A member: its machine that outlives crashes, and the process on it.
+//! A host, which survives crashes, and the member's process on it.
 //!
-//! Owns the real parts (replica, drive loop, applying, machine, RocksDB,
-//! lessor, hub) and the simulated disk below the log. It decides nothing about
-//! time: the world says when a step is made.
+//! The process has the real consensus, log, machine, RocksDB, lessor and watch hub. The
+//! world decides when each of them takes a step.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -42,8 +41,7 @@ pub struct Host {
     dir: PathBuf,
     pub disk: Disk,
     pub life: Option<Life>,
-    /// Raised with each start and each crash: what was planned for another
-    /// life is void.
+    /// Counts starts and crashes. Events planned for an earlier process are ignored.
     pub lives: u64,
     /// Between two ticks of its clock.
     pub tick: u64,
@@ -55,9 +53,9 @@ pub struct Host {
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
     pub election_ticks: usize,
-    /// Removed from the cluster, or never heard of by it: stays off.
+    /// The member was removed or never added, so it is not restarted.
     pub is_gone: bool,
-    /// As the bootstrap has left it, for the first start.
+    /// The bootstrapped store, for the first start.
     fresh: Option<Engine>,
 }
 
@@ -102,7 +100,7 @@ struct Summary {
 pub struct Surroundings {
     pub clock: Clock,
     pub oracle: Arc<Mutex<Oracle>>,
-    /// Where states on their way lie.
+    /// The directory of snapshots in transit.
     pub transfers: PathBuf,
     pub transfer_count: Arc<Mutex<u64>>,
     pub fault: Option<Fault>,
@@ -140,14 +138,14 @@ impl Host {
     }
 
     fn open_engine(&self) -> Engine {
-        // More than a run writes: a full write buffer would be flushed by
-        // RocksDB's own thread, and a crash would find it done or not.
+        // More than a run writes. RocksDB would flush a full buffer in its own thread, and
+        // runs would not repeat.
         let settings = storage::Settings {
             block_cache_bytes: 128 << 20,
             memtable_bytes: 64 << 20,
             background_jobs: 1,
             is_stepped: true,
-            // Members may differ in what they take for large, and agree in all else.
+            // Members must agree even if their thresholds differ.
             large_value_bytes: [usize::MAX, 0, 6][self.id as usize % 3],
         };
         Engine::open(&self.dir.join("state"), &settings).unwrap()
@@ -251,8 +249,7 @@ impl Host {
         });
     }
 
-    /// The process is gone, with what it had not synced; answers how many
-    /// writes of the log that were.
+    /// Kills the process. Returns how many file operations of the log are lost.
     pub fn crash(&mut self, rng: &mut rand::rngs::StdRng) -> usize {
         self.life = None;
         self.lives += 1;
@@ -262,7 +259,6 @@ impl Host {
 }
 
 impl Life {
-    /// What the member wants sent.
     pub fn take_messages(&self) -> Vec<Message> {
         std::mem::take(&mut *self.outgoing.lock())
     }
@@ -279,7 +275,7 @@ impl Life {
     }
 }
 
-/// Those that hear of each commit, as `node` has them.
+/// The consumers of each commit's effects, as in `node`.
 struct Followers {
     id: u64,
     log: Arc<Wal>,

@@ -1,24 +1,23 @@
-//! Clusters in one thread: the members' real code on a simulated network, log
-//! disk and clock, with everything going wrong that can.
+//! Clusters in one thread: the real code on a simulated network, log disk and clock.
 //!
-//! A run is drawn from a seed and repeats exactly. Three or five members serve
-//! clients while they crash, are suspended, cut off, have slow disks, lose
-//! what was not synced, change their membership and send each other whole
-//! states; then all is repaired, and they must serve again and be equal. In every
-//! second run they do so as users whose rights change all the time. What
-//! clients were answered is checked against the one order of revisions
-//! ([`oracle`]). That the checks find something is tested by planting faults
-//! ([`Fault`]). [`cases`] plays single sequences of events.
+//! A seed determines a run. Up to five members serve clients through crashes, power loss,
+//! pauses, partitions, slow disks, membership changes and snapshots. Then everything is
+//! repaired, and all members must serve again with equal data. In every second run the
+//! clients are users whose permissions keep changing.
+//!
+//! [`oracle`] checks each response against the order of revisions. Planted faults
+//! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`]
+//! tests the raft log alone.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_SIM_SEEDS | runs | 200 |
+//! | STELE_SIM_SEEDS | the number of runs | 200 |
 //! | STELE_SIM_FIRST_SEED | the first run's seed | 0 |
-//! | STELE_SIM_SEED | only this one, with its last steps printed | |
-//! | STELE_SIM_STEPS | how many steps that are | 150 |
+//! | STELE_SIM_SEED | run only this seed, and print its last steps | |
+//! | STELE_SIM_STEPS | the number of printed steps | 150 |
 //!
-//! Not simulated: RocksDB's files (tests/crash kills a
-//! real process), threads, and the transport (tests/robustness).
+//! Not simulated: RocksDB's files (see tests/crash), threads and the transport (see
+//! tests/robustness).
 
 // `pub` marks what a file offers to the others; there is no public interface.
 #![allow(unreachable_pub)]
@@ -51,25 +50,24 @@ use self::world::{Outcome, run};
 /// Faults planted on purpose, to see that they are found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A save is reported before it is durable (etcd issue 14370).
+    /// A write is reported before it is durable (etcd issue 14370).
     AcknowledgeBeforeSync,
-    /// Who believes to lead answers reads without asking the others.
+    /// A member that believes it leads serves reads without a read index.
     ReadWithoutIndex,
     /// The same, inside raft: it trusts its clock.
     LeaseReads,
-    /// Whoever once led may revoke what had expired then (etcd issue 15247).
+    /// A former leader may revoke leases that expired in its term (etcd issue 15247).
     ExpireInAnyTerm,
-    /// A renewal is told to the client before it is known that this member
-    /// still leads (etcd issue 20615).
+    /// A renewal is acknowledged before the leadership is confirmed (etcd issue 20615).
     RenewUnconfirmed,
-    /// Progress is told of what the store holds, not of what was sent (etcd
-    /// issue 15220).
+    /// Progress reports the store's revision instead of the last sent one (etcd issue
+    /// 15220).
     ProgressAhead,
     /// One member skips one change of a permission.
     SkipPermission,
 }
 
-/// A runtime whose time driver is never turned: real time ends nothing.
+/// A runtime whose timers never fire.
 fn idle_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -120,19 +118,16 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn a_seed_repeats_exactly() {
-    // The last one did not while RocksDB flushed by itself.
     for seed in [0, 1, 2, 3, 10113] {
         let digest = run_seed(seed, None, false).digest;
         assert_eq!(run_seed(seed, None, false).digest, digest, "seed {seed}");
     }
 }
 
-/// So many runs that no change of what they do hides a fault: the rarest is found by
-/// several of them.
+/// Enough runs to find even the rarest fault several times.
 const FAULTY_SEEDS: u64 = 1000;
 
-/// Looks for the first run from a seed on that finds a planted fault by what it does to
-/// clients or to other members. Which seed that is only saves time.
+/// Runs seeds until one detects a planted fault. `first_seed` only saves time.
 fn find(fault: Fault, expected: &str, first_seed: u64) {
     for seed in first_seed..first_seed + FAULTY_SEEDS {
         let outcome = run_seed(seed, Some(fault), false);
@@ -148,8 +143,8 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 
 #[test]
 fn acknowledging_before_the_sync_is_found() {
-    // Raft itself panics when a follower comes back without what it has said
-    // it has; here clients lose something.
+    // Raft also panics when a follower loses acknowledged entries. We want a loss that
+    // clients see.
     find(Fault::AcknowledgeBeforeSync, "what clients were shown", 0);
 }
 

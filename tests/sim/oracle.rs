@@ -1,9 +1,8 @@
-//! What must hold, and what was seen.
+//! Checks the responses that clients get against the commits of the members.
 //!
-//! Every member tells what it has committed, and clients tell what they were
-//! answered. Revisions put all writes into one order, so linearizability is
-//! checked exactly: each answer must be what that order says at its revision,
-//! and no later operation may see less than an earlier one has shown.
+//! Revisions order all writes, so linearizability can be checked exactly. Each response
+//! must match the history at its revision, and a later operation must not see an earlier
+//! revision.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -32,8 +31,7 @@ pub struct Oracle {
     values: HashMap<Bytes, i64>,
     /// Values of writes that were refused for good.
     refused: HashSet<Bytes>,
-    /// The highest revision that an operation has shown that was not
-    /// serializable.
+    /// The highest revision that a linearizable operation has returned.
     pub shown: i64,
     /// The highest revision anybody has asked to compact to.
     pub compacted: i64,
@@ -59,7 +57,7 @@ pub struct Counts {
     pub conf_changes: u64,
     pub logins: u64,
     pub auth_changes: u64,
-    /// Requests that somebody had no right to.
+    /// Requests that lacked a permission.
     pub denied: u64,
     pub messages: u64,
     /// The longest time, in milliseconds, until all served again.
@@ -112,7 +110,7 @@ impl Oracle {
         self.revisions.len() as i64 + 1
     }
 
-    /// The entries that nobody has applied before, from the log of the first.
+    /// Reads newly applied entries from the log of the first member that applies them.
     pub fn applied(&mut self, log: &Wal, applied_index: u64) {
         if applied_index <= self.entry {
             return;
@@ -285,8 +283,7 @@ impl Oracle {
         self.refused.insert(value);
     }
 
-    /// A read has shown this of a key, at a revision of the past or the one it
-    /// names in its header.
+    /// Checks a read of a key, at a past revision or at that of its header.
     pub fn read(&mut self, key: &[u8], revision: i64, found: Option<&Bytes>) {
         self.counts.reads += 1;
         let expected = self.at(key, revision).cloned();
@@ -298,7 +295,7 @@ impl Oracle {
         }
     }
 
-    /// No less than what was shown before the operation began.
+    /// Checks that an operation sees every revision that was returned before it began.
     pub fn sees(&mut self, what: &str, revision: i64, floor: i64) {
         if revision < floor {
             self.fail(format!(
@@ -359,7 +356,7 @@ impl Oracle {
     }
 }
 
-/// A revision for people.
+/// Formats a revision for messages.
 pub fn show(revision: &RevisionEvents) -> String {
     let mut text = format!("revision {}:", revision.revision);
     for event in &revision.events {

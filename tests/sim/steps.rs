@@ -1,8 +1,7 @@
-//! What a member does at each event, and what follows from it.
+//! A member's reaction to each event.
 //!
-//! Stands for the threads of a member, each step of which takes its time: the
-//! drive loop, the log writer, the apply thread, the trimmer, the chore that
-//! ends leases; and for the connections to its peers.
+//! This file takes the place of the member's threads, its lease expiry and its connections.
+//! Each of their steps takes simulated time.
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -73,12 +72,10 @@ impl World {
         self.hosts[at].is_gone = true;
     }
 
-    /// Whether the last member of a group does not know yet that it is alone.
+    /// Whether the only remaining member has not applied this member's removal yet.
     ///
-    /// Raft as it is here goes by the members as applied, so that one needs the
-    /// vote of the removed one until it has heard of the removal; and what
-    /// tells it may get lost, as with etcd. Whoever takes away one of two
-    /// machines has to look first whether the other goes on.
+    /// Until it has, it needs the removed member's vote, as in etcd. An operator must check
+    /// this before stopping one of two members.
     fn is_needed(&self, at: usize) -> bool {
         let Some(life) = &self.hosts[at].life else {
             return false;
@@ -125,7 +122,7 @@ impl World {
         let is_stranger = life.stepped.machine().published().is_removed(from);
         if is_stranger {
             self.lose(at, &message);
-            // The transport says so to whoever was removed.
+            // The real transport tells a removed sender so.
             let sender = &self.hosts[from as usize - 1];
             if let Some(life) = &sender.life
                 && sender.paused_until <= self.now()
@@ -143,7 +140,7 @@ impl World {
             self.note(|| format!("{from} -> {}: {}", at + 1, show(&message)));
         }
         let life = self.hosts[at].life.as_ref().expect("looked at above");
-        // A full inbox is a loss as any other.
+        // A full inbox drops the message.
         let _ = life.inbox.step(message);
         if kind == MessageType::MsgSnapshot {
             let is_ok = self.network.reaches(at as u64 + 1, from);
@@ -158,7 +155,7 @@ impl World {
         }
     }
 
-    /// The sender of a state hears what became of it, sooner or later.
+    /// Reports the outcome of a snapshot to its sender, after a delay.
     fn report_snapshot(&mut self, from: u64, to: usize, is_ok: bool) {
         let host = from as usize - 1;
         let life = self.hosts[host].lives;
@@ -172,9 +169,8 @@ impl World {
         self.plan(after, event);
     }
 
-    /// At once, or together with what comes in the next moments: the drive
-    /// loop takes all that has come by the time it gets round to it. After a
-    /// suspension that is much, and others run before the drive loop.
+    /// Runs the drive loop now or a little later, so that it sometimes finds several
+    /// events. After a pause it always runs later.
     pub fn settle_soon(&mut self, at: usize) {
         let is_waking = self.now() < self.hosts[at].paused_until + WAKING;
         if !is_waking && self.rng.random_ratio(2, 3) {
@@ -191,7 +187,7 @@ impl World {
         }
     }
 
-    /// Lets a member do all that follows from what has happened to it.
+    /// Runs a member's drive loop until it is idle, and plans the resulting events.
     pub fn settle(&mut self, at: usize) {
         loop {
             let Some(life) = &mut self.hosts[at].life else {
@@ -236,7 +232,7 @@ impl World {
         let mut max = host.max_sync.max(200);
         if self.around.fault == Some(Fault::AcknowledgeBeforeSync) {
             life.stepped.report_persisted();
-            // As long as an operating system keeps pages that nobody waits for.
+            // The kernel keeps unsynced pages for about this long.
             max = max.max(SECOND);
         }
         let after = self.rng.random_range(100..=max);
@@ -307,8 +303,7 @@ impl World {
         }
         let published = life.stepped.machine().published();
         if self.traffic.has_accounts && published.version_of(host.id) != Some(Version::OWN) {
-            // As `node` does at its start: before, nobody proposes what some member
-            // may not know.
+            // Like `node` at its start. Auth commands need the versions of all members.
             let publish = Publish {
                 member: Some(member(host.id)),
                 version: Some(Version::OWN),

@@ -1,7 +1,4 @@
-//! What goes wrong on purpose, and when.
-//!
-//! Owns the choice of troubles, drawn from the run's seed. Everything ends
-//! with the repair of the world; see `world::World::heal`.
+//! Chooses the faults of a run from its seed, until `World::heal` ends them.
 
 use std::task::{Context, Poll, Waker};
 
@@ -17,7 +14,7 @@ use super::world::{Event, World, member};
 
 #[derive(Debug, Clone)]
 pub enum Trouble {
-    /// Choose one, and when the next comes.
+    /// Choose a trouble, and plan the next choice.
     Next,
     Crash(usize),
     Restart(usize),
@@ -29,7 +26,7 @@ pub enum Trouble {
 
 /// What may go wrong in a run.
 pub struct Troubles {
-    /// Short: logs are cut often and members need whole states.
+    /// With a small number, logs are trimmed often and members need snapshots.
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
     /// One in so many events of a member crashes it; 0: none.
@@ -110,7 +107,7 @@ impl World {
         self.plan(after, Event::Trouble(Trouble::Restart(at)));
     }
 
-    /// The leader more often than others: there it hurts.
+    /// Prefers the leader, whose faults matter most.
     fn victim(&mut self) -> usize {
         let leader = self.leader();
         match leader {
@@ -119,7 +116,7 @@ impl World {
         }
     }
 
-    /// Who leads in the highest term.
+    /// The leader with the highest term.
     pub fn leader(&self) -> Option<usize> {
         let lives = self.hosts.iter().enumerate();
         let statuses = lives.filter_map(|(at, host)| {
@@ -266,7 +263,7 @@ impl World {
         let learner = members.iter().find(|member| member.is_learner);
         let (kind, changed) = match learner {
             Some(learner) => {
-                // The edge asks for this too.
+                // `MemberPromote` has the same check.
                 let progress = life.stepped.progress(learner.id);
                 let committed = life.consensus.status().committed_index;
                 let is_ready = progress.is_some_and(|progress| {

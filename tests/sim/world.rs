@@ -1,8 +1,7 @@
-//! One run: the members, the network and the clients, event after event.
+//! One run: a queue of events for the members, the network and the clients.
 //!
-//! Owns the order of everything, drawn from one seed: when a message arrives,
-//! when a sync ends, when a member applies. The members' own code runs between
-//! two events, never in parallel. What goes wrong on purpose is `troubles`'.
+//! The seed decides when each message arrives, each sync ends and each member applies.
+//! Nothing runs in parallel. `troubles` injects the faults.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -47,8 +46,8 @@ pub enum Event {
     Synced(usize, u64),
     Apply(usize, u64),
     Drive(usize, u64),
-    /// Stop, some time after having been removed: as with etcd, so that the
-    /// others hear of what this member had committed last.
+    /// A removed member stops after a delay, as in etcd, so that its last commit index
+    /// reaches the others.
     Leave(usize, u64),
     Flushed(usize, u64),
     Chore(usize, u64),
@@ -81,7 +80,7 @@ pub struct World {
     event_count: u64,
     trace: Option<VecDeque<String>>,
     shown_steps: usize,
-    /// Over everything that happened, to compare two runs.
+    /// A hash of all events, to compare two runs.
     digest: u64,
     is_healed: bool,
     pub traffic: Traffic,
@@ -89,7 +88,7 @@ pub struct World {
     pub administrator: Option<usize>,
     /// The entry that [`Fault::SkipPermission`] has taken away.
     pub skipped: Option<u64>,
-    // Before everything else is dropped the directory must not go.
+    // Last, so that it is dropped after the stores in it.
     _dir: tempfile::TempDir,
 }
 
@@ -180,8 +179,8 @@ impl World {
             fault,
             Some(Fault::ExpireInAnyTerm | Fault::RenewUnconfirmed)
         ) {
-            // Where such a fault is likely to show: a leader of the past that
-            // wakes up after others have renewed.
+            // These faults show when a paused leader wakes after its successor has renewed
+            // a lease.
             traffic.has_many_leases = true;
             troubles.has_pauses = true;
         }
@@ -236,11 +235,11 @@ impl World {
         self.plan(TROUBLED, Event::Heal);
     }
 
-    /// A new member; it may know more than itself.
+    /// Bootstraps and starts a member.
     pub fn add_host(&mut self, id: u64, members: &[Member], start: members::Start) {
         let mut host = Host::new(id, &self.root);
         host.tick = self.rng.random_range(93..=107) * MILLISECOND;
-        // Different ones, or two would disturb each other for ever.
+        // Equal timeouts would split the vote forever.
         host.election_ticks = 10 + (self.rng.random_range(0..3) * 3 + id as usize) % 9;
         host.entries_per_flush = self.troubles.entries_per_flush;
         host.catch_up_entries = self.troubles.catch_up_entries;
@@ -376,8 +375,8 @@ impl World {
         self.settle_soon(host);
     }
 
-    /// Until the member is resumed. Then its threads and connections all wake
-    /// up at once, in no particular order.
+    /// Delays an event until a paused member resumes. Its events then happen in random
+    /// order.
     pub fn put_off(&mut self, host: usize, event: Event) {
         let after = self.hosts[host].paused_until - self.now();
         let is_first = matches!(event, Event::Chore(..) | Event::Drive(..)) && self.rng.random();
@@ -389,7 +388,7 @@ impl World {
         self.plan(after + late, event);
     }
 
-    /// Everything is repaired; the members must find together again.
+    /// Repairs everything. The members must recover.
     fn heal(&mut self) {
         self.note(|| "all is repaired".to_owned());
         self.is_healed = true;

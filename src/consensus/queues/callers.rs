@@ -1,8 +1,7 @@
-//! Where commands and readers wait for the drive loop.
+//! Proposals and readers that the drive loop has not taken yet.
 //!
-//! Owns the decision whether the loop is woken for one. The first that waits
-//! wakes it for all, unless it is patient: then it will look by itself, when the
-//! log has synced what it is busy with.
+//! Only the first item in a queue wakes the loop. During a sync the loop mutes the queue of
+//! proposals, and checks it when the sync is done.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 use super::waiter::{Reader, Waiter};
 use crate::consensus::replica::Proposal;
 
-/// Both places, and whether anybody still comes to look.
 pub(in crate::consensus) struct CallerQueues {
     pub(in crate::consensus) proposals: CallerQueue<Proposal<Waiter>>,
     pub(in crate::consensus) readers: CallerQueue<Reader>,
@@ -28,21 +26,20 @@ impl CallerQueues {
         }
     }
 
-    /// What waits is dropped, and no more is taken.
+    /// Drops the queued callers, and refuses new ones.
     pub(in crate::consensus) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.proposals.close();
         self.readers.close();
     }
 
-    /// Asked after sending the drive loop an event: one sent before this says
-    /// no is either taken or dropped.
+    /// Check this after sending an event. If it is false, the event will be handled or
+    /// dropped.
     pub(in crate::consensus) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
 }
 
-/// A place for one kind of them.
 pub(in crate::consensus) struct CallerQueue<T> {
     capacity: usize,
     state: Mutex<QueueState<T>>,
@@ -106,13 +103,12 @@ impl<T> CallerQueue<T> {
         std::mem::take(&mut state.items)
     }
 
-    /// Takes no more, and drops those that wait.
     pub(in crate::consensus) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         let items = std::mem::take(&mut state.items);
         drop(state);
-        // Outside of the lock: it wakes those who wait for an answer.
+        // Outside the lock, because dropping an item wakes its caller.
         drop(items);
     }
 }

@@ -1,9 +1,8 @@
-//! The queues between the threads: bounded, many senders, one receiver.
+//! A bounded channel with many senders and one receiver.
 //!
-//! A thread that finds its queue empty sleeps at once. A single client's put
-//! wakes four threads one after the other, each of which then waits for some
-//! hundred microseconds; spinning before that, as general channels do, took
-//! more CPU time than the put itself, from cores that clients need.
+//! The receiver sleeps as soon as the queue is empty. A single client's put wakes several
+//! threads in turn, and each then waits for some hundred microseconds. General-purpose
+//! channels spin first, which costs more CPU time than the put.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,11 +39,11 @@ struct QueueState<T> {
     has_receiver: bool,
 }
 
-/// The other side is gone for good.
+/// The other side has been dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::consensus) struct Disconnected;
 
-/// With the item that was not taken.
+/// Returns the item to the sender.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::consensus) enum TrySendError<T> {
     Full(T),
@@ -109,8 +108,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// How many more items it takes at once. It can only grow while there is one
-    /// sender.
+    /// The number of free slots. A sole sender can rely on it.
     pub(in crate::consensus) fn room(&self) -> usize {
         self.0
             .capacity
@@ -136,7 +134,7 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-/// Dropping it drops what is queued.
+/// Dropping the receiver drops the queued items.
 pub(in crate::consensus) struct Receiver<T>(Arc<Queue<T>>);
 
 impl<T> Receiver<T> {
@@ -179,7 +177,7 @@ impl<T> Receiver<T> {
         self.take(&mut self.0.state.lock())
     }
 
-    /// What is queued now, and what comes while that is looked at.
+    /// Yields items until the queue is empty.
     pub(in crate::consensus) fn try_iter(&self) -> impl Iterator<Item = T> + '_ {
         std::iter::from_fn(|| self.try_recv().ok())
     }
@@ -203,7 +201,7 @@ impl<T> Drop for Receiver<T> {
         let items = std::mem::take(&mut state.items);
         drop(state);
         self.0.has_room.notify_all();
-        // Outside of the lock: an item may hold a sender of this very queue.
+        // Outside the lock, because an item may hold a sender of this queue.
         drop(items);
     }
 }

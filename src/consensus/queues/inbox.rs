@@ -1,6 +1,6 @@
-//! Where messages of the other members come in, for whatever receives them.
+//! The drive loop's inbox: its events, and the handle that the transport delivers through.
 //!
-//! It never blocks; a message that does not fit is lost, which raft makes up for.
+//! Delivering never blocks. A message that does not fit is dropped, and raft retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,12 +13,12 @@ use super::channel::{Receiver, Sender, bounded};
 use crate::consensus::replica::Progress;
 use crate::machine::Conf;
 
-/// Messages of peers that wait for the drive loop. Raft keeps some tens
-/// under way to one member; heartbeats and answers come on top.
+/// Queued messages of peers. Raft keeps some tens of appends in flight per peer, plus
+/// heartbeats and responses.
 pub(in crate::consensus) const MAX_MESSAGES: usize = 4096;
 
-/// And the bytes of their entries: a few dozen full appends. A drive loop that
-/// has not come round to them is behind, more would not help it.
+/// The total size of their entries: a few dozen full appends. A longer queue would not help
+/// a drive loop that is this far behind.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// The messages of peers, and events from the other threads. Those wait if it is full.
@@ -78,20 +78,20 @@ pub fn inbox() -> (PeerInbox, Events) {
     (PeerInbox::new(sender.clone()), Events { sender, receiver })
 }
 
-/// The message was not taken: too many wait already, or the loop has ended.
+/// The message was dropped: the inbox is full, or the loop has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("too many messages of peers wait")]
 pub struct Full;
 
-/// Where messages of peers come in. Made before [`start`](crate::consensus::start),
-/// so that the transport may hold it.
+/// Takes the messages of peers. It exists before [`start`](crate::consensus::start), so
+/// that the transport can hold it.
 #[derive(Clone)]
 pub struct PeerInbox {
     events: Sender<DriveEvent>,
     usage: Arc<InboxUsage>,
 }
 
-/// What has been sent and not been taken yet.
+/// The number and size of the queued messages.
 #[derive(Default)]
 struct InboxUsage {
     messages: AtomicUsize,
@@ -99,7 +99,7 @@ struct InboxUsage {
 }
 
 impl InboxUsage {
-    /// Makes room for one message of that size, if there is some.
+    /// Counts a message, unless it exceeds a limit.
     fn reserve(&self, bytes: usize) -> bool {
         let messages = self.messages.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -118,7 +118,7 @@ impl InboxUsage {
     }
 }
 
-/// A message of a peer, and the room it takes until it is dropped or taken.
+/// A message of a peer. It counts against the limits until it is dropped or taken.
 pub(in crate::consensus) struct Received {
     message: Message,
     bytes: usize,
@@ -145,10 +145,7 @@ impl PeerInbox {
         }
     }
 
-    /// Hands over a message of a peer.
-    ///
-    /// # Errors
-    /// When it has been dropped, which raft survives.
+    /// Queues a message of a peer.
     pub fn step(&self, message: Message) -> Result<(), Full> {
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !self.usage.reserve(bytes) {
@@ -168,9 +165,8 @@ impl PeerInbox {
         let _ = self.send(DriveEvent::Unreachable(id));
     }
 
-    /// A snapshot has reached this peer and is in place there, or has failed.
-    /// Each `MsgSnapshot` must be answered by this, or raft sends that peer
-    /// nothing more.
+    /// Reports whether a snapshot has reached a peer. After a `MsgSnapshot`, raft sends
+    /// that peer no entries until this is called.
     pub fn snapshot_sent(&self, id: u64, ok: bool) {
         // There is one report per snapshot. It fails only when the loop has ended.
         let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
@@ -178,7 +174,7 @@ impl PeerInbox {
 
     /// The others say that this member has been removed.
     pub fn removed(&self) {
-        // Said again with the next message.
+        // If this is lost, the peer repeats it after our next message.
         let _ = self.send(DriveEvent::Removed);
     }
 

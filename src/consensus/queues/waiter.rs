@@ -1,5 +1,4 @@
-//! Callers that wait for consensus: for the outcome of a command, or until a
-//! read sees all that was acknowledged before it.
+//! Callers that wait for the reply to a proposal, or at the read barrier.
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -10,10 +9,10 @@ use crate::machine::Reply;
 /// How a proposal ends.
 pub(in crate::consensus) type Outcome = Result<Reply, ProposeError>;
 
-/// The caller behind a proposal, and the room it takes until it is answered.
+/// The caller of a proposal. It holds its permit until it gets the reply.
 pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) reply: oneshot::Sender<Outcome>,
-    /// Of the command: see [`changes_data_only`](crate::machine::command::Command::changes_data_only).
+    /// See [`changes_data_only`](crate::machine::command::Command::changes_data_only).
     pub(in crate::consensus) changes_data_only: bool,
     pub(in crate::consensus) permit: Option<OwnedSemaphorePermit>,
 }
@@ -24,14 +23,14 @@ impl Caller for Waiter {
     }
 }
 
-/// The caller behind a linearizable read.
+/// The caller of a linearizable read.
 #[derive(Debug)]
 pub(in crate::consensus) struct Reader(
     pub(in crate::consensus) oneshot::Sender<Result<(), ProposeError>>,
 );
 
 impl Reader {
-    /// A caller that has given up is gone.
+    /// Does nothing if the caller has given up.
     pub(in crate::consensus) fn answer(self) {
         let _ = self.0.send(Ok(()));
     }

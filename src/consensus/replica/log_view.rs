@@ -1,5 +1,7 @@
-//! Raft's view of the log: what is stored, and in front of it the entries that
-//! are not known to be there yet or were not handed out for applying.
+//! Raft's view of the log: the stored entries, followed by recent ones in memory.
+//!
+//! An entry stays in memory until it is durable and committed. The proposer's permits and
+//! raft's window of messages bound the size of those entries.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -9,8 +11,7 @@ use raft::{GetEntriesContext, RaftState, Storage};
 
 use crate::consensus::snapshot::SnapshotSource;
 
-/// Where entries that have been saved are read again: the log on disk, or the
-/// memory of a simulated one.
+/// Reads persisted entries.
 pub trait StoredLog {
     /// The entries `[low, high)`, or as many of the first ones as fit in
     /// `max_bytes` (at least one).
@@ -19,28 +20,27 @@ pub trait StoredLog {
     fn term(&self, index: u64) -> Result<u64, raft::Error>;
 }
 
-/// What a start finds in the log.
+/// The log's state at a start.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub struct Recovered {
     pub hard_state: HardState,
-    /// Index and term of the last entry cut off, zero when none was.
+    /// The index and term of the entry before the first one.
     pub truncated: (u64, u64),
     pub last_index: u64,
 }
 
-/// Invariants: `recent` is contiguous and ends at `last_index`; what is not in
-/// it is stored; nothing at or below `truncated` is asked of the store.
+/// Invariants: `recent` is contiguous and ends at `last_index`. The entries between
+/// `truncated` and `recent` are in `log`.
 pub(in crate::consensus) struct LogView<L> {
     log: L,
     source: Box<dyn SnapshotSource>,
     start: RaftState,
-    /// An index up to which everything is applied, and the members as of it.
+    /// The applied index, and the members at that index.
     applied: (u64, ConfState),
     truncated: (u64, u64),
     last_index: u64,
     recent: VecDeque<Entry>,
-    /// Members that raft has asked a state for since the last look, and the index
-    /// of the one it got.
+    /// Raft's recent requests for snapshots: the receiver, and the offered index if any.
     asked: RefCell<Vec<(u64, Option<u64>)>>,
 }
 
@@ -75,13 +75,12 @@ impl<L: StoredLog> LogView<L> {
         self.truncated.0
     }
 
-    /// Never lower: while a received state is put in place, what was applied
-    /// before it may still be reported.
+    /// Never decreases: during an install, an older index may still be reported.
     pub(in crate::consensus) fn set_applied(&mut self, index: u64) {
         self.applied.0 = self.applied.0.max(index);
     }
 
-    /// The members as of an entry that is applied.
+    /// Sets the members after an applied change.
     pub(in crate::consensus) fn set_conf(&mut self, conf: ConfState) {
         self.applied.1 = conf;
     }
@@ -103,8 +102,8 @@ impl<L: StoredLog> LogView<L> {
         self.last_index = entries[entries.len() - 1].index;
     }
 
-    /// Drops entries that are durable and handed on, up to `index`. The
-    /// last one stays: raft keeps asking for its term.
+    /// Drops the entries up to `index` from memory; they must be durable. The last entry
+    /// stays, because raft often asks for its term.
     pub(in crate::consensus) fn forget_to(&mut self, index: u64) {
         let index = index.min(self.last_index.saturating_sub(1));
         while self.recent.front().is_some_and(|e| e.index <= index) {
@@ -112,7 +111,7 @@ impl<L: StoredLog> LogView<L> {
         }
     }
 
-    /// Notes that the entries up to `truncated` are about to be cut off.
+    /// Hides the entries up to `truncated`.
     pub(in crate::consensus) fn truncate(&mut self, truncated: (u64, u64)) {
         if truncated.0 > self.truncated.0 {
             self.truncated = truncated;
@@ -122,12 +121,12 @@ impl<L: StoredLog> LogView<L> {
         }
     }
 
-    /// Notes that all entries are replaced by a state.
-    pub(in crate::consensus) fn restore(&mut self, state: &SnapshotMetadata) {
-        self.truncated = (state.index, state.term);
-        self.last_index = state.index;
+    /// Replaces all entries by a snapshot.
+    pub(in crate::consensus) fn restore(&mut self, snapshot: &SnapshotMetadata) {
+        self.truncated = (snapshot.index, snapshot.term);
+        self.last_index = snapshot.index;
         self.recent.clear();
-        self.applied = (state.index, state.get_conf_state().clone());
+        self.applied = (snapshot.index, snapshot.get_conf_state().clone());
     }
 
     fn recent_start(&self) -> u64 {
@@ -202,7 +201,7 @@ impl<L: StoredLog> Storage for LogView<L> {
         Ok(self.last_index)
     }
 
-    /// Says what a member gets that is too far behind for entries.
+    /// Offers a snapshot for a peer that needs trimmed entries.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let (index, conf) = &self.applied;
         let mut current = SnapshotMetadata {

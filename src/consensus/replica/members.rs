@@ -1,5 +1,4 @@
-//! Who takes part, and who of them leads: changes of the members, handing
-//! leadership over and giving it up.
+//! Membership changes, leadership transfers, and stepping down.
 
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
@@ -7,18 +6,17 @@ use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 use super::{Caller, Replica, StoredLog};
 use crate::machine::Conf;
 
-/// A change of the members that was handed out for applying.
+/// A committed membership change that raft has not applied yet.
 pub(super) struct PendingConf {
     pub(super) index: u64,
-    /// The save that makes its commitment durable.
+    /// The write that persists a commit index which covers the change.
     pub(super) write: u64,
     /// The members after it, once the machine has decided.
     pub(super) decided: Option<Conf>,
 }
 
 impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
-    /// The machine has decided about the change at `index`: these are the
-    /// members now.
+    /// Reports the members after the machine has applied the change at `index`.
     pub fn conf_applied(&mut self, index: u64, conf: Conf) {
         let pending = self.pending_confs.iter_mut();
         for pending in pending.filter(|pending| pending.index == index) {
@@ -27,8 +25,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.apply_confs();
     }
 
-    /// Hands leadership to `to`; answers false if this member does not lead or
-    /// `to` is no other voter. It takes an election timeout at most, or fails.
+    /// Starts a transfer, which ends within an election timeout. Returns false unless this
+    /// member leads and `to` is another voter.
     pub fn transfer_leadership(&mut self, to: u64) -> bool {
         let is_voter = self.node.raft.prs().conf().voters().contains(to);
         if !self.is_leader() || !is_voter || to == self.id {
@@ -38,8 +36,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         true
     }
 
-    /// Hands leadership to the voter that is furthest; answers false if this member
-    /// does not lead or nobody else can.
+    /// Starts a transfer to the most up-to-date voter. Returns false if there is none, or
+    /// if this member does not lead.
     pub fn hand_over(&mut self) -> bool {
         match self.best_successor() {
             Some(to) if self.is_leader() => self.transfer_leadership(to),
@@ -52,13 +50,13 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
     }
 
-    /// Whether this member alone decides.
+    /// Whether there is no other voter. There may be learners.
     pub fn is_sole_voter(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters();
         voters.contains(self.id) && voters.ids().len() == 1
     }
 
-    /// Lets the decided changes of the members take effect whose commitment is
+    /// Gives raft the changes that the machine has applied and whose commit index is
     /// durable.
     pub(super) fn apply_confs(&mut self) {
         while let Some(pending) = self.pending_confs.front()
@@ -72,8 +70,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         }
     }
 
-    /// Brings raft's members up to the machine's, which are one step further
-    /// at most: a refused change is none.
+    /// Updates raft's members to the machine's. They differ by one change at most.
     pub(super) fn set_members(&mut self, conf: &Conf) {
         let raft = &self.node.raft;
         let now = raft.prs().conf().to_conf_state();
@@ -84,14 +81,12 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
             change.node_id == self.id && change.get_change_type() == ConfChangeType::RemoveNode;
         if is_removed && self.is_leader() {
             if let Some(successor) = self.best_successor() {
-                // The successor must know first that this is committed:
-                // with the old members, one of two would need the vote of the
-                // one that leaves.
+                // The successor must first learn that the removal is committed. In a group
+                // of two it would otherwise need this member's vote.
                 self.node.raft.bcast_append();
                 self.node.raft.send_timeout_now(successor);
             }
-            // A leader that is no member makes raft panic: its last messages
-            // are taken out, then it is none.
+            // Raft panics if its leader is not a member. Keep the messages, and step down.
             self.urgent.append(&mut self.node.raft.msgs);
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, 0);
@@ -108,7 +103,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         }
     }
 
-    /// The voter that would lose least time as the next leader.
+    /// The responsive voter with the longest matching log.
     pub(super) fn best_successor(&self) -> Option<u64> {
         let progress = self.node.raft.prs();
         let voters = progress.conf().voters();
@@ -119,19 +114,17 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         best.map(|(&id, _)| id)
     }
 
-    /// Whether winning an election now would find raft in order.
+    /// Whether raft can safely become the leader now.
     pub(super) fn may_campaign(&self) -> bool {
         let is_log_durable =
             self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
         !self.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
-    /// Lets a candidate try again after 4, 6 or 8 tenths of an election timeout,
-    /// by its place among the voters. Raft waits for up to two of them, which
-    /// with the first wait makes four until somebody leads: after a split vote,
-    /// or when the only one who can win was early and the others still believed
-    /// in the old leader. Only with pre-votes, which disturb nobody: a term that
-    /// rises would set the others' clocks back each time.
+    /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, by its rank among
+    /// the voters. Raft would wait for up to two. That matters after a split vote, and when
+    /// the only electable member asked before the others' leader lease ran out. It needs
+    /// pre-vote, because a rising term would reset the others' timers.
     pub(super) fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
         let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
@@ -139,16 +132,16 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
             return;
         }
         let voters = raft.prs().conf().voters().ids();
-        let place = voters.iter().filter(|voter| *voter < self.id).count() % 3;
-        let wait = raft.election_timeout() * (4 + 2 * place) / 10;
+        let rank = voters.iter().filter(|voter| *voter < self.id).count() % 3;
+        let wait = raft.election_timeout() * (4 + 2 * rank) / 10;
         let until = raft.randomized_election_timeout();
         let waited = until.saturating_sub(wait.max(1));
         raft.election_elapsed = raft.election_elapsed.max(waited);
     }
 
-    /// A leader whose disk has stood still for an election timeout hands over,
-    /// and steps down if nobody takes it: heartbeats do not pass the disk, so
-    /// the others would follow it for ever.
+    /// A leader whose disk has stalled for an election timeout transfers its leadership,
+    /// and steps down if that fails. Its heartbeats need no disk, so it would otherwise
+    /// lead forever.
     pub(super) fn step_down_if_stalled(&mut self) {
         let Some(since) = self.waiting_since else {
             return;
@@ -177,7 +170,7 @@ pub fn conf_state(conf: &Conf) -> ConfState {
     }
 }
 
-/// The first step from raft's members to `conf`.
+/// The first change that leads from raft's members to `conf`.
 fn difference(now: &ConfState, conf: &Conf) -> Option<ConfChange> {
     let step = |kind, member_id| {
         let mut change = ConfChange {

@@ -1,36 +1,30 @@
-//! One member's part in the group, as a function of what happens to it.
+//! Raft and the rules around it, without threads, disk, clock or channels.
 //!
-//! Owns raft's state machine and everything whose order matters to it: who
-//! waits for which command, the rounds of safe reads, changes of the members,
-//! what is saved and what is not yet. It has no thread, no disk, no clock and
-//! no channel: events come in by its methods (time as ticks), and [`Replica::take`]
-//! answers what is to be sent, saved and applied. The drive thread is a loop
-//! around it; a simulation can be another.
+//! Events come in through the methods of [`Replica`], and time comes as ticks.
+//! [`Replica::feed_raft`] passes the queued input to raft, and [`Replica::take_output`]
+//! returns what to send, persist and apply. The drive thread is a loop around these calls.
 //!
-//! Rules for the caller, which the safety of the group rests on:
+//! The group's safety depends on these rules for the caller:
 //!
-//! - An [`Output`] is carried out in its order: `messages` may leave at once,
-//!   those in a [`LogWrite`] only when it is durable. Saves become durable in
-//!   order; [`Replica::persisted`] says so.
-//! - `apply` goes to the machine in order; [`Replica::tick`] is told how far it
-//!   is, [`Replica::conf_applied`] what became of a change of the members.
-//! - After a restart `run` is another number.
+//! - The `messages` of an [`Output`] may be sent at once. Those in a [`LogWrite`] may be
+//!   sent only when it is durable.
+//! - Writes become durable in order, and are reported with [`Replica::persisted`].
+//! - `apply` goes to the machine in order. [`Replica::tick`] reports the applied index, and
+//!   [`Replica::conf_applied`] the result of a membership change.
+//! - `run` differs after each restart.
 //!
-//! What raft 0.7 does not do, this does around it:
+//! This module adds the following to raft 0.7:
 //!
-//! - A change of the members takes effect only when a commit index that covers
-//!   it is durable. Otherwise a restart could come up with the old members,
-//!   none of which has to ask the new ones, and decide alone.
-//! - Messages that raft would drop though they only come at a bad moment
-//!   (proposals during a hand-over, reads before the leader's term has begun,
-//!   changes of the members while one is under way) are held for a while.
-//! - A candidate that nobody elects tries again within an election timeout, at
-//!   another time than the others.
-//! - A rejection that is older than what the follower has acknowledged does not
-//!   set it back (raft-rs #557).
-//! - A sole voter leads before its own vote is durable. What it has to tell its
-//!   learners waits for that: after a crash it would lead the same term again,
-//!   and put other entries in the places of those they have.
+//! - A membership change takes effect only when a commit index that covers it is durable.
+//!   Otherwise a member could restart with the old voters, and commit without the new ones.
+//! - Messages that raft would drop only because of their timing are held for a while:
+//!   proposals during a leadership transfer, reads before the leader's first commit, and a
+//!   second membership change.
+//! - A failed candidate retries within one election timeout, at another time than the
+//!   others.
+//! - A stale rejection does not lower a follower's progress (raft-rs #557).
+//! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it
+//!   could lead the same term again after a crash, and replace entries that they have.
 
 mod log_view;
 mod members;
@@ -63,20 +57,19 @@ use transfers::Transfers;
 pub use writes::LogWrite;
 use writes::WriteNumbers;
 
-/// How often the log is left as it is for the sake of a member that still
-/// needs it. The log is cut every 32 MB or 32,768 entries.
+/// How often in a row trimming is postponed for a lagging peer. A trim is due every 32 MB
+/// or 32,768 entries.
 const MAX_POSTPONED_TRIMS: u32 = 16;
 
 /// One allocation holds the ids of 512 proposals.
 const CONTEXT_BLOCK_BYTES: usize = 4096;
 
-/// A caller that waits for an answer.
+/// A caller that waits for a reply.
 pub trait Caller {
-    /// Nobody will take the answer.
     fn has_given_up(&self) -> bool;
 }
 
-/// What a replica is made with.
+/// The input of [`Replica::new`].
 pub struct ReplicaStart<L> {
     pub config: raft::Config,
     pub log: L,
@@ -86,16 +79,16 @@ pub struct ReplicaStart<L> {
     pub logger: slog::Logger,
     /// Never the same for two runs of this member.
     pub run: u64,
-    /// Ticks after which a read is asked for again.
+    /// Ticks after which a read index request is repeated.
     pub read_retry_ticks: u64,
     /// The first election comes early.
     pub advance_election: bool,
-    /// Applied entries that stay in the log for others; none: those since the
-    /// flush before the last.
+    /// Applied entries that the log keeps for lagging peers. `None` keeps those since the
+    /// previous flush.
     pub catch_up_entries: Option<u64>,
 }
 
-/// A command on its way into the log.
+/// A command and its caller.
 pub struct Proposal<W> {
     /// Unique among the proposals of all members.
     pub id: u64,
@@ -106,7 +99,7 @@ pub struct Proposal<W> {
 /// An encoded command.
 pub enum Payload {
     Command(Bytes),
-    /// With what it means to raft if the machine agrees.
+    /// A membership change, which the machine may still refuse.
     ConfChange {
         kind: ConfChangeType,
         member_id: u64,
@@ -117,7 +110,7 @@ pub enum Payload {
 /// What the leader knows of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The log of that member is the leader's up to this index.
+    /// The member's log matches the leader's up to this index.
     pub matched: u64,
     /// It has answered within the last election timeout.
     pub is_recent_active: bool,
@@ -133,40 +126,37 @@ pub struct Replica<L: StoredLog, W, R> {
     tick: u64,
     /// Commands not yet given to raft: it drops them while it has no leader.
     queued: Vec<Entry>,
-    /// Changes of the members; the leader takes one at a time.
+    /// Membership changes. The leader takes one at a time.
     queued_confs: VecDeque<Entry>,
-    /// Who waits for a command, by the id its entry carries as context, and
-    /// the term it was taken in. On a leader a waiter that has given up stays,
-    /// for the room its command takes, until the command is applied or may be
-    /// lost.
+    /// The term and the caller of each proposal, by its id. On a leader, a caller that has
+    /// given up keeps its permit until the command is applied or may be lost.
     waiters: FxHashMap<u64, (u64, W)>,
     /// The contexts of entries are slices of this, which saves an allocation each.
     contexts: BytesMut,
     reads: ReadRounds<R>,
-    /// Messages of peers that raft cannot take yet, with the tick they came at.
+    /// Messages that raft cannot take yet, each with the tick of its arrival.
     held: VecDeque<(u64, Message)>,
     held_bytes: usize,
-    /// When each peer was last heard.
+    /// The tick of each peer's last message.
     heard: Vec<(u64, u64)>,
     pending_confs: VecDeque<PendingConf>,
-    /// The last committed entry that was handed out for applying.
+    /// The index of the last entry in an output's `apply`.
     last_sent_to_apply: u64,
-    /// To be sent at once though raft has changed its role since.
+    /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
-    /// A newer hard state than the one on disk that need not be there: it goes
-    /// with the next write.
+    /// A hard state that needs no write of its own. It goes with the next one.
     unwritten_hard_state: Option<HardState>,
     writes: WriteNumbers,
     /// The current term and vote.
     vote: (u64, u64),
-    /// The tick since which the oldest save has made no progress.
+    /// While writes are pending, the tick of their last progress.
     waiting_since: Option<u64>,
-    /// The number of the save that puts a received state in place of the log.
+    /// While a snapshot is installed, the number of its write.
     installing: Option<u64>,
     last_role: Role,
     postponed_trims: u32,
     transfers: Transfers,
-    /// What was applied before the last flush of the state.
+    /// The applied index at the last flush of the store.
     last_flushed: u64,
     catch_up_entries: Option<u64>,
 }
@@ -181,8 +171,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         let view = LogView::new(start.log, start.recovered, applied, start.source);
         let mut node = RawNode::new(&config, view, &start.logger)?;
         if start.advance_election && config.pre_vote {
-            // As etcd's `advanceTicks`: members that have a leader will not be
-            // disturbed, since it is asked before a vote.
+            // Like etcd's `advanceTicks`. The pre-vote protects an existing leader.
             node.raft.election_elapsed = config.election_tick.saturating_sub(2);
         }
         let last_role = Role {
@@ -221,8 +210,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         })
     }
 
-    /// Wins the election at once if nobody else could. Called once, before
-    /// anything else.
+    /// A sole voter need not wait for an election timeout. Call this first.
     pub fn campaign_if_alone(&mut self) -> Result<(), raft::Error> {
         if self.is_sole_voter() {
             self.node.campaign()?;
@@ -269,7 +257,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.waiters.insert(id, (self.node.raft.term, waiter));
     }
 
-    /// Readers that want to see all that was acknowledged before.
+    /// Queues linearizable reads for the next round.
     pub fn read(&mut self, readers: Vec<R>) {
         self.reads.add(readers);
     }
@@ -288,8 +276,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         }
     }
 
-    /// One step of the clock; `applied` as in [`Replica::applied`]. Answers
-    /// whether readers have waited for another retry interval.
+    /// Advances the clock, and reports the applied index. Returns whether readers have
+    /// waited for another retry interval.
     pub fn tick(&mut self, applied: u64) -> bool {
         self.tick += 1;
         self.applied(applied);
@@ -301,8 +289,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         if let Some(context) = context {
             self.node.read_index(context);
         }
-        // While a state is put in place raft must not look at the log, and a
-        // sole voter must not win before its log is durable.
+        // Raft must not read the log during an install, and a sole voter must not win
+        // before its log is durable.
         if self.may_campaign() || self.is_leader() {
             self.node.tick();
             self.hurry_candidate();
@@ -315,20 +303,19 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         is_read_slow
     }
 
-    /// Where to cut the log, now that the state up to `applied` is on disk;
-    /// `None`: not yet, a peer still needs it.
+    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns
+    /// the index and term of the last trimmed entry, or `None` if peers need them all.
     pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
-        // Before an election raft looks at what it believes not applied yet;
-        // that must still be in the log.
+        // Before an election raft reads the entries after its own applied index.
         self.applied(applied);
         let applied = applied.min(self.node.raft.raft_log.applied);
         let mut index = applied;
         if !self.is_alone() {
-            // One stretch more than a restart needs: the next leader should
-            // not have to send a whole state for a few entries.
-            let stretch = std::mem::replace(&mut self.last_flushed, applied);
+            // Keep more than a restart needs, so that a slightly lagging peer needs no
+            // snapshot.
+            let previous_flush = std::mem::replace(&mut self.last_flushed, applied);
             let wanted = self.catch_up_entries;
-            index = wanted.map_or(stretch, |entries| applied.saturating_sub(entries));
+            index = wanted.map_or(previous_flush, |entries| applied.saturating_sub(entries));
         }
         if self.postponed_trims < MAX_POSTPONED_TRIMS {
             index = index.min(self.needed_by_peers());
@@ -356,12 +343,12 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.last_role
     }
 
-    /// Whether commands still wait here for their outcome.
+    /// Whether proposals or readers wait for a reply.
     pub fn has_waiters(&self) -> bool {
         !self.waiters.is_empty() || !self.reads.is_empty()
     }
 
-    /// Whether everything handed out is durable.
+    /// Whether all writes are durable.
     pub fn is_persisted(&self) -> bool {
         self.writes.are_all_persisted()
     }
@@ -370,7 +357,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.installing.is_some()
     }
 
-    /// How far another member is; `None` if this one does not lead, or it is none.
+    /// A member's progress. `None` on a follower, and for an unknown id.
     pub fn progress(&self, member_id: u64) -> Option<Progress> {
         let progress = self.node.raft.prs().get(member_id)?;
         self.is_leader().then(|| Progress {
@@ -388,8 +375,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         }
     }
 
-    /// As a leader: whether a majority was heard lately; else, whether the
-    /// leader was. True while there is no leader to hear.
+    /// Whether a leader has recently heard from a majority, or a follower from its leader.
+    /// True while there is no leader.
     pub fn is_in_contact(&self, within_ticks: u64) -> bool {
         let raft = &self.node.raft;
         if raft.leader_id == 0 {
@@ -405,8 +392,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         heard.count() > ids.len() / 2
     }
 
-    /// As a leader: the index up to which every member that answers has the
-    /// log, or will have it from the snapshot under way.
+    /// The index up to which all responsive peers have the log or are receiving a snapshot.
     fn needed_by_peers(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
@@ -418,7 +404,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         needed.min().unwrap_or(u64::MAX)
     }
 
-    /// As a leader: where the log must begin for members that are sent a state.
+    /// The index after which the receivers of snapshots need the log.
     fn needed_by_receivers(&mut self) -> u64 {
         self.note_transfers();
         let progress = self.node.raft.prs();
@@ -427,7 +413,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
             .needed(self.tick, self.election_ticks, matched)
     }
 
-    /// Takes over what raft has asked for.
+    /// Records raft's requests for snapshots.
     fn note_transfers(&mut self) {
         let view = self.node.mut_store();
         let applied = view.applied_index();

@@ -1,4 +1,4 @@
-//! What comes out of raft, in the order in which it has to be carried out.
+//! Turns raft's `Ready` into messages to send, a write to the log, and work to apply.
 
 use raft::eraftpb::{Entry, Message, MessageType, Snapshot};
 use raft::{Ready, StateRole};
@@ -7,17 +7,17 @@ use super::members::PendingConf;
 use super::writes::LogWrite;
 use super::{Caller, Replica, StoredLog, is_conf_change, proposal_id};
 
-/// What is to be done after an event, in this order.
+/// The work that follows from one `Ready`.
 pub struct Output<W, R> {
     /// To be sent at once.
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
     pub apply: Committed<W, R>,
-    /// Their round has been ended by a new leader.
+    /// Readers whose round ended with a change of the leader.
     pub failed_reads: Vec<R>,
     /// Leader, role and term, if one has changed.
     pub role: Option<Role>,
-    /// Newly committed up to here.
+    /// The commit index, if the hard state has changed.
     pub committed: Option<u64>,
 }
 
@@ -40,11 +40,10 @@ impl<W, R> Output<W, R> {
 
 /// Work for the machine, in this order.
 pub struct Committed<W, R> {
-    /// The state to begin with.
     pub snapshot: Option<Snapshot>,
-    /// Committed entries, each with who waits for it on this member.
+    /// Committed entries, each with its caller if that is on this member.
     pub entries: Vec<(Entry, Option<W>)>,
-    /// Readers, and the index that must be applied before they go on.
+    /// Readers, and the index that each group waits for.
     pub reads: Vec<(u64, Vec<R>)>,
 }
 
@@ -68,7 +67,7 @@ pub struct Role {
 }
 
 impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
-    /// What is to be done; `None` when nothing is.
+    /// Returns the next output, if there is one.
     pub fn take_output(&mut self) -> Option<Output<W, R>> {
         if self.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
@@ -81,7 +80,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         Some(self.take_ready(ready))
     }
 
-    /// Whether [`Replica::take`] would answer something, as far as known.
+    /// Whether [`Replica::take_output`] would return something.
     pub fn has_output(&self) -> bool {
         !self.urgent.is_empty() || (!self.is_installing() && self.node.has_ready())
     }

@@ -1,14 +1,12 @@
-//! raft's log lines, passed on to tracing.
+//! Passes raft's slog output to tracing.
 //!
-//! raft speaks slog. What it calls information is about single steps of its
-//! protocol and goes out as debug; leader changes are logged by the drive loop
-//! in words of ours.
+//! Raft's info lines describe single protocol steps, so they become debug lines. The drive
+//! loop logs leader changes itself.
 
 use std::fmt::Write as _;
 
 use slog::{Drain, KV, Key, Level, Logger, OwnedKVList, Record, o};
 
-/// A logger for raft that ends in tracing.
 pub(in crate::consensus) fn raft_logger() -> Logger {
     Logger::root(ToTracing, o!())
 }

@@ -1,13 +1,11 @@
-//! Reads that must see all that was acknowledged before them.
+//! Linearizable reads, in rounds that share one read index request.
 //!
-//! All readers that are there when a round begins share it: the leader is
-//! asked for its commit index, with a context of its own, and once a majority
-//! has confirmed that it still leads, a member that has applied up to that index
-//! may answer. Readers that come later wait for the next round (GEN-14).
+//! The leader responds with its commit index once a majority has confirmed its leadership.
+//! The readers continue when that index is applied here. Readers that arrive during a round
+//! wait for the next one (GEN-14).
 //!
-//! A context is never used twice, not by a retry and not after a restart:
-//! raft would take the confirmation of the first use for the second's
-//! (etcd-io/raft #397).
+//! Each request has a unique context, also across retries and restarts. Raft would take the
+//! confirmation of an earlier request for that of a later one (etcd-io/raft #397).
 
 /// Bytes of a context: member, run, number of the request.
 const CONTEXT_BYTES: usize = 24;
@@ -15,25 +13,25 @@ const CONTEXT_BYTES: usize = 24;
 /// The readers of one member.
 pub(super) struct ReadRounds<R> {
     member_id: u64,
-    /// Differs from all runs of this member before.
+    /// Differs for each start of this member.
     run: u64,
     /// The number in the last context.
     last_request: u64,
-    /// Those who have come since the round began.
+    /// The readers for the next round.
     waiting: Vec<R>,
     round: Option<Round<R>>,
     /// For how long readers have had no leader to ask.
     stalled_ticks: u64,
 }
 
-/// Readers, and what has been asked for them.
+/// Readers whose request has been sent.
 struct Round<R> {
     readers: Vec<R>,
-    /// Any answer from this request on will do: all were sent after the
-    /// readers had come.
+    /// The response to this or any later request is valid: all were sent after the readers
+    /// arrived.
     first_request: u64,
     asked_at_tick: u64,
-    /// Leader and term that were asked first.
+    /// The leader and term at the first request.
     asked: (u64, u64),
 }
 
@@ -66,7 +64,7 @@ impl<R> ReadRounds<R> {
         self.round.is_none() && self.waiting.is_empty()
     }
 
-    /// Begins a round; answers its first context.
+    /// Begins a round, and returns its first context.
     pub(super) fn begin(&mut self, leader: u64, term: u64, tick: u64) -> Vec<u8> {
         let context = self.next_context();
         self.stalled_ticks = 0;
@@ -79,8 +77,8 @@ impl<R> ReadRounds<R> {
         context
     }
 
-    /// Gives up on readers that have gone. A context to ask with again when
-    /// the round has waited for that many ticks.
+    /// Drops readers that have given up. Returns the context for a new request if the round
+    /// has waited for `after_ticks`.
     pub(super) fn retry(
         &mut self,
         tick: u64,
@@ -112,7 +110,7 @@ impl<R> ReadRounds<R> {
         self.stalled_ticks.is_multiple_of(after_ticks)
     }
 
-    /// The readers that an answer with this context lets go on.
+    /// Ends the round if this context belongs to it, and returns its readers.
     pub(super) fn answered(&mut self, context: &[u8]) -> Option<Vec<R>> {
         let request = self.request_of(context)?;
         self.round
@@ -120,7 +118,7 @@ impl<R> ReadRounds<R> {
             .map(|round| round.readers)
     }
 
-    /// The readers whose round another leader has ended.
+    /// Ends the round if it began under another leader, and returns its readers.
     pub(super) fn leader_changed(&mut self, leader: u64, term: u64) -> Vec<R> {
         let ended = self
             .round
@@ -134,7 +132,7 @@ impl<R> ReadRounds<R> {
         words.iter().flat_map(|word| word.to_be_bytes()).collect()
     }
 
-    /// The number in a context, if it is of this run.
+    /// The request number, if the context is from this run.
     fn request_of(&self, context: &[u8]) -> Option<u64> {
         let context: &[u8; CONTEXT_BYTES] = context.try_into().ok()?;
         let word = |at: usize| {

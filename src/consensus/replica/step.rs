@@ -1,5 +1,5 @@
-//! What goes into raft: messages of peers, the commands that are queued and
-//! the rounds of readers, each when raft would not drop it.
+//! Raft's input: messages of peers, proposals and read index requests. Each waits until
+//! raft would not drop it.
 
 use prost::Message as _;
 use protobuf::Message as _;
@@ -10,16 +10,15 @@ use super::{Caller, Replica, StoredLog};
 use crate::machine::command::Command;
 use crate::machine::version;
 
-/// Commands forwarded to the leader in one message: as a full append.
+/// The size of the commands in one message to the leader, the same as in an append.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
 
-/// Messages of peers held until raft can take them, and their bytes: some
-/// full batches of each peer. What does not fit is dropped, as raft would.
+/// The limits of held messages: a few full batches per peer. Further ones are dropped.
 const MAX_HELD_MESSAGES: usize = 256;
 const MAX_HELD_BYTES: usize = 16 << 20;
 
 impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
-    /// A message of a peer.
+    /// Handles a message of a peer.
     pub fn step(&mut self, message: Message) {
         if message.to != self.id {
             return;
@@ -54,7 +53,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         self.node.report_unreachable(id);
     }
 
-    /// What became of a snapshot for a peer.
+    /// Reports whether a snapshot has reached a peer.
     pub fn snapshot_sent(&mut self, id: u64, ok: bool) {
         let status = if ok {
             SnapshotStatus::Finish
@@ -67,15 +66,14 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
     }
 
     fn step_raft(&mut self, message: Message) {
-        // Errors are about messages of strangers and of the past.
+        // Raft refuses stale messages and those of unknown peers.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "raft has not taken a message");
         }
     }
 
-    /// Keeps a rejection from setting a follower back behind what it has
-    /// acknowledged since (raft-rs #557): raft would look for it below, where
-    /// the log may have been cut off.
+    /// Keeps a stale rejection from lowering a follower's progress (raft-rs #557). Raft
+    /// would probe earlier entries, which may be trimmed.
     fn step_rejection(&mut self, mut message: Message) {
         let raft = &self.node.raft;
         if let Some(progress) = raft.prs().get(message.from)
@@ -138,7 +136,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
             MessageType::MsgPropose => raft.leader_id == 0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             MessageType::MsgTimeoutNow => {
-                // What has just been committed may change the members.
+                // Newly committed entries may contain a membership change.
                 let has_news = raft.raft_log.committed > self.last_sent_to_apply;
                 has_news || !self.may_campaign() || !self.pending_confs.is_empty()
             }
@@ -152,8 +150,7 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
         }
         self.held_bytes = 0;
         for (came_at, message) in std::mem::take(&mut self.held) {
-            // Older than that, nobody waits any more or the sender knows a
-            // newer leader.
+            // After this long the caller has given up, or the sender knows a newer leader.
             if self.tick <= came_at + 2 * self.election_ticks {
                 self.step_or_hold(came_at, message);
             }
@@ -219,8 +216,8 @@ impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
     }
 }
 
-/// Whether every member will be able to read the changes of the members that
-/// another one proposes. In the log, one that nobody can read would stop all.
+/// Checks the membership changes that a peer proposes. An undecodable change in the log
+/// would stop every member.
 fn check_changes(message: &Message) -> Result<(), String> {
     if message.get_msg_type() != MessageType::MsgPropose {
         return Ok(());

@@ -12,7 +12,7 @@ use raft::eraftpb::{MessageType, Snapshot, SnapshotMetadata};
 use super::*;
 use crate::machine::command::{Command, MemberChange};
 
-/// Somebody who never gives up.
+/// A caller that never gives up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Name(u64);
 
@@ -45,7 +45,7 @@ impl StoredLog for MemoryLog {
     }
 }
 
-/// Offers the state as it is.
+/// Offers a snapshot at the applied index.
 struct Present;
 
 impl SnapshotSource for Present {
@@ -61,14 +61,14 @@ struct Member {
     log: MemoryLog,
     conf: Conf,
     applied: u64,
-    /// Commands applied, and who of this member waited for them.
+    /// The applied commands, each with its local caller.
     commands: Vec<(Bytes, Option<Name>)>,
     reads: Vec<(u64, Name)>,
     failed_reads: Vec<Name>,
     writes: VecDeque<LogWrite>,
     /// Writes become durable at once.
     is_disk_fast: bool,
-    /// The machine answers a change of the members at once, and agrees.
+    /// The machine accepts membership changes at once.
     is_conf_decided: bool,
     undecided: VecDeque<(u64, ConfChange)>,
 }
@@ -77,9 +77,9 @@ struct Member {
 struct Group {
     members: Vec<Member>,
     messages: VecDeque<Message>,
-    /// Whole states: they take their time.
+    /// Snapshot messages, which the test delivers itself.
     states: Vec<Message>,
-    /// Nothing arrives at these.
+    /// Members that receive no messages.
     cut: Vec<u64>,
 }
 
@@ -167,7 +167,7 @@ impl Member {
         self.replica.take_output()
     }
 
-    /// Carries out what the replica wants; answers what it sends.
+    /// Processes the replica's output, and returns the messages to send.
     fn carry_out(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         while let Some(output) = self.next_output() {
@@ -207,7 +207,7 @@ impl Member {
         sent
     }
 
-    /// The machine decides about the next change of the members.
+    /// Accepts or refuses the next membership change.
     fn decide(&mut self, agrees: bool) {
         let (index, change) = self.undecided.pop_front().unwrap();
         let id = change.node_id;
@@ -224,7 +224,7 @@ impl Member {
         self.replica.conf_applied(index, self.conf.clone());
     }
 
-    /// All writes become durable; answers the messages that waited for that.
+    /// Persists all writes, and returns the messages that waited for them.
     fn sync(&mut self) -> Vec<Message> {
         let mut sent = Vec::new();
         while let Some(mut write) = self.writes.pop_front() {
@@ -318,7 +318,7 @@ impl Group {
         }
     }
 
-    /// Lets everybody do everything until nothing is left to do.
+    /// Runs all members until they are idle.
     fn settle(&mut self) {
         self.collect();
         while let Some(message) = self.messages.pop_front() {
@@ -442,8 +442,8 @@ fn a_read_waits_for_the_term_to_begin_and_no_longer() {
     group.at(2).replica.step(context);
     group.settle();
     assert_eq!(group.at(2).reads, []);
-    // A heartbeat brings the entry's second chance; from then on no tick is
-    // needed: the answers come as soon as the term has begun.
+    // After a heartbeat the entry is sent again. Once it commits, the reads need no further
+    // tick.
     group.tick(2);
     let opened = group.at(2).applied;
     assert_eq!(group.at(2).reads, [(opened, Name(1))]);
@@ -495,7 +495,7 @@ fn a_change_of_the_members_waits_for_the_machine_and_the_disk() {
     group.at(1).is_disk_fast = false;
     group.at(1).propose_conf(7, ConfChangeType::AddNode, 2);
     group.collect();
-    // The entry is durable; now it is committed, which is not.
+    // The entry is durable, but its commit index is not.
     group.at(1).sync();
     group.collect();
     assert_eq!(group.at(1).undecided.len(), 1);
@@ -551,7 +551,7 @@ fn a_refused_change_of_the_members_leaves_room_for_the_next() {
         group.at(id).is_conf_decided = false;
     }
     group.at(1).propose_conf(7, ConfChangeType::AddNode, 4);
-    // Both are in time to be refused by raft, and one is another member's.
+    // Raft would refuse both at this point. One comes from another member.
     group.at(1).propose_conf(8, ConfChangeType::RemoveNode, 3);
     group
         .at(2)
@@ -596,7 +596,7 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
         group.at(message.to).replica.step(message);
         group.collect();
     }
-    // What tells of the commitment is lost, up to the end.
+    // All messages with the new commit index are lost.
     group.messages.clear();
     let index = group.at(1).applied;
     group.at(1).decide(true);
@@ -621,7 +621,7 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
 fn a_candidate_that_is_not_elected_tries_again_soon() {
     let mut group = Group::led(3);
     group.cut = vec![1];
-    // Member 3 has just heard the leader, and answers nobody who asks.
+    // Member 3 has just heard from the leader, so it ignores vote requests.
     let is_candidate = |group: &mut Group| group.at(2).replica.role().role != StateRole::Follower;
     let mut waited = 0;
     while !is_candidate(&mut group) {
@@ -648,7 +648,7 @@ fn what_comes_during_a_hand_over_is_not_lost() {
     group.at(3).propose(8, "there");
     group.settle();
     assert_eq!(group.at(1).texts(), [""; 0]);
-    // Nobody takes it: after an election timeout all goes on.
+    // The transfer fails, and the leader resumes after an election timeout.
     for _ in 0..=ELECTION_TICKS {
         group.tick(1);
     }
@@ -676,7 +676,7 @@ fn a_leader_whose_disk_stands_still_steps_down_alone() {
     group.at(1).is_disk_fast = false;
     group.at(1).propose(7, "x");
     group.settle();
-    // The others answer, but take nothing over.
+    // The others respond, but do not take over.
     for _ in 0..3 * ELECTION_TICKS {
         let applied = group.at(1).applied;
         group.at(1).replica.tick(applied);
@@ -791,7 +791,7 @@ fn what_was_applied_before_a_received_state_does_not_set_it_back() {
     follower.sync();
     assert_eq!(follower.replica.node.raft.raft_log.applied, 50);
 
-    // An election at once looks at what follows the state, not at what was cut.
+    // An immediate election must not read trimmed entries.
     let mut now = Message::default();
     now.set_msg_type(MessageType::MsgTimeoutNow);
     (now.from, now.to, now.term) = (1, 2, 2);
@@ -906,8 +906,8 @@ fn the_log_is_kept_for_those_who_still_need_it() {
     assert_eq!(index, third);
 }
 
-/// Longer than the log is spared for members that lag behind: cut above the state,
-/// it would make another one necessary, and so on.
+/// Even beyond the limit for lagging peers. Trimming past the snapshot would make another
+/// one necessary.
 #[test]
 fn the_log_is_kept_for_a_state_on_its_way() {
     let mut group = Group::led(3);
@@ -921,7 +921,7 @@ fn the_log_is_kept_for_a_state_on_its_way() {
         let applied = group.at(1).applied;
         group.at(1).replica.trim(applied)
     };
-    // Until nobody counts on member 3 any more.
+    // Until the leader takes member 3 for down.
     for _ in 0..4 * ELECTION_TICKS {
         write_and_trim(&mut group);
     }
@@ -936,7 +936,7 @@ fn the_log_is_kept_for_a_state_on_its_way() {
         cut_to = write_and_trim(&mut group).map_or(cut_to, |(cut_to, _)| cut_to);
     }
     assert!(cut_to <= index, "cut to {cut_to}, above {index}");
-    // It has arrived, and is being put in place.
+    // The snapshot has arrived, and is being installed.
     group.at(3).is_disk_fast = false;
     group.at(3).replica.step(state);
     group.at(1).replica.snapshot_sent(3, true);

@@ -1,17 +1,14 @@
-//! Members that are being sent a whole state, and where they will need the log
-//! to begin.
+//! Keeps the log for peers that are receiving a snapshot.
 //!
-//! A log that is cut above a state on its way leaves its receiver with a gap, and
-//! it would need another state: under load one transfer would follow the other
-//! for ever. So the log stays whole from the state's index on, from the moment
-//! raft asks for one until its receiver has acknowledged an entry after it. The
-//! log grows meanwhile, however long it takes (etcd does the same). A transfer
-//! that stands still is given up by whoever carries it out.
+//! If the log were trimmed past a snapshot in transit, the receiver would need another one,
+//! and under load this could repeat forever. So the entries after the snapshot stay until
+//! the receiver has acknowledged one of them. The log grows meanwhile, as in etcd. The
+//! sender aborts a transfer that stalls.
 
 use std::collections::BTreeMap;
 
-/// A receiver that has the state and does not speak puts it in place. If this
-/// takes longer, in election timeouts, it has gone.
+/// A receiver that stays silent for this many election timeouts after a transfer counts as
+/// down.
 const MAX_INSTALL_ELECTIONS: u64 = 60;
 
 #[derive(Debug, Default)]
@@ -28,21 +25,20 @@ struct Transfer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransferStage {
-    /// Raft asks for a state, with each heartbeat that is answered, and there is
-    /// none yet. With the tick of the last question.
+    /// No snapshot is ready. Raft asks after each heartbeat response, last at tick `since`.
     Wanted {
         since: u64,
     },
     Sending,
-    /// All of it has arrived. With the tick of that.
+    /// The snapshot arrived at tick `since`.
     Installing {
         since: u64,
     },
 }
 
 impl Transfers {
-    /// Raft has asked for a state for this member; one of `offered` is on its way
-    /// now, or one will be made that is not older than `applied`.
+    /// Records a request of raft. Either a snapshot with the index `offered` is being sent,
+    /// or one will be made at `applied` or later.
     pub(super) fn asked(&mut self, receiver: u64, offered: Option<u64>, applied: u64, tick: u64) {
         let stage = match offered {
             Some(_) => TransferStage::Sending,
@@ -54,7 +50,7 @@ impl Transfers {
         self.by_receiver.insert(receiver, transfer);
     }
 
-    /// The state has arrived, or not.
+    /// Records the outcome of a transfer.
     pub(super) fn sent(&mut self, receiver: u64, is_ok: bool, tick: u64) {
         if let Some(transfer) = self.by_receiver.get_mut(&receiver) {
             transfer.stage = match is_ok {
@@ -65,8 +61,8 @@ impl Transfers {
         }
     }
 
-    /// Where the log must begin: after the answered index. `matched` is up to where
-    /// a member has the leader's log, `None` for one that is no member.
+    /// The index after which entries must be kept. `matched` returns a member's matched
+    /// index, or `None` if it was removed.
     pub(super) fn needed(
         &mut self,
         tick: u64,
@@ -87,7 +83,7 @@ impl Transfers {
         indexes.min().unwrap_or(u64::MAX)
     }
 
-    /// This member does not lead any more: the next leader begins anew.
+    /// Called when this member stops leading.
     pub(super) fn clear(&mut self) {
         self.by_receiver.clear();
     }

@@ -1,17 +1,16 @@
-//! The stages of a member's run: it catches up, takes proposals, stops or fails.
+//! The stages of a member: it catches up, runs, and then stops or fails.
 //!
-//! Stages only move forward. A failure closes a latch that nothing opens again:
-//! no further write is accepted (invariant 8 of ARCHITECTURE.md).
+//! Stages only move forward. After a failure no write is accepted (invariant 8 of
+//! ARCHITECTURE.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// Whether proposals are taken. Moves downwards only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Running,
-    /// Asked to stop: what is queued is finished.
+    /// Queued proposals are finished, and new ones refused.
     Stopping,
     /// A write, a sync or an apply has failed.
     Failed,
@@ -19,10 +18,10 @@ enum Stage {
 
 pub(in crate::consensus) struct Lifecycle {
     stage: watch::Sender<Stage>,
-    /// `stage` is past running; for callers that ask with every request.
+    /// Whether `stage` is past `Running`. Cheap enough for every request.
     is_stopped: AtomicBool,
-    /// An entry of a leader's own term has been applied here: all that was
-    /// acknowledged before this process started is visible.
+    /// An entry of the current term is applied, so all writes from before the start are
+    /// visible.
     has_caught_up: AtomicBool,
     catching_up: watch::Sender<bool>,
 }
@@ -43,7 +42,7 @@ impl Lifecycle {
         }
     }
 
-    /// Resolves when this member has caught up. It may never: bound the wait.
+    /// Resolves when this member has caught up. Use it with a timeout.
     pub(in crate::consensus) async fn caught_up(&self) {
         if self.has_caught_up.load(Ordering::Acquire) {
             return;
@@ -53,7 +52,7 @@ impl Lifecycle {
         let _ = receiver.wait_for(|catching_up| !catching_up).await;
     }
 
-    /// Stops for good. Logs the failure: nobody else will.
+    /// Stops the member, and logs the first failure.
     pub(in crate::consensus) fn fail(&self, failure: impl std::fmt::Display) {
         if self.enter(Stage::Failed) {
             tracing::error!(%failure, "no more writes are accepted, this member must stop");
@@ -64,7 +63,7 @@ impl Lifecycle {
         self.enter(Stage::Stopping);
     }
 
-    /// Whether the stage has changed.
+    /// Returns whether the stage has changed.
     fn enter(&self, stage: Stage) -> bool {
         self.is_stopped.store(true, Ordering::Release);
         self.stage.send_if_modified(|current| {
@@ -74,7 +73,7 @@ impl Lifecycle {
         })
     }
 
-    /// Whether new proposals are to be refused.
+    /// Whether new proposals are refused.
     pub(in crate::consensus) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)
     }

@@ -1,7 +1,6 @@
-//! This member's place among the members, as the machine has decided it.
+//! Whether this member is alone, a learner, or removed.
 //!
-//! Written by the apply thread after each commit that changes it, before raft
-//! and the waiters hear of the change.
+//! The apply thread updates it before raft or any caller learns of a change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -14,7 +13,8 @@ pub(in crate::consensus) struct Membership {
     member_id: u64,
     is_learner: AtomicBool,
     is_alone: AtomicBool,
-    /// The last term that this member has opened while it was alone, else 0.
+    /// If this member is alone, the last term whose first entry it has applied; otherwise
+    /// 0.
     alone_term: AtomicU64,
     removed: watch::Sender<bool>,
 }
@@ -41,8 +41,7 @@ impl Membership {
         self.member_id
     }
 
-    /// The members as of now, and the last term that an entry applied here has
-    /// opened.
+    /// `opened_term` is the last term whose first entry is applied.
     pub(in crate::consensus) fn set(&self, conf: &Conf, opened_term: u64) {
         let is_alone = conf.voters == [self.member_id] && conf.learners.is_empty();
         let alone_term = if is_alone { opened_term } else { 0 };
@@ -76,7 +75,7 @@ impl Membership {
         *self.removed.borrow()
     }
 
-    /// Resolves when this member has been removed. It may never.
+    /// Resolves if this member is removed.
     pub(in crate::consensus) async fn removed(&self) {
         let mut receiver = self.removed.subscribe();
         // The sender lives as long as `self`.

@@ -1,13 +1,12 @@
-//! What the threads of consensus share with each other and with every caller.
+//! The state that the threads share with each other and with callers.
 //!
-//! | file | owns |
+//! | file | contains |
 //! |---|---|
-//! | `raft_status` | leader, term and indexes, lost contact |
+//! | `raft_status` | leader, term, indexes, and when contact was lost |
 //! | `membership` | whether this member is alone, a learner, or removed |
-//! | `lifecycle` | catching up after a start, orderly stops, the latch that a failure closes |
+//! | `lifecycle` | whether it has caught up, is stopping, or has failed |
 //!
-//! All of it is read without locks. The wait places of commands and readers lie
-//! beside them (`threads::waiting`). Here stands only what needs two of these.
+//! This file has the checks that need more than one of them.
 
 mod lifecycle;
 mod membership;
@@ -24,13 +23,12 @@ pub(super) struct SharedState {
     pub(super) raft: RaftStatus,
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
-    /// What the drive loop has not taken yet.
     pub(super) waiting: CallerQueues,
 }
 
 impl SharedState {
-    /// A member that is not alone has nothing to catch up with before it may
-    /// speak: whoever leads says what is committed.
+    /// Only a single member must apply its log before it takes proposals. Others learn from
+    /// the leader what is committed.
     pub(super) fn new(
         member_id: u64,
         term: u64,
@@ -52,21 +50,19 @@ impl SharedState {
         self.raft.status(is_learner)
     }
 
-    /// Whether all that was acknowledged so far, by anyone, is applied here:
-    /// no other member exists, and this one leads and has applied what it
-    /// found in its log.
+    /// Whether a read may skip the read index: this is the only member, it leads, and it
+    /// has applied its whole log.
     ///
-    /// The alone term is a term that this member has opened by an entry it has
-    /// applied, set while the machine knows no other member and cleared before
-    /// raft hears of one. If it leads that same term, looked at afterwards, it
-    /// led it in between too, so at the first look nobody else could have
-    /// committed anything, or answered for it.
+    /// `alone_term` is set once the first entry of that term is applied, and is cleared
+    /// before raft learns of a second member. If this member still leads that term at the
+    /// second load, it also led it at the first. So no other member can have committed
+    /// anything.
     pub(super) fn may_read_alone(&self) -> bool {
         let term = self.membership.alone_term();
         term != 0 && term == self.raft.leading_term()
     }
 
-    /// An entry that opens `term` has been applied.
+    /// Called when the first entry of `term` has been applied.
     pub(super) fn term_opened(&self, term: u64) {
         if term >= self.raft.term() {
             self.lifecycle.set_caught_up();

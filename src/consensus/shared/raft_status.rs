@@ -1,8 +1,8 @@
-//! Where this member stands: who leads, in which term, and how far log and state
-//! are.
+//! The leader, the term, and the committed and applied indexes.
 //!
-//! Written by the drive and apply threads, read by everybody. A reader may see
-//! numbers of two moments side by side; none ever goes down.
+//! The drive and apply threads write them, and any thread reads them without a lock. The
+//! values of one read may be from different moments. The term and the indexes never
+//! decrease.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -27,16 +27,14 @@ pub struct GroupStatus {
 pub(in crate::consensus) struct RaftStatus {
     leader: AtomicU64,
     term: AtomicU64,
-    /// The term this member leads, 0 while it does not. Written by the drive
-    /// thread, before it sends anything that another leader could build on.
+    /// The term that this member leads, or 0.
     leading_term: AtomicU64,
-    /// Rises twice with each change of leader, term and leading term.
+    /// A sequence lock for the three fields above.
     role_version: AtomicU64,
     leader_signal: watch::Sender<u64>,
     committed_index: AtomicU64,
     applied_index: AtomicU64,
-    /// Milliseconds since `began`: when the present leader was elected, and
-    /// when it, or a majority, was last out of reach; 0: never.
+    /// The next two fields count milliseconds from here; 0 means never.
     began: Instant,
     leader_since_millis: AtomicU64,
     out_of_contact_millis: AtomicU64,
@@ -60,7 +58,7 @@ impl RaftStatus {
 
     pub(super) fn status(&self, is_learner: bool) -> GroupStatus {
         let (leader, term, is_leader) = self.role();
-        // Applied before committed, so that the one never passes the other.
+        // Loaded first, so that it never exceeds the committed index.
         let applied_index = self.applied_index.load(Ordering::Acquire);
         GroupStatus {
             leader,
@@ -93,8 +91,8 @@ impl RaftStatus {
         metrics::SERVER_PROPOSALS_APPLIED_TOTAL.set(index as i64);
     }
 
-    /// Before anything is sent that was said in this role: another member may
-    /// lead on the strength of it.
+    /// Must be called before any message of the new role is sent: a vote can elect another
+    /// leader.
     pub(in crate::consensus) fn set_role(&self, leader: u64, term: u64, is_leader: bool) {
         let leading_term = if is_leader { term } else { 0 };
         // Odd while the three change; there is one writer.
@@ -142,7 +140,7 @@ impl RaftStatus {
         self.leading_term.load(Ordering::SeqCst)
     }
 
-    /// Resolves when the leader known here, or 0 for none, `is_wanted`. It may never.
+    /// Resolves when `is_wanted` accepts the leader's id, which is 0 without a leader.
     pub(in crate::consensus) async fn wait_for_leader(&self, is_wanted: impl Fn(u64) -> bool) {
         let mut receiver = self.leader_signal.subscribe();
         // The sender lives as long as `self`.
@@ -158,8 +156,8 @@ impl RaftStatus {
         self.out_of_contact_millis.store(now, Ordering::Release);
     }
 
-    /// Whether the present leader has been there since `start`, or was elected
-    /// at most `before` after it: as etcd's `parseProposeCtxErr`.
+    /// Whether the leader was elected within `before_millis` after `start`, as in etcd's
+    /// `parseProposeCtxErr`.
     pub(in crate::consensus) fn lost_leader_since(
         &self,
         start: Instant,

@@ -1,6 +1,6 @@
-//! Groups of several members in one process, over a network of memory: each
-//! has its own machine, store, log and threads. What was acknowledged is
-//! everywhere, what is read is never old, whoever leads, falls out or joins.
+//! Several members in one process, connected in memory. Each has its own machine, store,
+//! log and threads. No acknowledged write may be lost and no read may be stale, through
+//! elections, crashes and membership changes.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use crate::storage::StorageError;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A whole state on its way to a member.
+/// A snapshot in transit.
 struct State {
     root: TempDir,
     metadata: SnapshotMetadata,
@@ -36,11 +36,11 @@ impl State {
     }
 }
 
-/// Takes messages from everybody to everybody.
+/// Delivers messages between the members.
 #[derive(Default)]
 struct Network {
     ports: Lock<HashMap<u64, Port>>,
-    /// Nothing gets from the first to the second.
+    /// Blocked directions: sender and receiver.
     cut: Lock<HashSet<(u64, u64)>>,
     states: Lock<HashMap<u64, State>>,
     last_state: AtomicU64,
@@ -82,7 +82,7 @@ impl Network {
         }
     }
 
-    /// As a transfer does: the state first, then the message that speaks of it.
+    /// Like a real transfer: first the snapshot, then raft's message.
     fn deliver_state(&self, mut message: Message) {
         let (from, to) = (message.from, message.to);
         let (sender, receiver) = {
@@ -155,7 +155,7 @@ struct Node {
 }
 
 impl Node {
-    /// What stands under a key, after all that was acknowledged before.
+    /// A linearizable read of one key.
     async fn read(&self, key: &str) -> Result<Option<String>, ProposeError> {
         self.consensus.read_barrier().await?;
         Ok(self.peek(key))
@@ -182,7 +182,7 @@ impl Node {
     }
 }
 
-/// A node as its clients have it.
+/// A client's view of a node.
 #[derive(Clone)]
 struct Handle {
     consensus: Consensus,
@@ -276,11 +276,10 @@ impl Cluster {
         self.network.ports.lock().remove(&id);
     }
 
-    /// As kill -9 leaves it. Nobody hears of the end.
+    /// Like kill -9: the peers are not told.
     async fn crash(&mut self, id: u64) {
         self.network.cut_off(id);
-        // What had arrived is applied; store and log are copied one after the
-        // other.
+        // Let the member become idle, because store and log are copied one after the other.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let crashed = tempfile::tempdir().unwrap();
         copy_dir(self.dirs[&id].path(), crashed.path());
@@ -302,7 +301,7 @@ impl Cluster {
         stops.join_all().await;
     }
 
-    /// Waits until one of the nodes leads that all (but `except`) follow.
+    /// Waits until all nodes but `except` agree on a leader.
     async fn leader(&self, except: &[u64]) -> u64 {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -347,7 +346,7 @@ impl Cluster {
                 .await;
             match outcome {
                 Ok(_) => return,
-                // Lost on its way; but it may have been carried out.
+                // The change may still have been applied.
                 Err(ProposeError::Rejected(
                     CommandError::MemberExists | CommandError::MemberNotFound,
                 )) => return,
@@ -362,9 +361,8 @@ fn open_engine(dir: &Path) -> Arc<Engine> {
     Arc::new(Engine::open(&dir.join("state"), &settings).unwrap())
 }
 
-/// Clients that write one key after the other through any member, and others
-/// that look through any member for the last one that had been acknowledged
-/// when they began.
+/// Writers put consecutive keys through any member. Readers check through any member that
+/// the last acknowledged key is there.
 struct Load {
     is_over: Arc<AtomicBool>,
     acknowledged: Arc<Lock<Vec<u64>>>,
@@ -431,7 +429,7 @@ impl Load {
         }
     }
 
-    /// Answers all that was acknowledged.
+    /// Returns the acknowledged writes.
     async fn stop(self) -> Vec<u64> {
         self.is_over.store(true, Ordering::Relaxed);
         self.clients.join_all().await;
@@ -621,7 +619,7 @@ async fn one_member_grows_to_three_and_shrinks_to_another() {
     let load = Load::on(&cluster);
     load.progress(20).await;
     for id in [2, 3] {
-        // The new member must be there soon: with two voters, both decide.
+        // The new member must start soon, because a quorum of two needs both.
         let known: Vec<u64> = (1..=id).collect();
         cluster.prepare(id, &known, Start::Joining);
         cluster.start(id);
@@ -632,7 +630,7 @@ async fn one_member_grows_to_three_and_shrinks_to_another() {
     }
     assert!(cluster.network.installed_states.load(Ordering::Relaxed) >= 2);
 
-    // The leader goes first, whoever it is now.
+    // The current leader is removed first.
     let leader = cluster.leader(&[]).await;
     cluster
         .change(leader, MemberChangeKind::Remove, leader)
@@ -654,7 +652,7 @@ async fn one_member_grows_to_three_and_shrinks_to_another() {
     cluster.expect(last, "k", "v").await;
     cluster.check(&acknowledged).await;
 
-    // It starts again as what it is: alone.
+    // It restarts as a single member.
     cluster.crash(last).await;
     cluster.start(last);
     cluster.expect(last, "k", "v").await;
@@ -668,7 +666,7 @@ async fn a_learner_follows_and_is_promoted() {
     let first = cluster.leader(&[]).await;
     cluster.put(1, "k", "v").await;
     cluster.change(1, MemberChangeKind::AddLearner, 2).await;
-    // One voter goes on alone, but its reads no longer skip the question.
+    // The voter commits without the learner, but its reads need a read index.
     cluster.put(1, "k", "w").await;
     cluster.expect(1, "k", "w").await;
     cluster.prepare(2, &[1, 2], Start::Joining);
@@ -676,7 +674,7 @@ async fn a_learner_follows_and_is_promoted() {
     cluster.expect(2, "k", "w").await;
     let status = cluster.nodes[&2].consensus.status();
     assert!(status.is_learner && status.leader == first, "{status:?}");
-    // What it shows may be ahead of its acknowledgement.
+    // The learner may apply an entry before the leader has its acknowledgement.
     let consensus = &cluster.nodes[&1].consensus;
     loop {
         let progress = consensus.progress(2).await.unwrap().unwrap();
@@ -746,8 +744,8 @@ async fn a_member_far_behind_gets_the_state() {
     let slow = leader % 3 + 1;
     cluster.put(leader, "k", "v").await;
     cluster.network.cut_off(slow);
-    // Until the log is more than the leader keeps for those who lag behind. It
-    // keeps all of it as long as the member may just be late.
+    // Write until the leader trims its log. It postpones that while the member may only be
+    // slow.
     let value = "v".repeat(1 << 20);
     let deadline = Instant::now() + Duration::from_secs(60);
     let log = cluster.nodes[&leader].threads.log.clone();

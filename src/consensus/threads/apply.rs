@@ -1,21 +1,15 @@
-//! Applies committed entries.
+//! Applies committed entries to the machine.
 //!
-//! Owns the machine. It takes everything committed so far, up to a few
-//! megabytes of changes, and makes one write of it; then the changes go to
-//! whoever follows them (watchers, lessor), then the replies to their waiters,
-//! in this order: a client that has its answer finds the change everywhere
-//! (invariants 1 and 2). Readers are answered here as well, once the index they
-//! wait for is applied. Between batches the machine gets on with work that can
-//! wait, a slice at a time. In which thread all this happens, and when, is
-//! `apply_queue`'s business.
+//! All entries committed so far, up to a few megabytes of changes, become one write to the
+//! store. Then watchers and the lessor are told, and then the replies are sent. So a client
+//! that has its reply sees the change everywhere (invariants 1 and 2). Readers are released
+//! once their index is applied. Between batches, the machine does its background work in
+//! short steps. `apply_queue` decides which thread runs this code.
 //!
-//! The machine decides about changes of the members; the drive loop hears of
-//! them after the commit. The removal of this member is the last thing it
-//! applies: the remaining members cannot know what would be answered here after
-//! that.
+//! The machine accepts or refuses membership changes, and the drive loop is told after the
+//! commit. A member applies nothing after its own removal.
 //!
-//! Failpoints: `apply_before_commit`, `apply_after_commit`, `before_reply`
-//! (see [`super`]).
+//! Failpoints: `apply_before_commit`, `apply_after_commit`, `before_reply` (see [`super`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,17 +39,17 @@ use crate::storage::StorageError;
 /// make the first reply of the batch wait longer.
 const MAX_STAGED_BYTES: usize = 4 << 20;
 
-/// Bytes applied between two flushes of the store, if the entries are few: what
-/// a restart after a crash has to apply again, at some 100 MB/s.
+/// The most bytes between two flushes of the store. After a crash they are applied again,
+/// at about 100 MB/s.
 const BYTES_PER_FLUSH: usize = 32 << 20;
 
-/// Under load, one slice of the machine's background work every so many
-/// batches, so that a compaction ends even if the queue is never empty.
+/// Background work also runs under load, so that a compaction ends even if the queue is
+/// never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
 
 pub(super) type ApplyBatch = Committed<Waiter, Reader>;
 
-/// This member cannot go on applying.
+/// An error that stops the member.
 #[derive(Debug, Error)]
 pub(super) enum ApplyFailure {
     #[error("storing applied changes: {0}")]
@@ -88,7 +82,7 @@ pub(super) struct Applier {
     installer: Box<dyn SnapshotInstaller>,
     flusher: Sender<u64>,
     shared: Arc<SharedState>,
-    /// Applying a command for longer is worth a warning.
+    /// A command that takes longer is logged.
     slow_apply: Duration,
     times: ApplyTimes,
     entries_per_flush: u64,
@@ -98,12 +92,11 @@ pub(super) struct Applier {
     permits: Option<OwnedSemaphorePermit>,
     /// Readers, and the index each waits for.
     readers: Vec<(u64, Vec<Reader>)>,
-    /// The last term that an entry has opened, and whether one did since the
-    /// last commit.
+    /// The last term whose first entry is applied, and whether that happened since the last
+    /// commit.
     opened_term: u64,
     has_opened_term: bool,
-    /// Changes of the members since the last commit, to be told to raft: the
-    /// index of each and what it left.
+    /// The index and the result of each membership change since the last commit.
     confs: Vec<(u64, Conf)>,
     is_removed: bool,
     entries_since_flush: u64,
@@ -148,7 +141,6 @@ impl Applier {
         }
     }
 
-    /// The machine waits for a chance to go on with something.
     pub(super) fn has_background_work(&self) -> bool {
         self.has_background_work
     }
@@ -157,7 +149,7 @@ impl Applier {
         &mut self.machine
     }
 
-    /// Nothing more may be applied here; callers that wait get no answer.
+    /// Stops the member, and drops the waiting callers.
     pub(super) fn fail(&mut self, failure: ApplyFailure) {
         self.shared.lifecycle.fail(failure);
         self.replies.clear();
@@ -165,8 +157,7 @@ impl Applier {
         self.readers.clear();
     }
 
-    /// Applies batches as one write: the first, and others while they are few
-    /// enough.
+    /// Applies batches until the write is large enough, and commits it.
     pub(super) fn apply_group(
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
@@ -191,7 +182,7 @@ impl Applier {
         Ok(())
     }
 
-    /// One slice of it.
+    /// Runs one short step.
     pub(super) fn work_in_background(&mut self) -> Result<(), ApplyFailure> {
         let began = Instant::now();
         self.has_background_work = self.machine.background_step()?;
@@ -200,7 +191,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Answers whether there is something to commit.
+    /// Returns whether there is something to commit.
     fn apply_batch(&mut self, batch: ApplyBatch) -> Result<bool, ApplyFailure> {
         let has_changes = !batch.entries.is_empty() || batch.snapshot.is_some();
         if let Some(snapshot) = &batch.snapshot {
@@ -264,8 +255,8 @@ impl Applier {
         self.apply_command(entry, waiter)
     }
 
-    /// The command in it says what to do, and whether it may be done. Raft
-    /// gets the members that come out, whatever the change says itself.
+    /// The machine applies the command inside the `ConfChange`. Raft gets the resulting
+    /// member list, and the change's own type and node id are ignored.
     fn apply_conf_change(
         &mut self,
         entry: Entry,
@@ -311,7 +302,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Makes what has been applied visible, then tells those who care.
+    /// Writes the staged changes, publishes their effects, and sends the replies.
     fn commit(&mut self) -> Result<(), ApplyFailure> {
         fail_point!("apply_before_commit", |_| std::process::abort());
         let began = Instant::now();
@@ -321,7 +312,7 @@ impl Applier {
         (self.on_effects)(&effects);
         let applied = self.machine.applied();
         if self.has_opened_term || !self.confs.is_empty() {
-            // Before anybody can rely on this member not being alone.
+            // Before raft or a caller learns of a second member.
             self.shared
                 .membership
                 .set(&self.machine.conf(), self.opened_term);
@@ -340,7 +331,7 @@ impl Applier {
         self.permits = None;
         fail_point!("before_reply", |_| std::process::abort());
         for (reply, outcome) in self.replies.drain(..) {
-            // A waiter that has given up is gone.
+            // Fails if the caller has given up.
             let _ = reply.send(outcome);
         }
         self.answer_readers();
@@ -351,7 +342,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Readers whose index is applied may go on.
+    /// Releases the readers whose index is applied.
     fn answer_readers(&mut self) {
         let applied = self.shared.raft.applied_index();
         for (_, readers) in self.readers.extract_if(.., |(index, _)| *index <= applied) {
@@ -366,8 +357,7 @@ impl Applier {
         let _ = self.drive.send(event);
     }
 
-    /// Asks for a flush now and then. While one runs the next has to wait:
-    /// the counts go on, so it comes right after.
+    /// Requests a flush when enough has been applied.
     fn flush_if_due(&mut self, applied: u64) {
         let has_few_entries = self.entries_since_flush < self.entries_per_flush;
         if has_few_entries && self.bytes_since_flush < BYTES_PER_FLUSH {
@@ -378,7 +368,7 @@ impl Applier {
                 self.entries_since_flush = 0;
                 self.bytes_since_flush = 0;
             }
-            // Busy; or ended by a failure that has closed the latch.
+            // The trimmer is busy, so the next commit asks again; or it has failed.
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }
     }

@@ -1,10 +1,8 @@
-//! The way of what is committed to the applier.
+//! The queue of committed entries, and the choice of the thread that applies them.
 //!
-//! Owns the decision which thread applies a batch. The apply thread takes what
-//! the drive loop sends, in order, while the next group of commands is being
-//! synced. A single client's commands leave nothing to be done meanwhile, and
-//! waking a thread takes as long as applying one: such a command the drive loop
-//! applies itself, provided that the apply thread is idle.
+//! Usually the apply thread does, while the next group is being synced. With a single
+//! client there is no next group, and waking a thread takes as long as applying a command.
+//! So the drive loop applies such a command itself if the apply thread is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,9 +16,9 @@ use crate::machine::Machine;
 /// Batches waiting for the apply thread.
 const CAPACITY: usize = 256;
 
-/// Their entries' size at which the queue counts as full: a follower can receive
-/// faster than it applies. A full queue holds up heartbeats, so this is more than
-/// the 64 MB that a member's own clients can have under way.
+/// The size of the queued entries at which the queue is full: a follower can receive faster
+/// than it applies. A full queue delays heartbeats, so this exceeds the 64 MB that a
+/// member's own clients can have in flight.
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// The two ends of a queue that leads to `applier`.
@@ -42,7 +40,6 @@ pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
     (queue, apply_loop)
 }
 
-/// Where the queue leads to.
 struct SharedApplier {
     applier: Mutex<Applier>,
     /// Batches sent and not applied yet.
@@ -62,14 +59,14 @@ impl ApplyQueue {
             || self.shared.in_flight_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
     }
 
-    /// Leaves a batch to the apply thread.
+    /// Queues a batch for the apply thread.
     pub(super) fn send(&self, batch: ApplyBatch) {
         self.shared.in_flight.fetch_add(1, Ordering::Relaxed);
         let bytes = batch.bytes();
         self.shared
             .in_flight_bytes
             .fetch_add(bytes, Ordering::Relaxed);
-        // The apply thread ends only when it has failed, which the loop sees.
+        // The apply thread ends only after a failure, which ends the drive loop too.
         let _ = self.batches.send(batch);
     }
 
@@ -96,8 +93,7 @@ pub(in crate::consensus) struct ApplyLoop {
 }
 
 impl ApplyLoop {
-    /// Runs until the drive loop ends or applying fails. Answers what has been
-    /// applied.
+    /// Runs until the drive loop ends or applying fails. Returns the applied index.
     pub(super) fn run(self) -> u64 {
         let outcome = self.apply_all();
         let mut applier = self.shared.applier.lock();
@@ -114,8 +110,7 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Waits for a batch; meanwhile the machine works in the background.
-    /// `None` when there will be no more.
+    /// Does background work until a batch arrives. `None` when the drive loop has ended.
     fn next_batch(&self) -> Result<Option<ApplyBatch>, ApplyFailure> {
         while self.shared.applier.lock().has_background_work() {
             match self.batches.try_recv() {
@@ -127,7 +122,7 @@ impl ApplyLoop {
         Ok(self.batches.recv().ok())
     }
 
-    /// Applies a batch and what is queued behind it, as one write.
+    /// Applies a batch and those queued after it, as one write.
     fn apply_queued(&self, first: ApplyBatch) -> Result<(), ApplyFailure> {
         let (mut taken, mut bytes) = (0, 0);
         let batches = std::iter::once(first).chain(self.batches.try_iter());
@@ -143,7 +138,7 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Does what can be done without waiting; a failure closes the latch.
+    /// Applies the queued batches, or does one step of background work. For simulations.
     pub(in crate::consensus) fn step(&self) {
         let outcome = match self.batches.try_recv() {
             Ok(batch) => self.apply_queued(batch),

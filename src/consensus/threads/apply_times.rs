@@ -1,5 +1,4 @@
-//! What the metrics show of applying: how long each kind of command takes, and how
-//! compactions get on.
+//! Metrics of applying: the duration of each kind of command, and of compactions.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,12 +7,10 @@ use prometheus::local::LocalHistogram;
 use crate::machine::command::Body;
 use crate::metrics;
 
-/// Measured by the thread that applies.
 pub(super) struct ApplyTimes {
-    /// By kind, failure before success. Looked up once each: these histograms see
-    /// every command.
+    /// For each kind of command, the histograms of failures and of successes.
     kinds: Vec<(&'static str, [LocalHistogram; 2])>,
-    /// Since when something is being removed.
+    /// When the running compaction began.
     compacting_since: Option<Instant>,
     lap_began: Instant,
 }
@@ -44,7 +41,7 @@ impl ApplyTimes {
         histograms.for_each(LocalHistogram::flush);
     }
 
-    /// A command was applied, or refused by the state.
+    /// Records a command that the machine has applied or refused.
     pub(super) fn applied(&mut self, body: &Body, is_success: bool, spent: Duration) {
         let Some(kind) = kind(body) else { return };
         let known = self.kinds.iter().position(|(name, _)| *name == kind);
@@ -62,9 +59,9 @@ impl ApplyTimes {
         }
     }
 
-    /// A slice of what compactions leave to be removed is done.
+    /// Records one step of a compaction.
     pub(super) fn removed(&mut self, spent: Duration, has_more: bool) {
-        // Nobody has asked since the start: nothing was left, or the rest of before.
+        // A compaction from before the start is not measured.
         let Some(since) = self.compacting_since else {
             return;
         };
@@ -82,7 +79,7 @@ impl ApplyTimes {
     }
 }
 
-/// As etcd names them. It measures no changes of membership.
+/// etcd's label for a command. etcd does not measure membership changes.
 fn kind(body: &Body) -> Option<&'static str> {
     Some(match body {
         Body::Put(_) => "Put",

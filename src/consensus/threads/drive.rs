@@ -1,25 +1,23 @@
 //! The thread that drives raft.
 //!
-//! Owns the [`Replica`] and nothing that blocks: it feeds it with proposals,
-//! messages of peers, ticks and acknowledgements, and hands what comes out of
-//! it to the transport, the log writer and the apply thread. It touches the
-//! disk only to read old entries for a member that lags behind, so heartbeats
-//! do not wait for a sync. A member that is alone sends none: it syncs its log
-//! right here, which spares two switches of thread a group, and applies a
-//! command that came alone as well (see `apply_queue`).
+//! It feeds the [`Replica`] with proposals, messages and ticks, and passes the output to
+//! the transport, the log writer and the apply thread:
 //!
 //! ```text
 //!  proposals ──> drive ──(entries)──> log writer ──(persisted)──> drive
 //!                  └──(committed entries, waiters)──> apply ──> replies
 //! ```
 //!
-//! Everything queued at one moment becomes one `Ready`, and what is saved at one
-//! moment one synced group. While a leader's group is being synced, commands
-//! wait in [`SharedState`] without waking anybody: they could only queue up at the
-//! log writer, and each of them would cost a switch to this thread. Back
-//! pressure: when the queue to the log writer or to apply is full, nothing is
-//! taken out of raft; then proposals pile up, as many as the proposer's permits
-//! allow. The loop waits for neither thread: they may be waiting for it.
+//! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single
+//! member sends no heartbeats. Its drive thread writes the log itself, which saves two
+//! thread switches per group, and it also applies a single client's command.
+//!
+//! During a leader's sync, new proposals stay queued and wake no thread. They become the
+//! next group.
+//!
+//! The loop never waits for the log writer or the apply thread, because they may be waiting
+//! for it. While one of their queues is full, it takes no output from raft. Proposals then
+//! accumulate until the permits run out.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,22 +36,20 @@ use crate::machine::Published;
 use crate::metrics;
 use crate::wal::Wal;
 
-/// Events taken in before raft is asked for what it has to say: as many as may
-/// be in flight, in practice all that have come.
+/// The most events that are handled before raft's output is taken. It exceeds the inbox's
+/// capacity.
 const EVENTS_PER_ROUND: usize = 8192;
 
-/// How long to wait before looking again whether a full queue has room.
+/// The interval between checks of a full queue.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
 
-/// How long a stop waits for what is under way.
+/// How long a stop waits for the work in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Heartbeats come every tick; a member that was silent for that many is out of
-/// reach.
+/// A peer that is silent for this many heartbeats counts as unreachable.
 const CONTACT_TICKS: u64 = 5;
 
-/// The receiving end of the drive loop. A channel keeps what nobody will read;
-/// dropping this one drops that too, so that the waiters inside are woken.
+/// The loop's end of its queues. Dropping it wakes all callers that are still queued.
 pub(super) struct Inbox {
     pub(super) events: Receiver<DriveEvent>,
     pub(super) shared: Arc<SharedState>,
@@ -61,7 +57,7 @@ pub(super) struct Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        // Closed first: a sender looks whether it is closed after sending.
+        // First, because a sender checks this after sending.
         self.shared.waiting.close();
         while self.events.try_recv().is_ok() {}
     }
@@ -90,7 +86,7 @@ pub(in crate::consensus) struct Drive {
     last_tick: Instant,
     next_tick: Instant,
     stop_deadline: Option<Instant>,
-    /// While leadership is being handed over before the end.
+    /// Set while a stopping leader transfers its leadership.
     hand_over_deadline: Option<Instant>,
 }
 
@@ -140,7 +136,7 @@ impl Drive {
         }
     }
 
-    /// What a round without waiting does: everything that has come.
+    /// Handles everything queued, without waiting. For simulations.
     pub(in crate::consensus) fn round(&mut self) {
         self.advance();
         self.handle_queued();
@@ -175,8 +171,8 @@ impl Drive {
             }
             DriveEvent::Persisted(persisted) => {
                 self.persisted(persisted);
-                // Even if more is being synced: commands forwarded by followers do
-                // not wait here, and can keep the log busy without a gap.
+                // Even if another sync is running: forwarded proposals bypass this queue,
+                // and could keep the log busy forever.
                 self.take_proposals();
             }
             DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
@@ -191,11 +187,11 @@ impl Drive {
                 }
             }
             DriveEvent::TransferLeadership(to) => {
-                // The caller looks for the outcome.
+                // The caller watches for the new leader.
                 replica.transfer_leadership(to);
             }
             DriveEvent::AskProgress { member_id, reply } => {
-                // A caller that has given up is gone.
+                // Fails if the caller has given up.
                 let _ = reply.send(replica.progress(member_id));
             }
             DriveEvent::Received(received) => replica.step(received.take()),
@@ -330,8 +326,7 @@ impl Drive {
         let tick_interval = self.parts.tick_interval;
         let is_late = now - self.last_tick > 2 * tick_interval;
         self.last_tick = now;
-        // Ticks missed while the process was suspended are not made up for:
-        // a burst of them would look like an election timeout.
+        // Missed ticks are skipped, because a burst would look like an election timeout.
         self.next_tick = now + tick_interval;
         self.tick(is_late);
     }
@@ -353,8 +348,7 @@ impl Drive {
         }
     }
 
-    /// A leader hands over first, so that nobody has to find out that it is
-    /// gone.
+    /// A leader transfers its leadership first, which saves the others an election timeout.
     fn begin_stop(&mut self) {
         let now = Instant::now();
         self.stop_deadline = Some(now + DRAIN_TIMEOUT);
@@ -371,7 +365,7 @@ impl Drive {
         let replica = &self.parts.replica;
         self.hand_over_deadline
             .take_if(|deadline| !replica.is_leader() || now >= *deadline);
-        // Without a leader nothing comes to an end.
+        // Without a leader, no caller would get a reply.
         let is_answered = !replica.has_waiters() || replica.role().leader == 0;
         let is_done = is_answered
             && replica.is_persisted()

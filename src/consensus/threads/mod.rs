@@ -1,19 +1,16 @@
-//! The threads of a member, and the queues between them.
+//! Starts and stops the threads of a member.
 //!
-//! | thread | file | does |
+//! | thread | file | job |
 //! |---|---|---|
-//! | `stele-drive` | `drive` | raft and its clock; of a member that is alone also the log |
-//! | `stele-log` | `log_writer` | one synced append for all that is queued |
-//! | `stele-apply` | `apply_queue`, `apply` | the machine; one write for all that is committed |
-//! | `stele-trim` | `trim` | flushes the store, then shortens the log |
+//! | `stele-drive` | `drive` | runs raft and its clock; on a single member, also writes the log |
+//! | `stele-log` | `log_writer` | persists all queued entries with one sync |
+//! | `stele-apply` | `apply_queue`, `apply` | applies all committed entries with one write |
+//! | `stele-trim` | `trim` | flushes the store, and deletes old segments of the log |
 //!
-//! Owns how they are wired, started and ended. `waiting` is where callers leave
-//! commands and readers for the drive loop, `queue` what leads from one thread to
-//! the next.
+//! `assembly` connects them.
 //!
-//! Failpoints (feature `failpoints`): at each of them, `return` aborts the
-//! process as a crash would, `panic` makes the thread fail, `sleep` and
-//! `pause` hold it.
+//! At each failpoint (feature `failpoints`), `return` aborts the process, `panic` fails the
+//! thread, and `sleep` and `pause` delay it.
 
 mod apply;
 pub(super) mod apply_queue;
@@ -54,12 +51,11 @@ pub struct Threads {
 /// Its result is `None` when the thread has panicked.
 pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
-/// Opens the log and starts the threads; a member that is alone leads at once.
-/// Returns before the entries of the last run are applied again; proposals and
-/// read barriers wait for that.
+/// Opens the log and starts the threads. It returns before the existing log is applied;
+/// proposals and read barriers wait for that.
 ///
-/// `on_effects` is called after each commit and before the replies, by the
-/// thread that has applied; it must not block.
+/// The applying thread calls `on_effects` after each commit and before the replies. It must
+/// not block.
 pub fn start(
     settings: ConsensusSettings,
     machine: Machine,
@@ -127,8 +123,8 @@ impl Threads {
         Ok(self)
     }
 
-    /// Refuses new proposals, finishes those under way, brings the store up to
-    /// date on disk and ends the threads. Blocks for as long as that takes.
+    /// Refuses new proposals, finishes those in flight, flushes the store and joins the
+    /// threads.
     pub fn stop(self) {
         drop(self);
     }
@@ -168,7 +164,7 @@ impl Drop for Threads {
     }
 }
 
-/// Starts a thread whose panic closes the latch as an error would.
+/// Starts a thread. If it panics, the member fails.
 fn spawn<T: Send + 'static>(
     name: &'static str,
     shared: &Arc<SharedState>,

@@ -1,14 +1,10 @@
 //! The thread that keeps the log short.
 //!
-//! Owns the flushes of the store and what follows from them: the log may lose
-//! the entries up to an index that had been applied before a flush began that
-//! has since completed, for their effects are on disk without it. How often
-//! that happens bounds what a restart after a crash has to apply again. How
-//! much of it is really cut off is for the replica to say, which knows what the
-//! other members still need.
+//! It flushes the store when the apply thread asks. Entries that were applied before the
+//! flush began are then durable without the log (invariant 9). The drive loop trims those
+//! that no peer needs, and this thread deletes their segments the next time it wakes.
 //!
-//! A flush takes as long as the disk needs for some tens of megabytes; neither
-//! applying nor the log waits for it.
+//! A flush writes some tens of megabytes. Neither applying nor the log waits for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,12 +45,12 @@ pub(super) struct Trimmer {
     pub(super) shared: Arc<SharedState>,
 }
 
-/// What the trimmer saw when there was nothing to trim.
+/// Detects a pause in writing.
 #[derive(Default)]
 struct IdleChecks {
     count: u32,
     unflushed_bytes: u64,
-    /// How many in a row have seen no write.
+    /// Consecutive checks without a write.
     pause: u64,
 }
 
@@ -95,11 +91,9 @@ impl Trimmer {
         }
     }
 
-    /// What a compaction has removed leaves the disk with a flush; with little
-    /// traffic the next one would be long in coming. And a memtable may hold
-    /// many versions of its keys, over which every list has to step: RocksDB
-    /// notices, and flushes it with the next write. When writing has paused
-    /// there is none.
+    /// Flushes without a request, for two reasons. Files that a compaction has made
+    /// obsolete are deleted only by a flush. And lists are slow on a memtable with many
+    /// versions of its keys; RocksDB notices that, but flushes only at the next write.
     fn flush_if_useful(&self, checks: &mut IdleChecks) -> Result<(), TrimFailure> {
         checks.record(self.engine.unflushed_bytes());
         let frees_files =
