@@ -2,8 +2,8 @@
 
 use super::Column;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options,
-    WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LogLevel,
+    Options, WriteBufferManager,
 };
 use rustix::process::{Resource, getrlimit};
 use std::thread;
@@ -91,7 +91,12 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     let settings = &memory.settings;
     let mut options = Options::default();
     if settings.is_stepped {
-        options = options.get_options_from_string("avoid_flush_during_shutdown=true")?;
+        // A simulation opens thousands of tiny stores. Preallocated manifests, threads that
+        // open files, and the text log would take a third of its time.
+        options = options.get_options_from_string(
+            "avoid_flush_during_shutdown=true;allow_fallocate=false;max_file_opening_threads=1",
+        )?;
+        options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -133,6 +138,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
+        options.set_arena_block_size(32 << 10);
     } else {
         options = options.get_options_from_string(
             "memtable_op_scan_flush_trigger=256;memtable_avg_op_scan_flush_trigger=4",

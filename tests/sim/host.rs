@@ -141,8 +141,8 @@ impl Host {
         // More than a run writes. RocksDB would flush a full buffer in its own thread, and
         // runs would not repeat.
         let settings = storage::Settings {
-            block_cache_bytes: 128 << 20,
-            memtable_bytes: 64 << 20,
+            block_cache_bytes: 16 << 20,
+            memtable_bytes: 8 << 20,
             background_jobs: 1,
             is_stepped: true,
             // Members must agree even if their thresholds differ.

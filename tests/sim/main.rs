@@ -41,6 +41,9 @@ mod troubles;
 mod watches;
 mod world;
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::thread;
 use std::time::Instant;
 
 use self::oracle::Counts;
@@ -81,6 +84,25 @@ fn run_seed(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
     run(seed, fault, is_traced)
 }
 
+fn run_on_all_cores(seeds: Range<u64>) -> BTreeMap<u64, Outcome> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let run_share = |core| {
+        let share = seeds.clone().skip(core).step_by(cores);
+        share
+            .map(|seed| (seed, run_seed(seed, None, false)))
+            .collect::<Vec<_>>()
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..cores)
+            .map(|core| scope.spawn(move || run_share(core)))
+            .collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
+    })
+}
+
 #[test]
 fn no_seed_violates_anything() {
     if let Some(seed) = setting("STELE_SIM_SEED") {
@@ -93,8 +115,7 @@ fn no_seed_violates_anything() {
     let began = Instant::now();
     let mut failed = Vec::new();
     let mut total = Counts::default();
-    for seed in seeds() {
-        let outcome = run_seed(seed, None, false);
+    for (seed, outcome) in run_on_all_cores(seeds()) {
         total.add(&outcome.counts);
         if let Some(violation) = outcome.violation {
             println!("seed {seed}: {violation}");
