@@ -12,9 +12,9 @@
 //! | 7 | length of the batch, big-endian |
 //! | 1 | compression, always 0 |
 //! | 8 | offset of the items in the batch, big-endian |
-//! | any | entries and their CRC-32, if there are entries |
+//! | any | entries and their CRC32, if there are entries |
 //! | any | the number of items, then the items |
-//! | 4 | CRC-32 of the items XOR the file's number, little-endian |
+//! | 4 | CRC32 of the items XOR the file's number, little-endian |
 //!
 //! A recycled file ends in stale batches, which carry the file's former number.
 

@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex};
 pub(in crate::consensus) fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(capacity > 0);
     let queue = Arc::new(Queue {
-        state: Mutex::new(QueueState {
+        state: Mutex::new(ChannelState {
             items: VecDeque::new(),
             senders: 1,
             has_receiver: true,
@@ -26,13 +26,13 @@ pub(in crate::consensus) fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<
 }
 
 struct Queue<T> {
-    state: Mutex<QueueState<T>>,
+    state: Mutex<ChannelState<T>>,
     capacity: usize,
     has_items: Condvar,
     has_room: Condvar,
 }
 
-struct QueueState<T> {
+struct ChannelState<T> {
     /// At most `capacity`, apart from forced ones; none once the receiver is gone.
     items: VecDeque<T>,
     senders: usize,
@@ -182,7 +182,7 @@ impl<T> Receiver<T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
 
-    fn take(&self, state: &mut QueueState<T>) -> Result<T, TryRecvError> {
+    fn take(&self, state: &mut ChannelState<T>) -> Result<T, TryRecvError> {
         match state.items.pop_front() {
             Some(item) => {
                 self.0.has_room.notify_one();

@@ -3,7 +3,7 @@
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::consensus::error::ProposeError;
-use crate::consensus::replica::Caller;
+use crate::consensus::replica::Cancellable;
 use crate::machine::Reply;
 
 /// How a proposal ends.
@@ -17,7 +17,7 @@ pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Caller for Waiter {
+impl Cancellable for Waiter {
     fn has_given_up(&self) -> bool {
         self.reply.is_closed()
     }
@@ -40,7 +40,7 @@ impl Reader {
     }
 }
 
-impl Caller for Reader {
+impl Cancellable for Reader {
     fn has_given_up(&self) -> bool {
         self.0.is_closed()
     }

@@ -3,7 +3,7 @@
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 
-use super::{Caller, Replica, StoredLog};
+use super::{Cancellable, Replica, StoredLog};
 use crate::machine::Conf;
 
 /// A committed membership change that raft has not applied yet.
@@ -15,7 +15,7 @@ pub(super) struct PendingConf {
     pub(super) decided: Option<Conf>,
 }
 
-impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Reports the members after the machine has applied the change at `index`.
     pub fn conf_applied(&mut self, index: u64, conf: Conf) {
         let pending = self.pending_confs.iter_mut();

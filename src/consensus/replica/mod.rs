@@ -65,7 +65,7 @@ const MAX_POSTPONED_TRIMS: u32 = 16;
 const CONTEXT_BLOCK_BYTES: usize = 4096;
 
 /// A caller that waits for a reply.
-pub trait Caller {
+pub trait Cancellable {
     fn has_given_up(&self) -> bool;
 }
 
@@ -161,7 +161,7 @@ pub struct Replica<L: StoredLog, W, R> {
     catch_up_entries: Option<u64>,
 }
 
-impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     pub fn new(start: ReplicaStart<L>) -> Result<Replica<L, W, R>, raft::Error> {
         let ReplicaStart { config, conf, .. } = start;
         let id = config.id;

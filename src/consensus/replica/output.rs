@@ -5,7 +5,7 @@ use raft::{Ready, StateRole};
 
 use super::members::PendingConf;
 use super::writes::LogWrite;
-use super::{Caller, Replica, StoredLog, is_conf_change, proposal_id};
+use super::{Cancellable, Replica, StoredLog, is_conf_change, proposal_id};
 
 /// The work that follows from one `Ready`.
 pub struct Output<W, R> {
@@ -66,7 +66,7 @@ pub struct Role {
     pub role: StateRole,
 }
 
-impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Returns the next output, if there is one.
     pub fn take_output(&mut self) -> Option<Output<W, R>> {
         if self.is_installing() {

@@ -6,7 +6,7 @@ use protobuf::Message as _;
 use raft::SnapshotStatus;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 
-use super::{Caller, Replica, StoredLog};
+use super::{Cancellable, Replica, StoredLog};
 use crate::machine::command::Command;
 use crate::machine::version;
 
@@ -17,7 +17,7 @@ const MAX_FORWARD_BYTES: usize = 1 << 20;
 const MAX_HELD_MESSAGES: usize = 256;
 const MAX_HELD_BYTES: usize = 16 << 20;
 
-impl<L: StoredLog, W: Caller, R: Caller> Replica<L, W, R> {
+impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Handles a message of a peer.
     pub fn step(&mut self, message: Message) {
         if message.to != self.id {

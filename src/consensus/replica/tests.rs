@@ -16,7 +16,7 @@ use crate::machine::command::{Command, MemberChange};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Name(u64);
 
-impl Caller for Name {
+impl Cancellable for Name {
     fn has_given_up(&self) -> bool {
         false
     }

@@ -13,11 +13,11 @@ const MAX_INSTALL_ELECTIONS: u64 = 60;
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    by_receiver: BTreeMap<u64, Transfer>,
+    by_receiver: BTreeMap<u64, TransferProgress>,
 }
 
 #[derive(Debug)]
-struct Transfer {
+struct TransferProgress {
     /// The receiver needs the entries after this one.
     index: u64,
     stage: TransferStage,
@@ -46,7 +46,7 @@ impl Transfers {
         };
         let known = self.by_receiver.get(&receiver).map(|known| known.index);
         let index = offered.or(known).unwrap_or(applied);
-        let transfer = Transfer { index, stage };
+        let transfer = TransferProgress { index, stage };
         self.by_receiver.insert(receiver, transfer);
     }
 
