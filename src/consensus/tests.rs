@@ -126,6 +126,15 @@ fn open(dir: &Path) -> Member {
 }
 
 impl Member {
+    /// Waits until a flush has trimmed the log up to `index`.
+    async fn trimmed(&self, index: u64) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while self.threads.log.base().0 < index {
+            assert!(Instant::now() < deadline, "never trimmed");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     async fn stop(self) {
         tokio::task::spawn_blocking(move || self.threads.stop())
             .await
@@ -238,6 +247,7 @@ async fn concurrent_puts_are_all_there_after_a_stop() {
 async fn concurrent_puts_are_all_there_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let member = open(dir.path());
+    member.trimmed(2).await;
     put_many(&member.consensus, "k/", 1000, 64).await;
     let crashed = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), crashed.path());
@@ -271,15 +281,9 @@ async fn the_log_is_trimmed_and_a_crash_replays_little() {
             .await
             .unwrap();
     }
-    let deadline = Instant::now() + Duration::from_secs(20);
-    let log = member.threads.log.clone();
-    while log.base().0 < 32 {
-        assert!(Instant::now() < deadline, "never trimmed");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    member.trimmed(32).await;
     // No segment may disappear during the copy.
-    log.purge().unwrap();
-    drop(log);
+    member.threads.log.purge().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), crashed.path());
     member.stop().await;
@@ -339,6 +343,7 @@ async fn a_pause_in_writing_is_used_to_flush() {
             .filter(|path| path.extension().is_some_and(|end| end == "sst"))
             .count()
     };
+    member.trimmed(2).await;
     let tables_before = tables();
     let value = Bytes::from(vec![b'v'; 600 << 10]);
     for key in ["k/1", "k/2", "k/1", "k/2"] {

@@ -108,6 +108,11 @@ async fn start(program: Program) -> Server {
 
 async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
     let mut server = start(program).await;
+    // A new member flushes its store in the background. A stop waits for that.
+    if matches!(damage, Damage::RemoveOnlySegment) {
+        server.terminate().await;
+        server.restart().await;
+    }
     let mut kv = server.clients().kv;
     for number in 0..KEYS {
         let value = vec![b'v'; 3 * PAGE_BYTES as usize];

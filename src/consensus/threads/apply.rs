@@ -31,6 +31,7 @@ use crate::consensus::settings::ConsensusSettings;
 use crate::consensus::shared::SharedState;
 use crate::consensus::snapshot::SnapshotInstaller;
 use crate::machine::command::{Body, Command};
+use crate::machine::members::FIRST_APPLIED;
 use crate::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::metrics;
 use crate::storage::StorageError;
@@ -116,6 +117,9 @@ impl Applier {
         flusher: Sender<u64>,
         shared: Arc<SharedState>,
     ) -> Applier {
+        // A new member flushes after its first entry. Until then, a start could not tell a
+        // lost log from one that was never created.
+        let is_new = machine.applied() == FIRST_APPLIED;
         Applier {
             machine,
             on_effects,
@@ -134,7 +138,7 @@ impl Applier {
             confs: Vec::new(),
             is_removed: false,
             entries_since_flush: 0,
-            bytes_since_flush: 0,
+            bytes_since_flush: if is_new { BYTES_PER_FLUSH } else { 0 },
             batches_since_step: 0,
             // A compaction may have been interrupted by the last stop.
             has_background_work: true,
