@@ -16,7 +16,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use super::Connection;
+use super::ClientInfo;
 use super::response::error;
 
 /// The prefix of gRPC-Web's content types.
@@ -65,7 +65,7 @@ pub(super) fn is_preflight(request: &Request) -> bool {
 }
 
 async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let client = request.extensions().get::<Arc<Connection>>();
+    let client = request.extensions().get::<Arc<ClientInfo>>();
     let is_tls = client.is_some_and(|client| client.is_tls);
     if !is_tls && !allows(&access.hosts, host_name(&request)) {
         let text = "This server does not answer to that host name. The names it answers to \

@@ -17,7 +17,7 @@ use super::drain::ConnectionGuard;
 use super::http2::Dispatcher;
 use super::services::{GrpcServer, Services};
 use super::socket::Accepted;
-use super::{Connection, Url, http1, tls};
+use super::{ClientInfo, Url, http1, tls};
 use crate::h2;
 
 /// How long a TLS handshake may take. A live client needs milliseconds.
@@ -71,9 +71,9 @@ impl<G: GrpcServer> Port<G> {
     }
 
     /// Performs the TLS handshake if the connection needs one. Logs a failure.
-    async fn secure(&self, accepted: Accepted) -> Option<(Box<dyn ByteStream>, Connection)> {
+    async fn secure(&self, accepted: Accepted) -> Option<(Box<dyn ByteStream>, ClientInfo)> {
         let mut tls = self.tls.as_ref();
-        let mut client = Connection::default();
+        let mut client = ClientInfo::default();
         let stream: Box<dyn ByteStream> = match accepted {
             Accepted::Unix(stream) => Box::new(stream),
             Accepted::Tcp(stream, remote) => {
@@ -113,7 +113,7 @@ impl<G: GrpcServer> Port<G> {
 /// Detects the HTTP version and serves the connection until it closes.
 pub(super) async fn serve_http<G: GrpcServer>(
     mut stream: Box<dyn ByteStream>,
-    client: Connection,
+    client: ClientInfo,
     services: &Services<G>,
     limits: h2::Limits,
     guard: ConnectionGuard,
@@ -149,7 +149,7 @@ async fn begins_with_tls(stream: &TcpStream) -> bool {
     matches!(peeked, Ok(Ok(1))) && byte == [TLS_HANDSHAKE]
 }
 
-fn remote_name(client: &Connection) -> String {
+fn remote_name(client: &ClientInfo) -> String {
     client
         .remote
         .map_or("unix".to_owned(), |remote| remote.to_string())

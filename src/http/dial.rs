@@ -78,12 +78,12 @@ pub struct Link<B> {
 pub type Connection = Pin<Box<dyn Future<Output = Result<(), hyper::Error>> + Send>>;
 
 /// The bounds that hyper puts on a request body.
-pub trait RequestBody:
+pub trait SendableBody:
     Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static
 {
 }
 
-impl<B> RequestBody for B where
+impl<B> SendableBody for B where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
         + Unpin
@@ -100,7 +100,7 @@ impl Dialer {
     }
 
     /// Connects to a port. Each request will carry `headers`.
-    pub async fn dial<B: RequestBody>(
+    pub async fn dial<B: SendableBody>(
         &self,
         url: &Url,
         headers: HeaderMap,
@@ -112,7 +112,7 @@ impl Dialer {
         }
     }
 
-    async fn connect<B: RequestBody>(
+    async fn connect<B: SendableBody>(
         &self,
         url: &Url,
         headers: HeaderMap,
@@ -141,7 +141,7 @@ impl Dialer {
     ) -> Result<(Link<B>, Connection), DialError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        B: RequestBody,
+        B: SendableBody,
     {
         if !url.scheme().is_tls() {
             return self.handshake(url, stream, headers).await;
@@ -165,7 +165,7 @@ impl Dialer {
     ) -> Result<(Link<B>, Connection), DialError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        B: RequestBody,
+        B: SendableBody,
     {
         let handshake = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -240,7 +240,7 @@ impl<B> Clone for Link<B> {
     }
 }
 
-impl<B: RequestBody> Service<Request<B>> for Link<B> {
+impl<B: SendableBody> Service<Request<B>> for Link<B> {
     type Response = Response<Incoming>;
     type Error = hyper::Error;
     type Future =

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// Describes the client of a connection. Every request carries it in an `Arc`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Connection {
+pub struct ClientInfo {
     pub is_tls: bool,
     /// The common name in the client's certificate, if certificates name users
     /// (`--client-cert-auth`). Empty if the certificate has none.
@@ -24,14 +24,17 @@ pub struct CallTimeout(pub Duration);
 /// The memory reserved for a large response. The connection holds it until the last byte is
 /// written. If the client stops reading or the deadline passes, the response is dropped.
 #[derive(Clone)]
-pub struct Share {
+pub struct ResponseMemory {
     _memory: Arc<dyn Send + Sync>,
     pub(super) deadline: Option<Instant>,
 }
 
-impl Share {
-    pub fn new(memory: Arc<dyn Send + Sync>, deadline: Option<std::time::Instant>) -> Share {
-        Share {
+impl ResponseMemory {
+    pub fn new(
+        memory: Arc<dyn Send + Sync>,
+        deadline: Option<std::time::Instant>,
+    ) -> ResponseMemory {
+        ResponseMemory {
             _memory: memory,
             deadline: deadline.map(Instant::from_std),
         }

@@ -27,7 +27,7 @@ use tracing::info;
 
 use super::drain::{ConnectionGuard, DRAIN_LIMIT};
 use super::services::HttpServices;
-use super::{Connection, Share};
+use super::{ClientInfo, ResponseMemory};
 use crate::h2::{ConnectionError, MAX_HEADER_BYTES};
 
 /// How long a client may take to send the headers of a request, as in etcd.
@@ -40,13 +40,13 @@ const MAX_HEADER_LINES: usize = 4096;
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(1);
 
 /// The reservation of the response that a connection is sending, if it has one.
-type CurrentReservation = Arc<Mutex<Weak<Share>>>;
+type CurrentReservation = Arc<Mutex<Weak<ResponseMemory>>>;
 
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     already_read: Bytes,
     services: HttpServices,
-    client: Arc<Connection>,
+    client: Arc<ClientInfo>,
     guard: ConnectionGuard,
 ) -> Result<(), BoxError> {
     let reservation = CurrentReservation::default();
@@ -103,13 +103,17 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // The socket is closed next, whatever the outcome.
+    // The socket is closed next, even if this fails.
     let _ = timeout(LINGER_LIMIT, closing).await;
 }
 
 /// Ties a response's reservation to its chunks, which stay in hyper's queue after the body ends.
 fn hold_reservation(mut response: Response, current: &CurrentReservation) -> Response {
-    let Some(reservation) = response.extensions_mut().remove::<Share>().map(Arc::new) else {
+    let Some(reservation) = response
+        .extensions_mut()
+        .remove::<ResponseMemory>()
+        .map(Arc::new)
+    else {
         return response;
     };
     *current.lock() = Arc::downgrade(&reservation);
@@ -124,7 +128,7 @@ fn hold_reservation(mut response: Response, current: &CurrentReservation) -> Res
 
 struct ReservedChunk {
     data: Bytes,
-    _reservation: Arc<Share>,
+    _reservation: Arc<ResponseMemory>,
 }
 
 impl AsRef<[u8]> for ReservedChunk {

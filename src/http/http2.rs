@@ -17,7 +17,7 @@ use http::{HeaderValue, Request, StatusCode, header};
 
 use super::access::GRPC_WEB;
 use super::services::{GrpcServer, HttpServices, Services};
-use super::{Connection, Share, response};
+use super::{ClientInfo, ResponseMemory, response};
 use crate::h2::{self, End, Exchange, Head, ResponseTimers, Stream};
 
 const GRPC: &[u8] = b"application/grpc";
@@ -35,7 +35,7 @@ pub(super) enum RoutedCall<C> {
 impl<S> Dispatcher<S> {
     pub(super) fn new(
         services: &Services<impl GrpcServer<Service = S>>,
-        client: Arc<Connection>,
+        client: Arc<ClientInfo>,
     ) -> Dispatcher<S> {
         Dispatcher {
             grpc: services.grpc.connect(Arc::clone(&client)),
@@ -91,14 +91,14 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
 /// Passes the streams of a connection to axum.
 pub struct RouterBridge {
     services: HttpServices,
-    client: Arc<Connection>,
+    client: Arc<ClientInfo>,
 }
 
 /// The peer port serves tonic's services this way.
 impl GrpcServer for Router {
     type Service = RouterBridge;
 
-    fn connect(&self, client: Arc<Connection>) -> RouterBridge {
+    fn connect(&self, client: Arc<ClientInfo>) -> RouterBridge {
         RouterBridge {
             services: HttpServices::new(self.clone()),
             client,
@@ -112,7 +112,7 @@ impl h2::Service for RouterBridge {
     fn open(&mut self, head: &Head, _: &mut Stream<'_>) -> Exchange {
         let (stall_limit, is_tls) = (self.services.stall_limit, self.client.is_tls);
         let complete = move |mut response: Response| {
-            if let Some(&Share { deadline, .. }) = response.extensions().get() {
+            if let Some(&ResponseMemory { deadline, .. }) = response.extensions().get() {
                 response.extensions_mut().insert(ResponseTimers {
                     stall_limit,
                     deadline,

@@ -35,7 +35,7 @@ mod url;
 
 pub use access::Access;
 pub use axum::Router;
-pub use extensions::{CallTimeout, Connection, Share};
+pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub use gateway::Gateway;
 pub use member::{Alarm, BoxFuture, Cluster, ClusterMember, Member, State, Status, Versions};
 pub use routes::{metrics_router, peer_router, router};

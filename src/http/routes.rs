@@ -10,7 +10,7 @@ use http::{HeaderValue, Method, StatusCode, Uri, header};
 use serde::Serialize;
 
 use super::response::{error, json, method_not_allowed, not_found};
-use super::{Access, Connection, Gateway, Member, State, Versions, access, health, paths};
+use super::{Access, ClientInfo, Gateway, Member, State, Versions, access, health, paths};
 use crate::metrics;
 
 /// The paths of a client listener. Without a gateway there is nothing below
@@ -141,7 +141,7 @@ async fn call_gateway(
     Extract(state): Extract<State>,
     request: Request,
 ) -> Response {
-    let client = request.extensions().get::<Arc<Connection>>();
+    let client = request.extensions().get::<Arc<ClientInfo>>();
     let common_name = client.and_then(|client| client.common_name.as_deref());
     if common_name.is_some_and(|name| !name.is_empty())
         && state.member().is_some_and(Member::is_auth_enabled)

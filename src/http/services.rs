@@ -13,7 +13,7 @@ use tonic_web::GrpcWebLayer;
 use tower::util::BoxCloneSyncService;
 use tower::{Layer as _, Service as _};
 
-use super::Connection;
+use super::ClientInfo;
 use super::access::{self, Access};
 use crate::h2;
 
@@ -22,7 +22,7 @@ pub trait GrpcServer: Clone + Send + Sync + 'static {
     type Service: h2::Service<Call: Send> + Send;
 
     /// Creates the service of one connection.
-    fn connect(&self, client: Arc<Connection>) -> Self::Service;
+    fn connect(&self, client: Arc<ClientInfo>) -> Self::Service;
 }
 
 /// The same calls as a tower service, for the JSON gateway and gRPC-Web.
@@ -87,7 +87,7 @@ impl HttpServices {
     pub(super) fn call(
         &self,
         mut request: Request,
-        client: &Arc<Connection>,
+        client: &Arc<ClientInfo>,
     ) -> RouteFuture<Infallible> {
         request.extensions_mut().insert(Arc::clone(client));
         match &self.grpc_web {

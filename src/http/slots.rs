@@ -24,9 +24,9 @@ const MIN_CLIENTS: usize = 16;
 const MAX_DESCRIPTORS: u64 = 1 << 24;
 
 /// Divided when the first port is bound; the soft limit has been raised by then.
-static OF_PROCESS: LazyLock<Shares> = LazyLock::new(|| {
+static OF_PROCESS: LazyLock<SlotsByPort> = LazyLock::new(|| {
     let limit = rlimit::Resource::NOFILE.get_soft().unwrap_or(1024);
-    Shares::of(limit.min(MAX_DESCRIPTORS) as usize)
+    SlotsByPort::of(limit.min(MAX_DESCRIPTORS) as usize)
 });
 
 /// A limit on open connections. Clones share it.
@@ -64,20 +64,20 @@ impl Slots {
     }
 }
 
-struct Shares {
+struct SlotsByPort {
     clients: Slots,
     peers: Slots,
     probes: Slots,
 }
 
-impl Shares {
-    fn of(limit: usize) -> Shares {
+impl SlotsByPort {
+    fn of(limit: usize) -> SlotsByPort {
         let store = limit / 4;
         let reserve = 64 + limit / 16;
         let peers = 32 + limit / 64;
         let probes = 8 + limit / 256;
         let clients = limit.saturating_sub(store + reserve + peers + probes);
-        Shares {
+        SlotsByPort {
             clients: Slots::new(clients.max(MIN_CLIENTS)),
             peers: Slots::new(peers),
             probes: Slots::new(probes),
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn connections_leave_descriptors_for_files() {
         for limit in [200, 1024, 65_536, 1 << 24] {
-            let shares = Shares::of(limit);
+            let shares = SlotsByPort::of(limit);
             let connections = shares.clients.total + shares.peers.total + shares.probes.total;
             assert!(connections + limit / 4 + 64 < limit, "{limit}");
         }
-        assert_eq!(Shares::of(1024).clients.total, 580);
-        assert_eq!(Shares::of(100).clients.total, MIN_CLIENTS);
+        assert_eq!(SlotsByPort::of(1024).clients.total, 580);
+        assert_eq!(SlotsByPort::of(100).clients.total, MIN_CLIENTS);
     }
 }

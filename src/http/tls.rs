@@ -170,7 +170,7 @@ impl Settings {
         Ok(stream)
     }
 
-    /// The user named by the client's certificate; see [`super::Connection::common_name`].
+    /// The user named by the client's certificate; see [`super::ClientInfo::common_name`].
     pub(super) fn common_name<S>(&self, stream: &TlsStream<S>) -> Option<Box<str>> {
         self.client_auth.as_ref().filter(|auth| auth.names_users)?;
         let end_entity = stream.get_ref().1.peer_certificates()?.first()?;

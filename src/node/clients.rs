@@ -61,7 +61,7 @@ pub(super) fn services(
 impl GrpcServer for rpc::Services {
     type Service = rpc::GrpcConnection;
 
-    fn connect(&self, client: Arc<http::Connection>) -> rpc::GrpcConnection {
+    fn connect(&self, client: Arc<http::ClientInfo>) -> rpc::GrpcConnection {
         rpc::Services::connect(self, client)
     }
 }

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::http::Connection;
+use crate::http::ClientInfo;
 
 #[derive(Debug, Clone)]
 pub struct Call<T> {
@@ -19,7 +19,7 @@ pub struct Call<T> {
 pub struct Caller {
     /// With or without `Bearer ` before it (GEN-21).
     pub(super) token: Option<Box<[u8]>>,
-    pub(super) connection: Option<Arc<Connection>>,
+    pub(super) connection: Option<Arc<ClientInfo>>,
     /// A proxy forwards the request, so the certificate is the proxy's.
     pub(super) is_proxied: bool,
 }
@@ -74,9 +74,9 @@ mod tests {
 
     #[test]
     fn a_proxys_certificate_names_nobody() {
-        let connection = Connection {
+        let connection = ClientInfo {
             common_name: Some("alice".into()),
-            ..Connection::default()
+            ..ClientInfo::default()
         };
         let mut caller = Caller {
             connection: Some(Arc::new(connection)),

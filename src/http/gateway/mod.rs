@@ -37,7 +37,7 @@ use tonic::Status;
 use tower::ServiceExt as _;
 
 use super::access::is_websocket;
-use super::{Connection, GrpcChannel};
+use super::{ClientInfo, GrpcChannel};
 use crate::h2::STALL_LIMIT;
 use methods::GatewayMethod;
 use requests::RequestReader;
@@ -110,7 +110,7 @@ impl Gateway {
         head.version = Version::HTTP_2;
         head.uri = method.uri.clone();
         // As in etcd, a certificate does not authenticate a call through the gateway.
-        if let Some(client) = head.extensions.get_mut::<Arc<Connection>>() {
+        if let Some(client) = head.extensions.get_mut::<Arc<ClientInfo>>() {
             Arc::make_mut(client).common_name = None;
         }
         let reader = RequestReader::new(method, body, self.max_text_bytes, self.stall_limit);

@@ -8,7 +8,7 @@ use super::*;
 
 /// Answers every request with the client's IP address. Returns the port.
 fn serve(listener: Listener) -> u16 {
-    let remote = |Extension(connection): Extension<Arc<Connection>>| async move {
+    let remote = |Extension(connection): Extension<Arc<ClientInfo>>| async move {
         format!("from {}", connection.remote.unwrap().ip())
     };
     let router = Router::new().fallback(remote);

@@ -348,7 +348,7 @@ async fn a_name_in_a_certificate_is_refused_by_the_gateway() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
     let ask = async |common_name: Option<&str>| {
-        let connection = Arc::new(Connection {
+        let connection = Arc::new(ClientInfo {
             is_tls: true,
             common_name: common_name.map(Into::into),
             remote: None,

@@ -19,7 +19,10 @@ fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, A
     let budget = Arc::clone(&memory);
     let respond = move || async move {
         let permit = Arc::new(budget.acquire_owned().await.unwrap());
-        (Extension(Share::new(permit, deadline)), vec![b'x'; 100_000])
+        (
+            Extension(ResponseMemory::new(permit, deadline)),
+            vec![b'x'; 100_000],
+        )
     };
     let mut services = with_grpc_web(Router::new().fallback(respond));
     services.http.stall_limit = stall_limit;

@@ -20,7 +20,7 @@ use super::call::{ActiveCall, Fields, Transport};
 use super::metadata::Metadata;
 use super::record::Tally;
 use super::{BoxFuture, Services};
-use crate::http::{CallTimeout, Share};
+use crate::http::{CallTimeout, ResponseMemory};
 use crate::rpc::api::Api;
 use crate::rpc::memory::Reservation;
 
@@ -188,11 +188,11 @@ impl Transport for Buffers {
 
     fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
         self.second_copy = memory.duplicate();
-        let share = Share::new(memory.clone(), deadline.map(Instant::into_std));
+        let held = ResponseMemory::new(memory.clone(), deadline.map(Instant::into_std));
         self.head
             .get_or_insert_default()
             .extensions_mut()
-            .insert(share);
+            .insert(held);
     }
 
     fn is_writable(&self) -> bool {

@@ -18,7 +18,7 @@ use super::message::{self, MessageReader};
 use super::metadata::Metadata;
 use super::record::{CallRecord, Tally};
 use super::{BoxFuture, Cardinality, RawMessage, Streaming};
-use crate::http::Connection;
+use crate::http::ClientInfo;
 use crate::rpc::api::Api;
 use crate::rpc::caller::Caller;
 use crate::rpc::memory::Reservation;
@@ -94,7 +94,7 @@ impl ActiveCall {
     pub(super) fn open(
         api: &Api,
         metadata: &Metadata<'_>,
-        connection: Option<Arc<Connection>>,
+        connection: Option<Arc<ClientInfo>>,
         transport: &mut impl Transport,
         tally: &mut Tally,
     ) -> Option<ActiveCall> {

@@ -16,21 +16,21 @@ use super::metadata::Metadata;
 use super::record::Tally;
 use crate::consensus::Batch;
 use crate::h2::{End, Head, STALL_LIMIT, Service, Stream};
-use crate::http::Connection;
+use crate::http::ClientInfo;
 use crate::rpc::api::Api;
 use crate::rpc::memory::Reservation;
 
 /// Answers the gRPC calls of one connection.
 pub struct GrpcConnection {
     api: Arc<Api>,
-    connection: Arc<Connection>,
+    connection: Arc<ClientInfo>,
     batch: Batch,
     tally: Tally,
 }
 
 impl Services {
     /// Returns the service for a new connection.
-    pub fn connect(&self, connection: Arc<Connection>) -> GrpcConnection {
+    pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
         GrpcConnection {
             api: Arc::clone(&self.api),
             connection,
