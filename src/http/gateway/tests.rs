@@ -26,7 +26,8 @@ use super::*;
 use crate::fuzz::fuzz;
 use crate::http::tests::{bind, spawn};
 use crate::proto::client::etcdserverpb::{
-    RangeRequest, RangeResponse, ResponseHeader, WatchResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, ResponseHeader,
+    WatchResponse,
 };
 use crate::proto::client::mvccpb::KeyValue;
 
@@ -45,12 +46,19 @@ pub(in crate::http) fn fake_channel() -> GrpcChannel {
     }))
 }
 
-/// `LeaseKeepAlive` echoes its requests. `Watch` responds to each request, and once more when
+/// `LeaseKeepAlive` echoes each ID. `Watch` responds to each request, and once more when
 /// the requests end. Every other method is `Range`.
 async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
     match call.uri().path() {
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            respond(Body::new(call.into_body()), Status::ok(""))
+            let responses = call.into_body().into_data_stream().map(|request| {
+                let request = LeaseKeepAliveRequest::decode(&request?[convert::PREFIX_BYTES..]);
+                Ok::<_, Status>(frame(&LeaseKeepAliveResponse {
+                    id: request.unwrap().id,
+                    ..LeaseKeepAliveResponse::default()
+                }))
+            });
+            respond(Body::from_stream(responses), Status::ok(""))
         }
         "/etcdserverpb.Watch/Watch" => {
             let mut response = WatchResponse {

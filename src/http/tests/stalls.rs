@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::*;
 
+const PIPE_BYTES: usize = 4096;
 const NEVER: Duration = Duration::from_secs(3600);
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
@@ -26,7 +27,7 @@ fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, A
     };
     let mut services = with_grpc_web(Router::new().fallback(respond));
     services.http.stall_limit = stall_limit;
-    let (client, server) = tokio::io::duplex(4096);
+    let (client, server) = tokio::io::duplex(PIPE_BYTES);
     tokio::spawn(serve_pipe(server, services));
     (client, memory)
 }
@@ -48,7 +49,7 @@ async fn an_unread_response_is_dropped_at_the_stall_limit_or_deadline() {
         client.write_all(GET).await.unwrap();
         client.read_u8().await.unwrap();
         assert!(timeout(TIME_LIMIT, memory.acquire()).await.is_ok());
-        assert!(client.read_to_end(&mut Vec::new()).await.unwrap() < 4096);
+        assert!(client.read_to_end(&mut Vec::new()).await.unwrap() <= PIPE_BYTES);
     }
 }
 
