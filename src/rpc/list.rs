@@ -25,7 +25,8 @@ use crate::proto::etcdserverpb::{
     RangeStreamResponse, TxnResponse, WatchResponse,
 };
 
-/// Records are copied into slices of this size. Those above a quarter of it are sent as they are.
+/// Records are copied into slices of this size, to avoid small frames. A record's bytes
+/// beyond its first slice are not copied if they would fill another one.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
@@ -96,9 +97,9 @@ impl<M: Split> ListResponse<M> {
         if self.bytes < LARGE_BYTES {
             pipe.begin_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
         } else {
-            let prefix = grpc::prefix(self.bytes)?;
-            pipe.begin_message(|buffer| buffer.extend(prefix));
             let mut parts = Parts::default();
+            parts.fields.extend(grpc::prefix(self.bytes)?);
+            pipe.begin_message(|_| ());
             self.message.split(&mut parts);
             // Boxed, to keep idle watch streams small.
             Box::pin(parts.send(self.deferred, pipe)).await?;
@@ -164,15 +165,18 @@ impl Parts {
         for list in self.lists {
             slice.extend(list.fields_before);
             for record in list.records {
+                // A little more, for the head of the last record.
+                slice.reserve_exact((SLICE_BYTES + 8).saturating_sub(slice.len()));
                 put_field_head(&mut slice, list.field, record.len());
-                if record.len() > SLICE_BYTES / 4 || slice.len() + record.len() > SLICE_BYTES {
+                let fits = record.len().min(SLICE_BYTES.saturating_sub(slice.len()));
+                slice.extend_from_slice(&record[..fits]);
+                if slice.len() >= SLICE_BYTES {
                     pipe.write(take(&mut slice).into());
-                    pipe.write(record);
+                    match record.len() - fits {
+                        SLICE_BYTES.. => pipe.write(record.slice(fits..)),
+                        _ => slice.extend_from_slice(&record[fits..]),
+                    }
                     pipe.writable().await;
-                } else {
-                    // With room for the head of the next record.
-                    slice.reserve_exact(SLICE_BYTES + 8 - slice.len());
-                    slice.extend_from_slice(&record);
                 }
             }
             if let Some(deferred) = deferred.take() {

@@ -151,7 +151,7 @@ impl Pipe {
         Ok(())
     }
 
-    /// Lets `write` append a prefix, and any part of the message after it.
+    /// Counts a new message, and lets `write` append any part of it, starting with the prefix.
     pub(in crate::rpc) fn begin_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut state = self.state.lock();
         state.messages += 1;
