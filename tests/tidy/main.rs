@@ -177,7 +177,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("dns_lookup", &["http"]),
     ("simple_dns", &["http"]),
     ("resolv_conf", &["http"]),
-    ("flate2", &["logging"]),
+    ("flate2", &["logging", "rpc"]),
     ("clap", &["cli", "config/command.rs"]),
 ];
 
