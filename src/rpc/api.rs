@@ -58,7 +58,7 @@ methods! {
         Unary "LeaseGrant" InMethod => lease_grant; // any login, after the quota
         Unary "LeaseRevoke" User => lease_revoke; // and access to the attached keys
         BidiStream "LeaseKeepAlive" Keys => lease_keep_alive;
-        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to the attached keys, if listed
+        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to listed keys
         Unary "LeaseLeases" User => lease_leases; // and access to the attached keys
     }
     "etcdserverpb.Cluster" cluster {
