@@ -48,7 +48,8 @@ pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Ti
     compared(beside, &alone)
 }
 
-fn compared(sample: Sample, without: &Sample) -> Sample {
+/// Adds the ratios to a sample that was taken under easier conditions.
+pub fn compared(sample: Sample, without: &Sample) -> Sample {
     let rate = sample.operations_per_s / without.operations_per_s;
     let cpu = sample.cpu_us_per_operation / without.cpu_us_per_operation;
     let p99 = sample.p99_us as f64 / without.p99_us as f64;

@@ -86,6 +86,7 @@ pub async fn scan_after_compaction(target: &Target, scan: Scan) -> Sample {
     .await;
     // etcd remembers the hash of the compacted revision.
     wire.put(put_hot_key()).await;
+    target.wait_until_idle().await;
     repeat(Scanner(wire, scan), 1, target.processes()).await
 }
 

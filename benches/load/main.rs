@@ -1,7 +1,7 @@
 //! The load benchmark: three servers side by side under the same load.
 //!
 //! ```text
-//! load generator ──┬── limit   this binary as a tonic server that stores nothing
+//! load generator ──┬── limit   this binary as a server that stores nothing
 //! (this process)   ├── etcd    the real one: STELE_REFERENCE_ETCD or the search path
 //!                  └── stele
 //! ```
@@ -26,9 +26,14 @@ mod crowd;
 mod deletion;
 mod elections;
 mod fairness;
+mod floods;
+#[path = "../../tests/support/frames.rs"]
+#[allow(dead_code, reason = "tests share the file")]
+mod frames;
 mod history;
 mod keys;
 mod large_calls;
+mod lean;
 mod leases;
 mod limit;
 mod lists;
@@ -46,6 +51,7 @@ mod sizes;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod target;
+mod tls;
 mod usage;
 mod watches;
 mod wire;

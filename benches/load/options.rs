@@ -22,6 +22,8 @@ usage: make bench OPTIONS='...'
                      is the build of stele that STELE_FORMER_BINARY names
   --apart            servers have one half of the processors for themselves, clients
                      the other
+  --tls              gets, and puts of up to 4 KB, use TLS (not to the limit)
+  --tonic            these calls use tonic's client, as all others do
   --threads          what each thread of stele takes for an operation
   --seconds N        how long a round of a scenario is measured
   --rounds N         rounds of each scenario; the median is reported
@@ -67,6 +69,8 @@ pub struct Options {
     pub shows_threads: bool,
     /// Servers and clients share no processor.
     pub is_apart: bool,
+    pub is_tls: bool,
+    pub is_tonic_only: bool,
 }
 
 impl Options {
@@ -91,6 +95,8 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
     let mut is_list = false;
     let mut shows_threads = false;
     let mut is_apart = false;
+    let mut is_tls = false;
+    let mut is_tonic_only = false;
     while let Some(argument) = arguments.next()? {
         match argument {
             Long("quick") => mode = Mode::Quick,
@@ -106,6 +112,8 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
             Long("list") => is_list = true,
             Long("threads") => shows_threads = true,
             Long("apart") => is_apart = true,
+            Long("tls") => is_tls = true,
+            Long("tonic") => is_tonic_only = true,
             Long("bench") => {}
             Short('h') | Long("help") => return Ok(None),
             other => return Err(other.unexpected()),
@@ -123,6 +131,9 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
     let kinds = [is_cluster, is_overload, mode == Mode::Scale];
     if kinds.into_iter().filter(|is_asked| *is_asked).count() > 1 {
         return Err("--cluster, --overload and --scale do not go together".into());
+    }
+    if is_tls && (is_cluster || is_tonic_only) {
+        return Err("--tls goes with neither --cluster nor --tonic".into());
     }
     let targets = targets.unwrap_or_else(|| match is_overload {
         true => vec![Kind::Stele],
@@ -147,6 +158,8 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
         is_list,
         shows_threads,
         is_apart,
+        is_tls,
+        is_tonic_only,
     }))
 }
 

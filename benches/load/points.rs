@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -9,6 +10,7 @@ use stele::proto::etcdserverpb::request_op::Request as Operation;
 use stele::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use crate::keys::{KeySpace, random_value};
+use crate::lean;
 use crate::measure::{Client, Sample, Timing, closed_loop};
 use crate::target::Target;
 use crate::wire::{Wire, decode_record, is_record};
@@ -25,6 +27,8 @@ pub enum Point {
     /// Reads a key and then puts it if it is unchanged, like an update in Kubernetes. The two
     /// requests count as one operation.
     Update,
+    /// The transaction of an update alone, with a comparison that always holds.
+    Txn,
     /// Four gets for each put.
     Mix,
 }
@@ -47,8 +51,11 @@ pub fn clients(target: &Target, point: Point, count: usize) -> Vec<PointClient> 
         space: Arc::clone(&space),
         random: StdRng::seed_from_u64(number as u64),
     };
-    let numbered = target.wires(count).into_iter().enumerate();
-    numbered.map(client).collect()
+    let wires = match point {
+        Point::Put { value_bytes } if value_bytes > lean::MAX_VALUE_BYTES => target.wires(count),
+        _ => target.lean_wires(count),
+    };
+    wires.into_iter().enumerate().map(client).collect()
 }
 
 pub struct PointClient {
@@ -66,6 +73,10 @@ impl Client for PointClient {
         match self.point {
             Point::Put { value_bytes } => self.put(value_bytes).await,
             Point::Get { is_serializable } => self.get(is_serializable).await,
+            Point::Txn => {
+                let key = self.space.random_key(&mut self.random);
+                self.put_if(key, CompareResult::Greater, 0).await;
+            }
             Point::Update => self.update().await,
             Point::Mix if self.random.random_ratio(1, 5) => self.put(VALUE_BYTES).await,
             Point::Mix => self.get(false).await,
@@ -106,9 +117,18 @@ impl PointClient {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        let found = self.wire.range(get.clone()).await;
+        let found = self.wire.range(get).await;
         assert_eq!(found.kvs.len(), 1, "a get answers with its key");
         let read = decode_record(&found.kvs[0]);
+        self.put_if(key, CompareResult::Equal, read.mod_revision)
+            .await;
+    }
+
+    async fn put_if(&mut self, key: Bytes, result: CompareResult, mod_revision: i64) {
+        let get = RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        };
         let put = PutRequest {
             key: key.clone(),
             value: random_value(&mut self.random, VALUE_BYTES),
@@ -116,10 +136,10 @@ impl PointClient {
         };
         let request = TxnRequest {
             compare: vec![Compare {
-                result: CompareResult::Equal.into(),
+                result: result.into(),
                 target: CompareTarget::Mod.into(),
                 key,
-                target_union: Some(TargetUnion::ModRevision(read.mod_revision)),
+                target_union: Some(TargetUnion::ModRevision(mod_revision)),
                 ..Compare::default()
             }],
             success: vec![RequestOp {

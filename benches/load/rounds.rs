@@ -14,6 +14,7 @@ use crate::options::Options;
 use crate::points::VALUE_BYTES;
 use crate::scenarios::{Headline, Scenario, Step, Suite};
 use crate::target::{Kind, Target};
+use crate::tls::TlsPort;
 
 /// Long enough for connections, caches and the allocator to settle.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -98,7 +99,12 @@ async fn start(suite: &Suite, options: &Options) -> Vec<Target> {
             let processors = options.is_apart.then(apart::for_servers);
             let data = &options.data;
             let target = Target::start(kind, suite.members, data, space, VALUE_BYTES, processors);
-            targets.push(target.await);
+            let mut target = target.await;
+            target.is_tonic_only = options.is_tonic_only;
+            if options.is_tls && kind.stores() {
+                target.tls = Some(TlsPort::add_to(&mut target.server).await);
+            }
+            targets.push(target);
         }
     }
     targets

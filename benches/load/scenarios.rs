@@ -19,6 +19,7 @@ use crate::crowd;
 use crate::deletion::{self, By, Deletion};
 use crate::elections;
 use crate::fairness::{self, Neighbour};
+use crate::floods::{self, Flood};
 use crate::history::{self, Scan};
 use crate::keys::short;
 use crate::large_calls::{self, LargeCall};
@@ -96,6 +97,7 @@ pub enum Work {
     Scan(Scan),
     Beside(Neighbour),
     BesideLargeCalls(LargeCall),
+    BesideFlood(Flood),
     BesideCrowd {
         listing: usize,
     },
@@ -131,6 +133,7 @@ pub fn suites(options: &Options) -> Vec<Suite> {
             accounts(sizes),
             ranges::large(sizes),
             costs::large_calls(sizes),
+            costs::floods(sizes),
             costs::old_revisions(sizes),
             costs::scans(sizes.large),
             costs::scans(2 * sizes.large),
@@ -158,6 +161,7 @@ fn points(sizes: Sizes) -> Suite {
             point("put-256B", put(256), 1),
             point("put-256B", put(256), 64),
             point("put-256B", put(256), 1000),
+            point("txn", Point::Txn, 64),
             point("get-then-txn", Point::Update, 64),
             point("mix-80-20", Point::Mix, 64),
             point("put-4KB", put(4096), 1),
@@ -366,6 +370,7 @@ impl Scenario {
             Work::FirstVersion { versions } => history::get_first_version(target, versions).await,
             Work::Scan(scan) => history::scan_after_compaction(target, scan).await,
             Work::BesideLargeCalls(call) => large_calls::run(target, call).await,
+            Work::BesideFlood(flood) => floods::run(target, flood, timing).await,
             Work::Beside(neighbour) => fairness::run(target, neighbour, clients, timing).await,
             Work::BesideCrowd { listing } => crowd::run(target, listing, timing).await,
             Work::Authorised(point) => accounts::run(target, point, clients, timing).await,

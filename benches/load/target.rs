@@ -9,7 +9,9 @@ use stele::proto::etcdserverpb::RangeRequest;
 
 use crate::elections;
 use crate::keys::KeySpace;
+use crate::lean::LeanClient;
 use crate::support::process::{Program, Server, Settings};
+use crate::tls::TlsPort;
 use crate::usage::Processes;
 use crate::wire::Wire;
 
@@ -24,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// A tonic server that stores nothing: what the transport alone costs.
+    /// A server that stores nothing: what the transport alone costs.
     Limit,
     Etcd,
     /// An earlier build of stele, for those who change it.
@@ -66,6 +68,9 @@ pub struct Target {
     pub has_accounts: bool,
     /// What clients show while auth is on.
     pub token: Option<String>,
+    pub tls: Option<TlsPort>,
+    /// Whether small calls use tonic's client too.
+    pub is_tonic_only: bool,
 }
 
 impl Target {
@@ -111,6 +116,8 @@ impl Target {
             leases: Vec::new(),
             has_accounts: false,
             token: None,
+            tls: None,
+            is_tonic_only: false,
         };
         if members > 1 {
             elections::lead_with_first(&target).await;
@@ -122,6 +129,19 @@ impl Target {
     pub fn processes(&self) -> Processes {
         let ids = self.members().map(Server::process_id);
         Processes::new(ids.map(|id| id.expect("the server runs")))
+    }
+
+    /// Waits up to a minute until the members use less than a tenth of a processor, so that
+    /// background work from an earlier load is not measured.
+    pub async fn wait_until_idle(&self) {
+        let processes = self.processes();
+        for _ in 0..300 {
+            let before_us = processes.cpu_us();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            if processes.cpu_us() - before_us < 20_000 {
+                return;
+            }
+        }
     }
 
     pub fn members(&self) -> impl Iterator<Item = &Server> {
@@ -154,6 +174,27 @@ impl Target {
             .map(|number| Wire::new(members[number % members.len()].channel()))
             .map(|wire| wire.with_token(self.token.as_deref()))
             .collect();
+        shared.iter().cycle().take(clients).cloned().collect()
+    }
+
+    /// Like [`Target::wires`], for small unary calls only.
+    pub fn lean_wires(&self, clients: usize) -> Vec<Wire> {
+        if self.is_tonic_only {
+            return self.wires(clients);
+        }
+        let urls: Vec<String> = self.members().map(Server::url).collect();
+        let mut shared = self.wires(clients);
+        shared.truncate(connections(clients));
+        for (wire, url) in shared.iter_mut().zip(urls.iter().cycle()) {
+            let (address, tls) = match &self.tls {
+                Some(tls) => (
+                    format!("127.0.0.1:{}", tls.port),
+                    Some(tls.connector.clone()),
+                ),
+                None => (url.replace("http://", ""), None),
+            };
+            wire.lean = Some(LeanClient::connect(address, tls, self.token.clone()));
+        }
         shared.iter().cycle().take(clients).cloned().collect()
     }
 

@@ -23,6 +23,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::lean::LeanClient;
+
 /// Requests of one stream on their way: as many as a client waits with.
 const STREAM_QUEUE: usize = 256;
 
@@ -30,6 +32,8 @@ const STREAM_QUEUE: usize = 256;
 #[derive(Clone)]
 pub struct Wire {
     grpc: Grpc<Channel>,
+    /// If set, it makes the unary calls.
+    pub lean: Option<LeanClient>,
     /// Comes with every request, if there is one.
     token: Option<MetadataValue<Ascii>>,
 }
@@ -39,7 +43,11 @@ impl Wire {
         let grpc = Grpc::new(channel)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
-        Wire { grpc, token: None }
+        Wire {
+            grpc,
+            lean: None,
+            token: None,
+        }
     }
 
     /// The same connection, for a user who has logged in.
@@ -142,6 +150,9 @@ impl Wire {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
+        if let Some(lean) = &self.lean {
+            return lean.call(path, request).await.map_err(Status::unknown);
+        }
         self.ready(path).await;
         let codec = ProstCodec::<Q, A>::default();
         let mut request = Request::new(request);

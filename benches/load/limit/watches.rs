@@ -2,22 +2,14 @@
 //! encoded once and sent to every stream that has a watcher for it.
 
 use std::collections::HashMap;
-use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use stele::proto::etcdserverpb::watch_request::RequestUnion;
-use stele::proto::etcdserverpb::watch_server::Watch;
 use stele::proto::etcdserverpb::{PutRequest, ResponseHeader, WatchRequest, WatchResponse};
 use stele::proto::mvccpb::{Event, KeyValue};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Request, Response, Status, Streaming};
-
-use super::Nothing;
 
 /// Responses waiting in one stream. The load has at most a few puts on their
 /// way at a time, so a full queue means that an event would be lost.
@@ -36,7 +28,7 @@ struct Watchers {
 
 struct Watcher {
     id: i64,
-    stream: mpsc::Sender<Result<WatchResponse, Status>>,
+    stream: mpsc::Sender<WatchResponse>,
 }
 
 impl Watches {
@@ -68,7 +60,7 @@ impl Watches {
                 events: vec![event.clone()],
                 ..WatchResponse::default()
             };
-            match watcher.stream.try_send(Ok(response)) {
+            match watcher.stream.try_send(response) {
                 Ok(()) => true,
                 Err(mpsc::error::TrySendError::Closed(_)) => false,
                 Err(mpsc::error::TrySendError::Full(_)) => panic!("a watch queue is full"),
@@ -91,43 +83,44 @@ impl Watches {
     }
 }
 
-#[tonic::async_trait]
-impl Watch for Nothing {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+/// One watch stream.
+pub(super) struct WatchCall {
+    sender: mpsc::Sender<WatchResponse>,
+    pub(super) responses: mpsc::Receiver<WatchResponse>,
+    next_id: i64,
+}
 
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let content = Arc::clone(&self.0);
-        let mut requests = request.into_inner();
-        let (stream, responses) = mpsc::channel(STREAM_QUEUE);
-        tokio::spawn(async move {
-            let mut id = 0;
-            while let Some(Ok(request)) = requests.next().await {
-                let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
-                    continue;
-                };
-                if create.watch_id != 0 {
-                    id = create.watch_id;
-                }
-                let created = WatchResponse {
-                    header: content.header(),
-                    watch_id: id,
-                    created: true,
-                    ..WatchResponse::default()
-                };
-                let watcher = Watcher {
-                    id,
-                    stream: stream.clone(),
-                };
-                content.watches.add(create.key, create.range_end, watcher);
-                if stream.send(Ok(created)).await.is_err() {
-                    return;
-                }
-                id += 1;
-            }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
+impl WatchCall {
+    pub(super) fn new() -> WatchCall {
+        let (sender, responses) = mpsc::channel(STREAM_QUEUE);
+        WatchCall {
+            sender,
+            responses,
+            next_id: 0,
+        }
+    }
+
+    pub(super) fn create(
+        &mut self,
+        request: WatchRequest,
+        watches: &Watches,
+        header: Option<ResponseHeader>,
+    ) -> WatchResponse {
+        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+            panic!("the limit only creates watchers");
+        };
+        let id = match create.watch_id {
+            0 => self.next_id,
+            id => id,
+        };
+        self.next_id = id + 1;
+        let stream = self.sender.clone();
+        watches.add(create.key, create.range_end, Watcher { id, stream });
+        WatchResponse {
+            header,
+            watch_id: id,
+            created: true,
+            ..WatchResponse::default()
+        }
     }
 }

@@ -49,9 +49,9 @@ enum Judge {
 
 #[rustfmt::skip]
 const BUDGETS: &[Budget] = &[
-    Budget { work: "put 256 B, durable, 64 clients", scenario: "put-256B/64", aim: "0.8 of the limit", judge: Judge::RateOf(Kind::Limit, 0.8) },
+    Budget { work: "put 256 B, durable, 64 clients", scenario: "put-256B/64", aim: "4 x etcd", judge: Judge::RateOf(Kind::Etcd, 4.0) },
     Budget { work: "put 256 B, CPU", scenario: "put-256B/64", aim: "at most 30 us", judge: Judge::Cpu(30.0) },
-    Budget { work: "linearizable get, 64 clients", scenario: "get/64", aim: "0.9 of the limit", judge: Judge::RateOf(Kind::Limit, 0.9) },
+    Budget { work: "linearizable get, 64 clients", scenario: "get/64", aim: "5 x etcd", judge: Judge::RateOf(Kind::Etcd, 5.0) },
     Budget { work: "get, then compare-and-put", scenario: "get-then-txn/64", aim: "2.5 x etcd", judge: Judge::RateOf(Kind::Etcd, 2.5) },
     Budget { work: "list 500 of 10k keys, CPU", scenario: "list-500-of-10k/8", aim: "at most 200 us", judge: Judge::Cpu(200.0) },
     Budget { work: "list 500 of 1M keys, CPU", scenario: "list-500-of-1M/8", aim: "as of 10k (1.5 x)", judge: Judge::CpuOfScenario("list-500-of-10k/8", 1.5) },

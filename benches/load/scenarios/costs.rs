@@ -2,6 +2,7 @@
 //! and large calls beside a client that puts.
 
 use super::{Step, Suite, Work, load, scenario};
+use crate::floods::FLOODS;
 use crate::history::Scan;
 use crate::keys::short;
 use crate::large_calls::{CALLERS, LargeCall};
@@ -26,6 +27,20 @@ pub fn large_calls(sizes: Sizes) -> Suite {
             put_beside("json-bodies", LargeCall::JsonBody),
             put_beside("lease-keys", LargeCall::LeaseKeys),
         ],
+    }
+}
+
+pub fn floods(sizes: Sizes) -> Suite {
+    let mut steps = vec![load(format!("load-for-floods-{}", short(sizes.small)), 1)];
+    steps.extend(FLOODS.map(|(name, flood)| {
+        let name = format!("get-beside-flood-of-{name}/1");
+        scenario(name, Work::BesideFlood(flood), 1).by_p99().once()
+    }));
+    Suite {
+        name: "floods of frames",
+        members: 1,
+        keys: sizes.small,
+        steps,
     }
 }
 

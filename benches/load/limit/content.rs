@@ -1,0 +1,110 @@
+//! The responses of the limit.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use bytes::Bytes;
+use prost::Message as _;
+use stele::proto::etcdserverpb::request_op::Request as Operation;
+use stele::proto::etcdserverpb::response_op::Response as Outcome;
+use stele::proto::etcdserverpb::{
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
+};
+use stele::proto::mvccpb::KeyValue;
+
+use super::watches::Watches;
+use crate::keys::KeySpace;
+
+/// The answers, made beforehand.
+pub(super) struct Content {
+    keys: usize,
+    /// A whole record, for lists.
+    record: Bytes,
+    /// The fields of a record after its key.
+    after_key: Bytes,
+    pub(super) revision: AtomicI64,
+    pub(super) watches: Watches,
+}
+
+impl Content {
+    pub(super) fn new(keys: usize, value_bytes: usize) -> Content {
+        let without_key = KeyValue {
+            create_revision: 2,
+            mod_revision: 3,
+            version: 1,
+            value: crate::keys::random_value(&mut rand::SeedableRng::seed_from_u64(1), value_bytes),
+            ..KeyValue::default()
+        };
+        let record = KeyValue {
+            key: KeySpace::new(crate::load::PREFIX, 1).key(0),
+            ..without_key.clone()
+        };
+        Content {
+            keys,
+            record: record.encode_to_vec().into(),
+            after_key: without_key.encode_to_vec().into(),
+            revision: AtomicI64::new(3),
+            watches: Watches::default(),
+        }
+    }
+
+    pub(super) fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: 1,
+            member_id: 1,
+            revision: self.revision.load(Ordering::Relaxed),
+            raft_term: 2,
+        })
+    }
+
+    pub(super) fn range(&self, request: &RangeRequest) -> RangeResponse {
+        let header = self.header();
+        if request.range_end.is_empty() {
+            let mut record = Vec::with_capacity(2 + request.key.len() + self.after_key.len());
+            prost::encoding::bytes::encode(1, &request.key, &mut record);
+            record.extend_from_slice(&self.after_key);
+            return RangeResponse {
+                header,
+                kvs: vec![record.into()],
+                more: false,
+                count: 1,
+            };
+        }
+        let limit = usize::try_from(request.limit).unwrap_or_default();
+        let listed = match limit {
+            _ if request.count_only => 0,
+            0 => self.keys,
+            limit => limit.min(self.keys),
+        };
+        RangeResponse {
+            header,
+            kvs: vec![self.record.clone(); listed],
+            more: !request.count_only && listed < self.keys,
+            count: i64::try_from(self.keys).expect("a count of keys"),
+        }
+    }
+
+    pub(super) fn put(&self, request: &PutRequest) -> PutResponse {
+        let revision = self.revision.fetch_add(1, Ordering::Relaxed) + 1;
+        self.watches.send(request, revision, self.header());
+        PutResponse {
+            header: self.header(),
+            ..PutResponse::default()
+        }
+    }
+
+    pub(super) fn txn(&self, request: &TxnRequest) -> TxnResponse {
+        let respond = |operation: &RequestOp| ResponseOp {
+            response: Some(match &operation.request {
+                Some(Operation::RequestRange(range)) => Outcome::ResponseRange(self.range(range)),
+                Some(Operation::RequestPut(put)) => Outcome::ResponsePut(self.put(put)),
+                other => panic!("the limit does not serve {other:?}"),
+            }),
+        };
+        TxnResponse {
+            responses: request.success.iter().map(respond).collect(),
+            header: self.header(),
+            succeeded: true,
+        }
+    }
+}
