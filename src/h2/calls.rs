@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use super::frame::{ErrorCode, MAX_WINDOW, Violation};
 use super::head::Head;
 use super::limits::{
-    MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_GRANTED_BYTES, MAX_REQUEST_BYTES, STALL_LIMIT,
-    STREAM_BYTES, TIME_SLICE,
+    HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_GRANTED_BYTES,
+    MAX_REQUEST_BYTES, REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE,
 };
 use super::output::Output;
 use super::service::{End, Service};
@@ -141,7 +141,15 @@ impl<S: Service> Calls<S> {
         is_last: bool,
     ) -> Result<(), ErrorCode> {
         let open = self.open.get_mut(&id).ok_or(ErrorCode::StreamClosed)?;
-        if self.memory.request + data.len() > MAX_REQUEST_BYTES {
+        let request_bytes = self.memory.request + data.len();
+        if request_bytes > MAX_REQUEST_BYTES
+            && open.stream.is_untouched()
+            && open.memory.granted == 0
+        {
+            // gRPC clients repeat a refused call.
+            return Err(ErrorCode::RefusedStream);
+        }
+        if request_bytes > MAX_REQUEST_BYTES + REQUEST_RESERVE_BYTES {
             return Err(ErrorCode::EnhanceYourCalm);
         }
         open.stream.receive(data, padded_len, is_last)?;
@@ -316,6 +324,11 @@ impl<S: Service> Calls<S> {
             // Tells the client that the rest of its request is not needed (RFC 9113, 8.1).
             ResponsePhase::Sent => (ErrorCode::NoError, End::Finished),
             ResponsePhase::Reset(code) => (code, End::Finished),
+            ResponsePhase::Draining(_)
+                if open.memory.backlog == 0 && self.memory.backlog >= HARD_BACKLOG_BYTES =>
+            {
+                (ErrorCode::EnhanceYourCalm, End::Stalled)
+            }
             _ if has_passed(stream.deadline) => (ErrorCode::Cancel, End::Deadline),
             _ if has_passed(stream.stalls_at) => (ErrorCode::Cancel, End::Stalled),
             _ => {

@@ -7,7 +7,7 @@
 //! | pings too often | sends GOAWAY `too_many_pings` ([`PingPolicy`]) |
 //! | never ends a header block, or resizes the table over and over in one | sends GOAWAY |
 //! | sends too many or too large header fields | answers 431 |
-//! | leaves requests unfinished | resets streams beyond [`MAX_REQUEST_BYTES`] |
+//! | leaves requests unfinished | refuses streams beyond [`MAX_REQUEST_BYTES`] |
 //! | keeps its windows closed | postpones new calls, resets old ones after [`STALL_LIMIT`] |
 //! | does not read the socket | stops reading too, disconnects after [`STALL_LIMIT`] |
 
@@ -29,6 +29,8 @@ pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 /// Enough for 150,000 watch streams, or for 1,500 large puts at once.
 pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 pub(super) const STREAM_BYTES: usize = 1 << 10;
+/// Calls that a client cannot safely repeat may use this much more.
+pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 
 /// Messages larger than the stream window that may arrive at once. The others wait.
 pub(super) const MAX_GRANTED_BYTES: usize = 32 << 20;
@@ -38,6 +40,8 @@ pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
 /// New calls are postponed while finished responses of this size wait for the client.
 pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;
+/// Calls that had started before go on. Their responses are dropped beyond this size.
+pub(super) const HARD_BACKLOG_BYTES: usize = 256 << 20;
 /// One response counts at most this much, so that a huge one does not postpone all calls.
 pub(super) const MAX_BACKLOG_SHARE_BYTES: usize = 1 << 20;
 

@@ -355,6 +355,11 @@ impl<S: Service> Session<S> {
             let increment = std::mem::take(&mut self.used_window_bytes);
             self.calls.output.window_update(0, increment);
         }
+        if data.is_empty() && self.calls.stream(frame.id).is_none() {
+            // A request may be answered before its last, empty frame arrives.
+            self.charge(Throttle::CHEAP);
+            return Ok(());
+        }
         if data.is_empty() && !is_last {
             self.charge(Throttle::CHEAP);
         }

@@ -30,6 +30,7 @@ pub(super) struct StreamState {
     pub(super) receive_window: usize,
     /// The service waits until `received` is this long.
     pub(super) wanted_bytes: usize,
+    has_taken: bool,
     /// The part of `content-length` that has not arrived.
     pub(super) missing_bytes: Option<usize>,
     pub(super) is_request_complete: bool,
@@ -90,6 +91,7 @@ impl<'a> Stream<'a> {
     /// Takes the first `len` received bytes without copying, and lets the client send more.
     pub fn take(&mut self, len: usize) -> Bytes {
         self.state.wanted_bytes = 0;
+        self.state.has_taken = true;
         if len == self.state.received.len() {
             return std::mem::take(&mut self.state.received).freeze();
         }
@@ -263,6 +265,11 @@ impl<'a> Stream<'a> {
 }
 
 impl StreamState {
+    /// Whether the service still waits for its first message, so the call has had no effect.
+    pub(super) fn is_untouched(&self) -> bool {
+        self.wanted_bytes > 0 && !self.has_taken && matches!(self.phase, ResponsePhase::Headers)
+    }
+
     pub(super) fn receive(
         &mut self,
         data: &[u8],

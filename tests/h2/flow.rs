@@ -60,6 +60,16 @@ fn fields_of_any_length_come_back_with_and_without_a_table() {
 }
 
 #[test]
+fn a_request_may_end_after_its_response() {
+    let mut client = Client::new(WIDE);
+    for _ in 0..20_000 {
+        let id = client.open("/whole/1");
+        client.send(&frame(DATA, END_STREAM, id, &[]));
+    }
+    assert_eq!(client.finished.len(), 20_000);
+}
+
+#[test]
 fn padding_is_dropped_and_its_window_returned() {
     let mut client = Client::new(WIDE);
     let id = client.open("/");

@@ -124,19 +124,34 @@ fn streams_beyond_the_configured_number_are_refused() {
 
 #[test]
 fn unread_requests_have_a_memory_limit() {
-    let mut client = Client::new(WIDE);
-    let body = vec![0; 1 << 20];
-    for _ in 0..2100 {
-        let id = client.open("/ignore");
-        while client.upload(id, &body) > 0 {}
+    let body = vec![0; 127 << 10];
+    for (path, code, limit_bytes) in [
+        ("/message/131072", ErrorCode::RefusedStream, 256 << 20),
+        ("/ignore", ErrorCode::EnhanceYourCalm, 320 << 20),
+    ] {
+        let mut client = Client::new(WIDE);
+        let ids: Vec<u32> = (0..2600).map(|_| client.open(path)).collect();
+        for id in &ids {
+            while client.upload(*id, &body) > 0 {}
+        }
+        let kept = client
+            .streams
+            .values()
+            .filter(|stream| stream.reset != Some(code as u32));
+        assert!((limit_bytes - (4 << 20)..limit_bytes).contains(&(kept.count() * body.len())));
+        ids.iter().for_each(|id| client.send(&frames::cancel(*id)));
+        client.assert_is_served();
     }
-    let kept = client
-        .streams
-        .values()
-        .filter(|stream| stream.reset.is_none());
-    assert!((2000..2048).contains(&kept.count()));
-    client.send(&frames::cancel(1));
-    client.assert_is_served();
+}
+
+#[test]
+fn responses_of_calls_that_started_together_have_a_memory_limit() {
+    let mut client = Client::new(0);
+    for _ in 0..300 {
+        client.call("/sleep/1");
+    }
+    client.wait(1);
+    assert_eq!(client.seen().ends, [End::Stalled; 300 - 256]);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! | `/whole/N` | N bytes, given to the stream at once |
 //! | `/long/N` | N bytes, given while the stream is writable |
 //! | `/message/N` | empty, once N bytes have arrived |
-//! | `/sleep/N` | empty, after N seconds |
+//! | `/sleep/N` | 1 MiB, after N seconds |
 //! | `/deadline/N` | none; the deadline is in N seconds |
 //! | `/ignore` | none, and it reads nothing |
 //! | `/fields` | the request's header fields |
@@ -96,7 +96,8 @@ impl Service for TestService {
             }
             TestCall::Message(len) if stream.received().len() < *len => return stream.want(*len),
             TestCall::Sleep(time) if stream.now() < *time => return stream.wake_at(*time),
-            TestCall::Message(_) | TestCall::Sleep(_) => Vec::new(),
+            TestCall::Message(_) => Vec::new(),
+            TestCall::Sleep(_) => pattern(0..1 << 20),
             TestCall::Ignore => return self.0.lock().wakers.push(cx.waker().clone()),
             TestCall::Echo(body) => {
                 body.extend_from_slice(&stream.take(stream.received().len()));
