@@ -184,19 +184,22 @@ impl Encoder {
     /// Writes the fields of [`StoredEntry`] without building one, which would cost two
     /// reference counts per entry.
     pub(super) fn entry(&mut self, entry: &Entry) {
+        // etcd 3.7 omits a type of 0, but `etcd-dump-logs` needs it.
         let numbers = [
             (1, entry.entry_type as u64),
             (2, entry.term),
             (3, entry.index),
         ];
-        let numbers = || numbers.iter().filter(|(_, value)| *value != 0);
         let strings = [(4, &entry.data), (6, &entry.context)];
         let strings = || strings.into_iter().filter(|(_, value)| !value.is_empty());
-        let lengths = numbers()
+        let lengths = numbers
+            .iter()
             .map(|(tag, value)| uint64::encoded_len(*tag, value))
             .chain(strings().map(|(tag, value)| encoding::bytes::encoded_len(tag, value)));
         self.frame(ENTRY, lengths.sum(), |buffer| {
-            numbers().for_each(|(tag, value)| uint64::encode(*tag, value, buffer));
+            numbers
+                .iter()
+                .for_each(|(tag, value)| uint64::encode(*tag, value, buffer));
             for (tag, value) in strings() {
                 encode_length(tag, value.len(), buffer);
                 buffer.extend_from_slice(value);

@@ -112,7 +112,7 @@ fn frame_offsets(content: &[u8]) -> Vec<usize> {
 
 #[test]
 fn the_records_of_etcd_are_reproduced_byte_for_byte() {
-    // The log of a new etcd 3.7 after eight puts, without its preallocated zeros.
+    // The log of a new etcd 3.6 after 20 puts, without its preallocated zeros.
     let original = include_bytes!("../../tests/data/etcd.wal");
     let bytes = bytes::Bytes::from_static(original);
     let (mut encoder, mut offset) = (Encoder::default(), 0);
