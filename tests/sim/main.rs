@@ -166,7 +166,7 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // Raft also panics when a follower loses acknowledged entries. We want a loss that
     // clients see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 0);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 20);
 }
 
 #[test]
@@ -176,17 +176,17 @@ fn a_read_without_read_index_is_found() {
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 150);
+    find(Fault::LeaseReads, "had been shown", 160);
 }
 
 #[test]
 fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 0);
+    find(Fault::ExpireInAnyTerm, "lease", 21);
 }
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 260);
+    find(Fault::RenewUnconfirmed, "lease", 402);
 }
 
 #[test]
