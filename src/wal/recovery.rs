@@ -111,7 +111,10 @@ struct Replay {
     /// `None` until the first entry or snapshot.
     index: Option<Index>,
     hard_state: HardState,
-    /// The location and checksum of the last state record.
+    /// The segment of the previous record.
+    sequence: Option<u64>,
+    /// The location and checksum of the last state record, unless it is part of a
+    /// segment's header and so ends no write.
     last_state: Option<(Location, u32)>,
     /// The index, term and location of the entries after that record.
     pending: Vec<((u64, u64), Location)>,
@@ -119,6 +122,7 @@ struct Replay {
 
 impl Replay {
     fn add(&mut self, record: Record, location: Location, crc: u32) -> Result<(), &'static str> {
+        let is_header = self.sequence.replace(location.sequence) != Some(location.sequence);
         match record {
             Record::Entry(entry) => self.pending.push(((entry.index, entry.term), location)),
             Record::Snapshot(base) => self.index = Some(Index::after(base)),
@@ -130,7 +134,7 @@ impl Replay {
                 }
                 self.index_pending()?;
                 self.hard_state = state;
-                self.last_state = Some((location, crc));
+                self.last_state = (!is_header).then_some((location, crc));
             }
             Record::Crc | Record::Metadata(_) => {}
         }

@@ -9,6 +9,7 @@
 //! a later write proves that the unreadable record was complete once.
 
 use bytes::{Buf as _, Bytes};
+use prost::Message as _;
 
 use super::disk::Directory;
 use super::error::WalError;
@@ -21,6 +22,9 @@ const SECTOR_BYTES: u64 = 512;
 
 /// Read at a time. It fits the processor's cache.
 const CHUNK_BYTES: usize = 256 << 10;
+
+/// The size of a state record with three ten-byte numbers.
+const MAX_STATE_BYTES: usize = 43;
 
 pub(super) const CRC_MISMATCH: &str = "crc mismatch";
 pub(super) const MALFORMED: &str = "malformed record";
@@ -169,12 +173,33 @@ impl<'a> Cursor<'a> {
             let problem = Envelope::parse(&rest, 0).map_or(MALFORMED, |_| CRC_MISMATCH);
             return Err(self.segment.damaged(self.offset, problem));
         }
+        if is_strict && self.has_wrong_length(&rest) {
+            return Err(self.segment.damaged(self.offset, "wrong record length"));
+        }
         if is_strict && has_later_write(&rest) && !is_overtaken_copy(&rest, self.offset) {
             return Err(self
                 .segment
                 .damaged(self.offset, "incomplete record before later writes"));
         }
         Ok(Remainder::TornWrite)
+    }
+
+    /// Whether `rest` begins with an intact state record under a wrong length. Taking that
+    /// for torn would drop the complete write that it ends.
+    fn has_wrong_length(&self, rest: &[u8]) -> bool {
+        let is_intact = |length: &usize| {
+            let record = rest.get(LENGTH_BYTES..LENGTH_BYTES + length);
+            let envelope = record.and_then(|record| Envelope::decode(record).ok());
+            envelope
+                .zip(self.crc)
+                .is_some_and(|(envelope, crc)| envelope.is_state() && envelope.follows(crc))
+        };
+        // A length at the end of a sector can be lost without its record.
+        !is_zero(split_at_sector(rest, self.offset).0)
+            && (1..=MAX_STATE_BYTES).find(is_intact).is_some_and(|length| {
+                frame_sizes(rest)
+                    != Some((length, LENGTH_BYTES + length.next_multiple_of(LENGTH_BYTES)))
+            })
     }
 
     /// In chunks, because etcd preallocates 64 MB.

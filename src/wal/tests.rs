@@ -227,8 +227,8 @@ fn no_flipped_bit_loses_a_write_silently() {
     let broken = segment.with_extension("wal.broken");
     let content = fs::read(segment).unwrap();
     let offsets = frame_offsets(&content);
-    // Only a state record with a record after it proves a later write.
-    let last_but_one_state = offsets[offsets.len() - 4];
+    // A wrong length of the last entry looks like a torn write, as it does to etcd.
+    let last_entry = offsets[offsets.len() - 3];
     for bit in 0..content.len() * 8 {
         let mut damaged = content.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
@@ -243,7 +243,7 @@ fn no_flipped_bit_loses_a_write_silently() {
                 assert_eq!(read_all(&wal), entries(1..last + 1, 2), "bit {bit}");
                 assert_eq!(wal.hard_state(), state(2, 1, 0), "bit {bit}");
                 assert!(
-                    last == 6 || (is_repaired && bit / 8 >= last_but_one_state),
+                    last == 6 || (last == 5 && is_repaired && bit / 64 == last_entry / 8),
                     "bit {bit}"
                 );
             }
@@ -265,6 +265,17 @@ fn a_zeroed_sector_before_later_writes_is_refused() {
         }
         fs::write(segment, content).unwrap();
     }
+}
+
+#[test]
+fn the_first_write_of_a_segment_cannot_be_torn() {
+    let (fixture, wal) = Fixture::with_entries(0);
+    wal.write(None, &entries(1..100, 2), None).unwrap();
+    wal.write(None, &entries(100..200, 2), None).unwrap();
+    let segment = &fixture.segments()[1];
+    let mut content = fs::read(segment).unwrap();
+    content[512..1024].fill(0);
+    fixture.refusal(segment, &content);
 }
 
 #[test]
