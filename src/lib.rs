@@ -19,6 +19,8 @@ pub mod machine;
 pub mod snapshot;
 pub mod watch;
 
+pub mod import;
+
 pub mod consensus;
 
 pub mod chores;

@@ -17,9 +17,11 @@
 
 mod chores;
 mod clients;
+mod directory;
 mod discovery;
 mod founding;
 mod listeners;
+mod live_copy;
 mod participant;
 mod probe;
 mod root_user;
@@ -46,12 +48,13 @@ use crate::consensus::{self, Consensus, Peers, ProposeError};
 use crate::http::listener::{BindError, Services};
 use crate::http::tls::{SelfMadeError, TlsError};
 use crate::http::{self, Versions};
+use crate::import::ImportError;
 use crate::logging::AuditLog;
 use crate::machine::Published;
-/// What this server says it is.
+/// The version of etcd that this server reports.
 pub use crate::rpc::SERVER_VERSION;
 use crate::rpc::{self, STORAGE_VERSION};
-use crate::storage::data_dir::{DataDir, open_data_dir};
+use crate::storage::data_dir::{DataDir, LockedDir};
 use crate::storage::{Engine, OpenError, StorageError};
 use crate::watch::Hub;
 use chores::Chores;
@@ -74,13 +77,15 @@ pub enum StartError {
     SelfMade(#[from] SelfMadeError),
     #[error(transparent)]
     Open(#[from] OpenError),
+    #[error("cannot import etcd's data: {0}")]
+    Import(#[from] ImportError),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
     Consensus(#[from] consensus::StartError),
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// What `--auth-token` names.
+    /// The keys of `--auth-token` cannot be used.
     #[error(transparent)]
     Token(#[from] JwtError),
     #[error(
@@ -121,7 +126,7 @@ pub struct Node {
     client_addrs: Vec<SocketAddr>,
     /// Clients are served.
     is_ready: value::Receiver<bool>,
-    /// They never will be: this member has other data than the others.
+    /// Cancelled if this member's data differs from the others'.
     unfit: CancellationToken,
     chores: Chores,
     /// Of clients and probes.
@@ -153,9 +158,9 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
-        // What can be refused at once: a directory that is not ours or locked, bad
-        // certificates, ports in use. The directory may be where sockets go.
-        let data_dir = open_directory(&config).await?;
+        // Bad certificates and ports in use stop the start before any data is converted.
+        // The directory comes first, because Unix sockets may be in it.
+        let data_dir = lock_directory(&config).await?;
         let audit_log = open_audit_log(&config)?;
         let ports = Ports::bind(&config)?;
         let client_addrs = ports.client_addrs();
@@ -164,7 +169,7 @@ impl Node {
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         let opened = founding::open(&config, data_dir).await?;
-        // Not before: who founds a cluster asks the other founders whether they
+        // Not earlier: a founding member asks the other founders whether they
         // have started, and a port that accepts and does not answer would keep
         // them waiting for each other.
         let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
@@ -269,8 +274,7 @@ impl Node {
         ending(failed, removed, stay).await
     }
 
-    /// Hands over what others can do, stops serving, finishes what has been
-    /// accepted, closes the store.
+    /// Hands over leadership, finishes the accepted requests and closes the store.
     pub async fn stop(self) {
         self.hand_over().await;
         let Node {
@@ -289,7 +293,7 @@ impl Node {
         } = self;
         listeners.shutdown.cancel();
         hub.close();
-        // Writes and reads under way end by what the other members say.
+        // Requests in flight still need the peers.
         listeners.drain().await;
         chores.stop().await;
         // Transfers hold the state open.
@@ -362,7 +366,7 @@ const REMOVED_STAY: Duration = Duration::from_secs(1);
 /// themselves soon after.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
-/// What `/version` says.
+/// The response of `/version`.
 fn versions() -> Versions {
     Versions {
         server: SERVER_VERSION.to_owned(),
@@ -382,12 +386,11 @@ fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> 
     }
 }
 
-/// Opens the data directory, which is also where certificates are that the
-/// server makes for itself.
-async fn open_directory(config: &Config) -> Result<DataDir, StartError> {
+/// Locks the data directory, and creates the certificates of `--auto-tls` in it.
+async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
     let config = config.clone();
-    let opening = move || -> Result<DataDir, StartError> {
-        let data_dir = open_data_dir(&config.data_dir)?;
+    let opening = move || -> Result<LockedDir, StartError> {
+        let data_dir = LockedDir::new(&config.data_dir)?;
         let SelfMades { client, peer } = &config.self_made;
         for self_made in [client, peer].into_iter().flatten() {
             self_made.make_if_missing()?;

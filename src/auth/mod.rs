@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 pub use check::{Check, Denied, LeaseKeys, no_leases};
 pub use jwt::{Jwt, JwtError, Settings as JwtSettings};
-pub use password::{PasswordError, Passwords};
+pub use password::{PasswordError, Passwords, hash_password};
 pub use permission::{Access, Permissions, ROOT, UserPermissions};
 pub use table::AuthError;
 pub use token::Tokens;

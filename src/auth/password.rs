@@ -80,13 +80,7 @@ impl Passwords {
     pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, PasswordError> {
         Passwords::check_length(&password)?;
         let cost = self.cost;
-        self.run(move || {
-            let hash = bcrypt::hash_with_result(password.as_bytes(), cost);
-            // The version that Go's library writes.
-            hash.map(|hash| hash.format_for_version(bcrypt::Version::TwoA))
-                .map_err(|_| PasswordError::NoSalt)
-        })
-        .await?
+        self.run(move || hash_password(&password, cost)).await?
     }
 
     /// Whether the password matches `hash`. Without a hash it takes equally long and returns false,
@@ -122,6 +116,13 @@ impl Passwords {
         });
         Ok(running.await?)
     }
+}
+
+/// Hashes the first 72 bytes of a password on the caller's thread.
+pub fn hash_password(password: &str, cost: u32) -> Result<String, PasswordError> {
+    let hash = bcrypt::hash_with_result(password, cost).map_err(|_| PasswordError::NoSalt)?;
+    // The version that Go's library writes.
+    Ok(hash.format_for_version(bcrypt::Version::TwoA))
 }
 
 #[cfg(test)]

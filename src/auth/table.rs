@@ -293,11 +293,13 @@ impl Table {
 
     /// If the role already has this range, its access type is replaced (AUT-19). etcd differs when
     /// another range of the role starts at the same key: it adds a duplicate and keeps the old one.
+    /// `is_from_etcd` selects etcd's rule.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
         role_name: &str,
         permission: Option<&Permission>,
+        is_from_etcd: bool,
     ) -> Result<(), AuthError> {
         let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
@@ -307,8 +309,12 @@ impl Table {
         }
         let role = self.roles.get(role_name).ok_or(AuthError::RoleNotFound)?;
         let mut role = role.clone();
-        let mut granted = role.key_permission.iter_mut();
-        match granted.find(|each| each.key == *key && each.range_end == *range_end) {
+        let granted = role
+            .key_permission
+            .iter_mut()
+            .filter(|each| each.key == *key);
+        let mut granted = granted.take(if is_from_etcd { 1 } else { usize::MAX });
+        match granted.find(|each| each.range_end == *range_end) {
             Some(present) => present.perm_type = permission.perm_type,
             None => {
                 let place = role.key_permission.partition_point(|each| each.key <= *key);

@@ -73,7 +73,7 @@ fn a_permission_follows_its_role_and_its_range() {
     table.add_user(&mut rows, &user_add("ann")).unwrap();
     table.add_role(&mut rows, "ops").unwrap();
     let grant = |table: &mut Table, rows: &mut Rows, kind, key, end| {
-        table.grant_permission(rows, "ops", Some(&permission(kind, key, end)))
+        table.grant_permission(rows, "ops", Some(&permission(kind, key, end)), false)
     };
     grant(&mut table, &mut rows, Type::Readwrite, "a", "c").unwrap();
     grant(&mut table, &mut rows, Type::Read, "a", "b").unwrap();
@@ -112,7 +112,7 @@ fn reopens_as_it_was() {
     table.add_role(&mut rows, "ops").unwrap();
     let granted = permission(Type::Write, "k", "\0");
     table
-        .grant_permission(&mut rows, "ops", Some(&granted))
+        .grant_permission(&mut rows, "ops", Some(&granted), false)
         .unwrap();
     for (name, role) in [(ROOT, ROOT), ("bob", "ops"), ("Zoë/", "ops")] {
         table.grant_role(&mut rows, name, role).unwrap();

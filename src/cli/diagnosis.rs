@@ -13,8 +13,8 @@ use rustix::io::Errno;
 /// flush deletes the files that it has begun.
 const FULL_BELOW_BYTES: u64 = 64 << 20;
 
-/// How deep the server's files are in the data directory: `fixtures/peer/key.pem`.
-const DEPTH: usize = 3;
+/// How deep the server's files are in the data directory: `member/snap/state/CURRENT`.
+const DEPTH: usize = 4;
 
 /// What is wrong with a directory and how to repair it; `None` if nothing is found.
 pub(super) fn diagnose(dir: &Path) -> Option<String> {

@@ -7,7 +7,6 @@
 
 mod client;
 mod diagnosis;
-mod etcd_data;
 mod health;
 mod inspect;
 mod pages;

@@ -14,7 +14,7 @@ use crate::config::{self, Bootstrap, Config, Request, Start};
 use crate::machine::members::Identity;
 use crate::proto::etcdserverpb::Member;
 use crate::snapshot::{self, Founding, SnapshotFile};
-use crate::storage::NewDataDir;
+use crate::storage::data_dir::{Content, NewDataDir};
 
 /// Leaves half of all revisions to the restored cluster.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
@@ -23,10 +23,10 @@ const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
 pub(super) struct RestoreOptions {
     #[command(flatten)]
     path: SnapshotPath,
-    /// Path of the data directory, which must be missing or empty [default: NAME.stele]
+    /// Path of the data directory, which must be missing or empty [default: NAME.etcd]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Accepted for etcdutl's sake: the log lies in the data directory
+    /// Accepted for etcdutl's sake: the server creates the log
     #[arg(long, hide = true)]
     wal_dir: Option<PathBuf>,
     /// Accepted for etcdutl's sake
@@ -118,7 +118,7 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let Some(path) = &config.initial_snapshot else {
         return Ok(());
     };
-    if NewDataDir::is_finished(&config.data_dir) {
+    if !NewDataDir::is_free(&config.data_dir)? && Content::of(&config.data_dir)? != Content::Empty {
         return Ok(());
     }
     let Start::New(bootstrap) = config.initial.start(&config.name)? else {

@@ -13,14 +13,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
 use super::diagnosis::diagnose;
-use super::{etcd_data, pages, print, restore, systemd};
+use super::{pages, print, restore, systemd};
 use crate::config::{self, Config, ConfigError, Request};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError};
 use crate::storage::OpenError;
 use crate::{logging, metrics};
 
 /// How long the runtime waits for threads that are still busy after the node
-/// has stopped. What must be durable is by then.
+/// has stopped. All data is durable by then.
 const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// How long systemd waits for this member's cluster. A unit must not be taken
@@ -57,7 +57,7 @@ fn arguments(args: impl Iterator<Item = OsString>) -> Result<Vec<String>, Config
     args.map(text).collect()
 }
 
-/// The environment. Variables that are no text cannot be ours.
+/// The environment. Variables that are not UTF-8 are skipped.
 fn variables() -> Vec<(String, String)> {
     let text = |(name, value): (OsString, OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -105,10 +105,6 @@ fn serve(config: Config) -> ExitCode {
     raise_descriptor_limit();
     measure_options(&config);
 
-    if let Err(error) = etcd_data::check(&config) {
-        error!(target: logging::FATAL, error, "cannot start");
-        return ExitCode::FAILURE;
-    }
     if let Err(failure) = restore::before_first_start(&config) {
         error!(target: logging::FATAL, error = failure.text, "cannot restore the snapshot");
         return ExitCode::FAILURE;
@@ -208,8 +204,7 @@ async fn run_node(config: Config) -> ExitCode {
     loop {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
-            // Supervisors and people send several. How long a stop may take is
-            // bounded, and whoever cannot wait has SIGKILL.
+            // Supervisors send several. The stop has a time limit, so they are ignored.
             signal = signals.next() => info!(signal, "stopping already"),
         }
     }
@@ -224,6 +219,7 @@ fn is_about_files(error: &StartError) -> bool {
     matches!(
         error,
         StartError::Open(OpenError::Io { .. } | OpenError::Storage(_))
+            | StartError::Import(_)
             | StartError::Storage(_)
             | StartError::Consensus(_)
             | StartError::SelfMade(_)
@@ -252,8 +248,7 @@ async fn report_readiness(node: &Node) {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// The two that are for programs to define. They would end the process,
-    /// which in Go they do not.
+    /// SIGUSR1 and SIGUSR2 would end the process. Go programs ignore them.
     _ignored: [Signal; 2],
 }
 

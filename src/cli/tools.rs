@@ -1,4 +1,4 @@
-//! What can be done to snapshots and to data directories that nobody uses.
+//! The tools for snapshots and for data directories of stopped members.
 //!
 //! Options, outputs and exit codes are etcdutl's, and of `snapshot save` etcdctl's:
 //! 0 when it is done, 1 after an error, 4 for a form that `--write-out` does not
@@ -20,7 +20,7 @@ use super::restore::RestoreOptions;
 use super::{pages, print};
 use crate::node::SERVER_VERSION;
 use crate::snapshot::{self, SnapshotFile};
-use crate::storage::{Engine, Settings, open_data_dir};
+use crate::storage::{Engine, IncompleteState, Settings, open_data_dir};
 
 pub(super) const EXIT_ERROR: u8 = 1;
 pub(super) const EXIT_BAD_FEATURE: u8 = 4;
@@ -120,7 +120,7 @@ pub(super) fn has(name: &str) -> bool {
         .any(|tool| tool.get_name() == name)
 }
 
-/// Puts options that stand before the tool's name behind everything else. etcdutl takes
+/// Moves options that precede the tool's name to the end. etcdutl takes
 /// them there too, and Kubernetes' manual restores with `etcdutl --data-dir DIR snapshot
 /// restore FILE`.
 fn name_first(args: Vec<OsString>) -> Vec<OsString> {
@@ -246,6 +246,9 @@ pub(super) fn check_exists(path: &Path) -> Result<(), Failure> {
 fn defragment(dir: &Path) -> Result<String, Failure> {
     check_exists(dir)?;
     let dir = open_data_dir(dir)?;
+    if let Some(state) = IncompleteState::find(&dir.state_dir())? {
+        return Err(state.refusal("start the server on it first").into());
+    }
     let engine = Engine::open(&dir.state_dir(), &Settings::default())?;
     engine.compact_all();
     engine.flush()?;

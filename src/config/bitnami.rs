@@ -164,7 +164,7 @@ fn check_no_hidden_data(
 ) -> Result<(), ConfigError> {
     let is_set = |flag| is_given(flag) || value_of(variables, &variable(flag)).is_some();
     let dir = value_of(variables, "ETCD_CFG_DATA_DIR").map_or(dir, Path::new);
-    if is_set("data-dir") || is_set("config-file") || !dir.join("FORMAT").exists() {
+    if is_set("data-dir") || is_set("config-file") || !super::may_have_data(dir) {
         return Ok(());
     }
     invalid(format!(
@@ -338,7 +338,7 @@ mod tests {
             translate(&mut variables, |flag| flag == given, &mut Vec::new())
         };
         start("name").unwrap();
-        std::fs::write(dir.path().join("FORMAT"), "").unwrap();
+        std::fs::create_dir(dir.path().join("member")).unwrap();
         let error = start("name").unwrap_err().to_string();
         assert!(error.contains(path) && error.contains(SWITCH), "{error}");
         start("data-dir").unwrap();

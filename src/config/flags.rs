@@ -18,7 +18,7 @@ pub(super) struct Flag {
     /// Without dashes. The environment variable is derived from it.
     pub(super) name: &'static str,
     pub(super) kind: Kind,
-    /// As it would stand on a command line.
+    /// In the syntax of the command line.
     pub(super) default: &'static str,
     pub(super) group: Group,
     pub(super) fate: Fate,
@@ -76,7 +76,7 @@ impl Group {
     ];
 }
 
-/// What becomes of an option that is given.
+/// How a given option is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Works,
@@ -94,7 +94,7 @@ pub(super) enum Fate {
     Dropped,
 }
 
-/// A row with the usual values: works, stands under its name in the file. Its
+/// A row with the usual values: supported, with the same name in the file. Its
 /// kind comes from the type before it.
 const fn flag(name: &'static str, default: &'static str, group: Group, help: &'static str) -> Flag {
     Flag {
@@ -177,7 +177,7 @@ pub(super) fn variable(flag: &str) -> String {
     VARIABLE_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
 }
 
-/// What the environment variables of all flags begin with.
+/// The prefix of the flags' environment variables.
 pub(super) const VARIABLE_PREFIX: &str = "ETCD_";
 
 /// The flag of this name.
@@ -220,7 +220,7 @@ const DISCOVERY_GONE: &str =
 flags! {
     // Member
     NAME: String = flag("name", "default", Member, "Name of this member.");
-    DATA_DIR: String = flag("data-dir", "", Member, "Directory of all durable state (default ${name}.stele; etcd's default is ${name}.etcd, and its directories are never touched).");
+    DATA_DIR: String = flag("data-dir", "", Member, "Directory of all durable state (default ${name}.etcd, or ${name}.stele if that has data). A directory of etcd is imported in place.");
     WAL_DIR: String = flag("wal-dir", "", Member, "Directory of the log, when not in the data directory.");
     SNAPSHOT_COUNT: u64 = flag("snapshot-count", "10000", Member, "Applied entries between two shortenings of the log.");
     HEARTBEAT_INTERVAL: u64 = flag("heartbeat-interval", "100", Member, "Time between two heartbeats of the leader, in milliseconds.");
@@ -354,6 +354,7 @@ flags! {
     STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728", Stele, "Memory for the store's blocks and write buffers, in bytes. Recent events and keys take up to 60 % of it beside; what connections need comes on top.");
     STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824", Stele, "Memory for large answers until their clients have taken them, in bytes. Reads that find no room in time are refused.");
     STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
+    STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true", Stele, "When importing etcd's data directory, keep its files in member.before-stele.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");
     STELE_AUDIT_LOG_CLASSES: Vec<String> = flag("stele-audit-log-classes", "write,auth,admin", Stele, "Which calls to log there, of: read, write, auth (users, roles, logins), admin (members, maintenance).");
     STELE_AUDIT_LOG_PREFIXES: Vec<String> = flag("stele-audit-log-prefixes", "", Stele, "Log calls on keys only if a key has one of these prefixes.");

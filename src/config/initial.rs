@@ -53,7 +53,7 @@ pub struct Joining {
     members: BTreeMap<String, Vec<Url>>,
 }
 
-/// What is known of a member before it has started, or what others say of it.
+/// A member as the options or the peers describe it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Known {
     pub id: u64,
@@ -78,32 +78,6 @@ impl Initial {
     /// The URLs by which this member's options say that peers reach it.
     pub fn peer_urls(&self) -> &[Url] {
         &self.peer_urls
-    }
-
-    /// The options with which `snapshot restore` makes the member `name`, without those
-    /// that have their default.
-    pub fn restore_options(&self, name: &str) -> Vec<(&'static str, String)> {
-        let urls = texts(&self.peer_urls);
-        let given = [
-            (flags::NAME.flag, name.to_owned()),
-            (flags::INITIAL_ADVERTISE_PEER_URLS.flag, urls.join(",")),
-            (
-                flags::INITIAL_CLUSTER_TOKEN.flag,
-                self.cluster_token.clone(),
-            ),
-        ];
-        let mut options: Vec<_> = given
-            .into_iter()
-            .filter(|(flag, value)| value != flag.default)
-            .map(|(flag, value)| (flag.name, value))
-            .collect();
-        // Unlike a server, the restore does not derive the cluster from name and URLs.
-        if !options.is_empty() || self.cluster.is_some() {
-            let alone: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
-            let cluster = self.cluster.clone().unwrap_or_else(|| alone.join(","));
-            options.push((flags::INITIAL_CLUSTER.flag.name, cluster));
-        }
-        options
     }
 
     /// This member's id in a cluster with this token.

@@ -3,14 +3,11 @@
 //! `flags` is the table of all options, `source` collects their values
 //! from the command line, the environment or a file, `value` reads single
 //! values, and this file checks them against each other and gives each part
-//! of the node its own small settings. Nobody below the node sees a `Config`.
+//! of the node its own small settings. No module below the node sees a `Config`.
 //!
 //! Two promises: an option is never dropped in silence (it works, or it is
 //! named in [`Config::notices`], or the start is refused), and nothing here
-//! touches the disk except to read the configuration file.
-//!
-//! One deliberate difference from etcd: the default data directory ends in
-//! `.stele`, so that a directory of etcd is never opened by accident.
+//! changes the disk.
 
 mod auth;
 mod bitnami;
@@ -31,7 +28,7 @@ mod traces;
 mod value;
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
@@ -72,15 +69,15 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
-    /// No option names the data directory, so etcd would use `<name>.etcd`.
-    pub has_default_data_dir: bool,
+    /// Whether an import keeps etcd's files.
+    pub keeps_etcd_files: bool,
     /// Where the log is, if not in the data directory.
     pub wal_dir: Option<PathBuf>,
     pub initial: Initial,
-    /// What a member of a new cluster begins with; none: nothing.
+    /// The snapshot that a member of a new cluster begins with.
     pub initial_snapshot: Option<PathBuf>,
     pub listen: Listen,
-    /// What clients are told to dial.
+    /// The URLs that the member list shows to clients.
     pub advertise_client_urls: Vec<Url>,
     /// Settings of connections to all listeners.
     pub connections: listener::Settings,
@@ -92,7 +89,7 @@ pub struct Config {
     pub self_made: SelfMades,
     /// Where connections to other members come from; none: the system chooses.
     pub peer_local_address: Option<IpAddr>,
-    /// Who may use the plain HTTP paths.
+    /// Access rules of the plain HTTP paths.
     pub access: Access,
     /// How users prove who they are.
     pub auth: Auth,
@@ -129,7 +126,7 @@ pub struct Config {
     pub traces: Option<TraceSettings>,
     /// The options that were given, as on a command line, without secrets.
     pub given: String,
-    /// What the operator should know about the options given; to be logged as
+    /// Warnings about the options, to be logged as
     /// warnings once logging is set up.
     pub notices: Vec<String>,
 }
@@ -143,7 +140,7 @@ pub enum AutoCompaction {
     Revision(i64),
 }
 
-/// What a command line asks for.
+/// The action that a command line asks for.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
     Serve(Box<Config>),
@@ -275,9 +272,7 @@ impl Config {
 
         let listen = listening::listen(values)?;
         let name = values.get(flags::NAME);
-        let data_dir = path(values, flags::DATA_DIR);
-        let has_default_data_dir = data_dir.is_none();
-        let data_dir = data_dir.unwrap_or_else(|| format!("{name}.stele").into());
+        let data_dir = path(values, flags::DATA_DIR).unwrap_or_else(|| default_data_dir(&name));
         let self_made = tls::self_made(values, &listen, &data_dir, &mut notices)?;
         let tls = tls::settings(values, &listen, &self_made, &mut notices)?;
         let peer_tls = tls::peer_settings(values, &listen, &self_made, &mut notices)?;
@@ -286,7 +281,7 @@ impl Config {
         let initial = Initial::from_values(values)?;
         Ok(Config {
             data_dir,
-            has_default_data_dir,
+            keeps_etcd_files: values.get(flags::STELE_KEEP_ETCD_FILES),
             wal_dir: path(values, flags::WAL_DIR),
             peer_local_address: initial::local_address(&features, &initial, &mut notices),
             initial,
@@ -441,3 +436,18 @@ fn feature_gates(
 
 #[cfg(test)]
 mod tests;
+
+/// etcd's default, unless the default of earlier releases has data.
+fn default_data_dir(name: &str) -> PathBuf {
+    let earlier = PathBuf::from(format!("{name}.stele"));
+    match may_have_data(&earlier) {
+        true => earlier,
+        false => format!("{name}.etcd").into(),
+    }
+}
+
+/// Also true for another user's directory, which cannot be read.
+fn may_have_data(dir: &Path) -> bool {
+    let has = |name| dir.join(name).try_exists().unwrap_or(true);
+    dir.is_dir() && (has("member") || has("FORMAT"))
+}

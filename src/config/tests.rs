@@ -57,7 +57,7 @@ fn file(text: &str) -> Result<Config, String> {
 fn without_options_everything_has_its_default() {
     let config = config("");
     assert_eq!(config.name, "default");
-    assert_eq!(config.data_dir, PathBuf::from("default.stele"));
+    assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.wal_dir, None);
     assert_eq!(texts(&config.listen.client), ["http://localhost:2379"]);
     assert_eq!(texts(&config.listen.client_http), [""; 0]);

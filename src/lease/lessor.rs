@@ -169,7 +169,12 @@ impl Lessor {
     /// Shorter TTLs are raised to this minimum before the grant is proposed, so that every lease
     /// lasts longer than an election (LEA-3).
     pub fn min_ttl_seconds(&self) -> i64 {
-        let seconds = (self.election_timeout * 3 / 2).as_secs_f64().ceil();
+        Lessor::min_ttl_for(self.election_timeout)
+    }
+
+    /// [`Lessor::min_ttl_seconds`] of a member with this election timeout.
+    pub fn min_ttl_for(election_timeout: Duration) -> i64 {
+        let seconds = (election_timeout * 3 / 2).as_secs_f64().ceil();
         (seconds as i64).max(1)
     }
 

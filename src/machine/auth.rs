@@ -5,12 +5,16 @@
 
 use std::sync::Arc;
 
-use super::command::{AuthChange, AuthChangeKind, Login};
+use super::command::{AuthChange, AuthChangeKind, Header, Login};
 use super::{ApplyError, CommandError, Machine};
 use crate::auth::{AuthError, TokenChange, table};
 
 impl Machine {
-    pub(super) fn change_auth(&mut self, request: &AuthChange) -> Result<(), ApplyError> {
+    pub(super) fn change_auth(
+        &mut self,
+        header: Option<&Header>,
+        request: &AuthChange,
+    ) -> Result<(), ApplyError> {
         use AuthChangeKind as Change;
         let change = request.change.as_ref();
         let change = change.expect("an entry without one is refused when it is read");
@@ -40,7 +44,8 @@ impl Machine {
             Change::RoleAdd(request) => auth.add_role(rows, &request.name)?,
             Change::RoleDelete(request) => auth.delete_role(rows, &request.role)?,
             Change::RoleGrantPermission(request) => {
-                auth.grant_permission(rows, &request.name, request.perm.as_ref())?;
+                let is_from_etcd = header.is_some_and(|header| header.is_from_etcd);
+                auth.grant_permission(rows, &request.name, request.perm.as_ref(), is_from_etcd)?;
             }
             Change::RoleRevokePermission(request) => {
                 auth.revoke_permission(rows, &request.role, &request.key, &request.range_end)?;

@@ -334,10 +334,10 @@ impl Machine {
     }
 }
 
-fn row_key(id: u64) -> Vec<u8> {
+pub(super) fn row_key(id: u64) -> Vec<u8> {
     [PREFIX, &id.to_be_bytes()[..]].concat()
 }
 
-fn removed_key(id: u64) -> Vec<u8> {
+pub(super) fn removed_key(id: u64) -> Vec<u8> {
     [REMOVED_PREFIX, &id.to_be_bytes()[..]].concat()
 }

@@ -12,6 +12,7 @@ mod alarms;
 mod auth;
 pub mod command;
 mod contents;
+mod imported;
 mod install;
 mod kv;
 pub mod members;
@@ -31,6 +32,7 @@ pub use alarms::put_alarm;
 pub use command::{Body, Command, CommandError, Deletion, Reply, Request};
 use command::{Header, LeaseCheckpoints, LeaseExpiry};
 pub use contents::Contents;
+pub use imported::ImportedCluster;
 pub use install::{Description, describe};
 pub use members::Conf;
 pub use published::Published;
@@ -280,7 +282,7 @@ impl Machine {
                 Reply::LeaseCheckpoint
             }
             Body::AuthChange(change) => {
-                self.change_auth(change)?;
+                self.change_auth(header, change)?;
                 Reply::AuthChange
             }
             Body::Login(login) => Reply::Login(self.login(index, login)?),

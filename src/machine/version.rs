@@ -25,10 +25,10 @@ use crate::storage::{Column, Lookup, MetaRows as _, StorageError};
 const PREFIX: &[u8] = b"version/";
 
 /// Row of `Meta`: the cluster's `Version`.
-const CLUSTER: &[u8] = b"cluster-version";
+pub(super) const CLUSTER: &[u8] = b"cluster-version";
 
 /// Row of `Meta`, while a downgrade is enabled: its target `Version`.
-const DOWNGRADE: &[u8] = b"downgrade";
+pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
 impl Version {
     /// The version of this release.
@@ -48,7 +48,7 @@ impl Version {
     /// The lowest version that can work with members of this version. Command set 3 adds only
     /// `Downgrade`, which stores nothing that set 2 would misread. So a release with set 2 can
     /// still join the cluster or open its data.
-    fn required(self) -> Version {
+    pub(super) fn required(self) -> Version {
         match self.commands {
             3 => Version {
                 commands: 2,

@@ -41,6 +41,16 @@ impl<'e> Loader<'e> {
         }
     }
 
+    /// For a caller that calls [`Loader::last`] in key order. No value is then written to
+    /// a temporary file.
+    pub fn for_sorted_keys(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
+        Loader {
+            engine,
+            compacted_revision,
+            rows: Bulk::new(engine, &[Column::Log, Column::Values, Column::Current]),
+        }
+    }
+
     /// Adds a change to the history, in revision order. Changes before the compacted
     /// revision get no log row.
     pub fn log(

@@ -1,5 +1,4 @@
-//! The chores of a member: which of them run, by its options, and who notices
-//! that one has ended.
+//! Starts a member's background tasks, and reports when one panics.
 
 use std::sync::Arc;
 
@@ -8,12 +7,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::participant::Participant;
-use super::settings;
+use super::{live_copy, settings};
 use crate::chores::{auto_compact, check_hash, checkpoint_leases, expire_leases, promote_learners};
 use crate::config::Config;
 use crate::rpc::PeerService;
 
-/// The chores, which run until they are stopped, and who looks after them.
+/// The running chores and their supervisor.
 pub(super) struct Chores {
     supervisor: JoinHandle<()>,
     stopping: CancellationToken,
@@ -50,6 +49,12 @@ impl Chores {
             let published = member.published.clone();
             running.spawn(promote_learners::run(consensus(), published, promote));
         }
+        let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
+        running.spawn(live_copy::watch(
+            &member.data_dir,
+            wal_dir,
+            member.engine.clone(),
+        ));
         Chores::supervise(running)
     }
 
@@ -59,7 +64,7 @@ impl Chores {
         let supervisor = tokio::spawn(async move {
             let supervising = async {
                 while let Some(ended) = running.join_next().await {
-                    // One that has nothing to do ends well.
+                    // A chore with nothing to do returns normally.
                     if let Err(error) = ended {
                         error!(%error, "a chore has ended");
                         report.cancel();

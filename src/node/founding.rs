@@ -1,5 +1,4 @@
-//! Opening the data directory, and what is done when it is empty: founding a
-//! cluster, alone or with others, or joining one.
+//! Opens the state. An empty one founds a cluster or joins one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +6,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::discovery::discover;
-use super::{StartError, settings};
+use super::{StartError, directory};
 use crate::config::{self, Config, Joining, Known};
 use crate::consensus;
 use crate::machine::Machine;
@@ -16,15 +15,14 @@ use crate::metrics;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::Member;
 use crate::rpc::SERVER_VERSION;
-use crate::storage::data_dir::DataDir;
+use crate::storage::data_dir::{DataDir, LockedDir};
 use crate::storage::{Engine, StorageError};
 
-/// How long the founders of a cluster are asked whether it is there already. One
-/// that is there answers at once; most of the time none of them has started yet,
-/// and what accepts connections in their place (a proxy, a service) says nothing.
+/// How long to wait for the other founders. A running one answers at once, but a proxy
+/// in front of one that has not started may accept the connection and stay silent.
 const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
 
-/// What opening the data directory yields.
+/// A member's open data.
 pub(super) struct Opened {
     pub(super) data_dir: DataDir,
     pub(super) engine: Arc<Engine>,
@@ -33,12 +31,11 @@ pub(super) struct Opened {
     pub(super) store: Store,
 }
 
-/// Opens what is in the data directory; one that is empty becomes a member's.
-pub(super) async fn open(config: &Config, data_dir: DataDir) -> Result<Opened, StartError> {
+pub(super) async fn open(config: &Config, dir: LockedDir) -> Result<Opened, StartError> {
     let opening = config.clone();
-    let opened = tokio::task::spawn_blocking(move || open_engine(&opening, data_dir)).await??;
-    let (data_dir, engine, identity) = opened;
-    let identity = match identity {
+    let (data_dir, engine) =
+        tokio::task::spawn_blocking(move || directory::open(&opening, dir)).await??;
+    let identity = match Identity::load(&engine)? {
         Some(identity) => identity,
         None => begin(config, engine.clone()).await?,
     };
@@ -62,15 +59,6 @@ pub(super) async fn open(config: &Config, data_dir: DataDir) -> Result<Opened, S
         })
     };
     tokio::task::spawn_blocking(opening).await?
-}
-
-type OpenedEngine = (DataDir, Arc<Engine>, Option<Identity>);
-
-fn open_engine(config: &Config, data_dir: DataDir) -> Result<OpenedEngine, StartError> {
-    let settings = settings::storage(config);
-    let engine = Arc::new(Engine::open(&data_dir.state_dir(), &settings)?);
-    let identity = Identity::load(&engine)?;
-    Ok((data_dir, engine, identity))
 }
 
 /// Makes a member of an empty directory.
@@ -106,7 +94,7 @@ async fn check_founders(config: &Config, new: &config::Bootstrap) -> Result<(), 
     let tls = config.peer_tls.dial.as_ref();
     let asking = consensus::members_of(&urls, tls, config.peer_local_address);
     match tokio::time::timeout(FOUNDERS_LIMIT, asking).await {
-        // They may be about to make place for a new cluster, member after member.
+        // That cluster may be getting replaced, one member at a time.
         Ok(Ok((found, _))) if found != new.cluster_id => {
             warn!(
                 found = format!("{found:x}"),
@@ -119,7 +107,7 @@ async fn check_founders(config: &Config, new: &config::Bootstrap) -> Result<(), 
             let members: Vec<Known> = members.into_iter().map(known).collect();
             Ok(new.check_not_started(&members)?)
         }
-        // They start as this one does.
+        // They are still starting, too.
         Ok(Err(_)) | Err(_) => Ok(()),
     }
 }

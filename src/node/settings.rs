@@ -1,20 +1,32 @@
 //! From the options of the process to the settings of each part.
 
-use std::path::Path;
-
 use crate::auth::{Jwt, JwtError, JwtSettings, token};
 use crate::chores::auto_compact;
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::consensus::{self, transfer, transport};
+use crate::lease::Lessor;
 use crate::machine::members::Identity;
 use crate::storage::data_dir::DataDir;
-use crate::{rpc, storage, watch};
+use crate::{import, rpc, storage, watch};
 
 pub(super) fn storage(config: &Config) -> storage::Settings {
     storage::Settings {
         block_cache_bytes: config.cache_bytes,
         large_value_bytes: config.large_value_bytes,
         ..storage::Settings::default()
+    }
+}
+
+pub(super) fn import(config: &Config) -> import::Settings {
+    import::Settings {
+        wal_dir: config.wal_dir.clone(),
+        keeps_etcd_files: config.keeps_etcd_files,
+        storage: storage(config),
+        translator: import::Translator {
+            min_ttl_seconds: Lessor::min_ttl_for(config.election_timeout),
+            max_learners: config.cluster.max_learners,
+            bcrypt_cost: config.auth.bcrypt_cost,
+        },
     }
 }
 
@@ -34,9 +46,8 @@ pub(super) fn consensus(
     data_dir: &DataDir,
     identity: Identity,
 ) -> consensus::ConsensusSettings {
-    let raft_dir = config.wal_dir.as_deref().map(Path::to_path_buf);
     consensus::ConsensusSettings {
-        raft_dir: raft_dir.unwrap_or_else(|| data_dir.raft_dir()),
+        raft_dir: data_dir.wal_dir(config.wal_dir.as_deref()),
         member_id: identity.member_id,
         heartbeat: config.heartbeat,
         election_timeout: config.election_timeout,

@@ -1,9 +1,7 @@
-//! A file that should be an etcd database: looked through before anything is made
-//! of it.
+//! Checks an etcd database before anything is made from it.
 //!
-//! It may be a saved snapshot, which ends in a checksum, or the `member/snap/db` of
-//! a stopped etcd, which does not. Whoever has a [`SnapshotFile`] has one whose
-//! every page has been read and whose every row makes sense.
+//! The file is a saved snapshot, which ends in a checksum, or the `member/snap/db` of a
+//! stopped etcd, which does not. Opening a [`SnapshotFile`] reads every page and row.
 
 use super::hash::newest_puts;
 use super::schema;
@@ -44,7 +42,7 @@ pub enum FileError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Checksum([u8; CHECKSUM_LEN]);
 
-/// No store comes this far, and there is room for what is added to a revision.
+/// No store reaches this revision, and adding to it cannot overflow.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
 /// No server takes a request of that size, and a row of ours has room for two records.
@@ -60,7 +58,7 @@ impl std::fmt::Debug for Checksum {
     }
 }
 
-/// What etcdutl says of a file, under its names.
+/// The fields of `etcdutl snapshot status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Status {
     /// CRC-32C of the names, keys and values of all buckets.
@@ -90,7 +88,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens a file and reads all of it. What has a checksum must agree with it.
+    /// Opens a file and reads all of it. A checksum, if present, must match.
     ///
     /// # Errors
     /// Without a checksum only if `needs_checksum`.
@@ -101,7 +99,7 @@ impl SnapshotFile {
             return Err(FileError::NoChecksum);
         }
         let database = File::open(path)?;
-        // As bbolt does. Where a file system has no locks, nobody can be asked.
+        // As bbolt does. A file system without locks is accepted.
         if let Err(TryLockError::WouldBlock) = database.try_lock_shared() {
             return Err(FileError::InUse);
         }
@@ -123,7 +121,18 @@ impl SnapshotFile {
         checked?;
         let reader = reader?;
         let survey = survey.expect("what could be opened was surveyed")?;
-        Ok(SnapshotFile {
+        Ok(SnapshotFile::new(reader, survey, has_checksum))
+    }
+
+    /// Reads etcd's own database, which the caller has locked.
+    pub fn of_locked(database: &File) -> Result<SnapshotFile, FileError> {
+        let reader = Reader::open(database.try_clone()?)?;
+        let survey = Survey::of(&reader)?;
+        Ok(SnapshotFile::new(reader, survey, false))
+    }
+
+    fn new(reader: Reader, survey: Survey, has_checksum: bool) -> SnapshotFile {
+        SnapshotFile {
             compacted_revision: survey.compacted_revision(),
             hash: survey.hash,
             revision: survey.revision,
@@ -132,7 +141,7 @@ impl SnapshotFile {
             keys_estimate: survey.keys_estimate,
             reader,
             has_checksum,
-        })
+        }
     }
 
     /// Reads the history once more, to count the keys.
@@ -140,14 +149,14 @@ impl SnapshotFile {
         Ok(Status {
             hash: self.hash,
             revision: self.revision,
-            // What raises the revision counts as one, as in etcdutl.
+            // The row of `--bump-revision` counts as a key, as in etcdutl.
             keys: newest_puts(self, i64::MAX)?.len(),
             bytes: self.reader.byte_size(),
             version: self.version.clone(),
         })
     }
 
-    /// Of the history: how often a key was put or deleted.
+    /// The number of puts and deletions in the history.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -209,7 +218,7 @@ fn check_sum(file: &mut File) -> Result<(), FileError> {
     })
 }
 
-/// What is learned by reading everything once.
+/// The result of one pass over the file.
 #[derive(Default)]
 struct Survey {
     hash: u32,
@@ -222,7 +231,7 @@ struct Survey {
     compact_scheduled: Option<i64>,
     compact_finished: Option<i64>,
     version: String,
-    /// How many keys there are, as the changes say that create and delete them.
+    /// Creations minus deletions.
     keys_estimate: usize,
 }
 
@@ -268,7 +277,7 @@ impl Survey {
         self.changes += 1;
         if main > self.revision + 1 {
             self.whole_from = main;
-            // What a compaction has left of a key is one change.
+            // A compaction leaves one change for each key.
             self.keys_estimate = self.changes as usize;
         } else if is_tombstone {
             self.keys_estimate = self.keys_estimate.saturating_sub(1);
@@ -293,9 +302,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Up to where the history is given up; -1 if nowhere. A compaction that was
-    /// under way counts, as when etcd starts. Where revisions are missing that
-    /// should be there, the history begins after them: what lives is whole.
+    /// -1 if nothing was compacted. An unfinished compaction counts, as when etcd starts.
+    /// If later revisions are missing, the history begins after them.
     fn compacted_revision(&self) -> i64 {
         let compacted = self.compact_scheduled.max(self.compact_finished);
         let compacted = compacted.unwrap_or(-1);

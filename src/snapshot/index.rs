@@ -1,4 +1,4 @@
-//! Where in a file the last change of each key lies.
+//! Finds the last change of each key in a file.
 
 use super::file::{FileError, row_error};
 use super::fingerprint::ByHash;
@@ -19,14 +19,14 @@ pub(super) struct Index<'r> {
     others: HashMap<Vec<u8>, Place>,
     /// The revision that is being read.
     main: i64,
-    /// Where its changes lie, each with what its key was before the revision.
+    /// The offsets of its changes, each with the key's last put before the revision.
     of_main: Vec<(u64, Option<Place>)>,
-    /// What [`Index::add`] has read last.
+    /// Buffers for the result of [`Index::add`].
     earlier: Vec<u8>,
     before: Vec<u8>,
 }
 
-/// Where a change lies: its key, and its record behind that.
+/// The position of a change: its key, followed by its record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     offset: u64,
@@ -35,7 +35,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Of the change, which was read from the entry.
+    /// `change` was parsed from `entry`.
     fn new(change: &Change<'_>, entry: &Entry<'_>) -> Place {
         Place {
             offset: entry.offset,
@@ -151,11 +151,25 @@ impl<'r> Index<'r> {
         Ok(earlier)
     }
 
-    /// The last change of each key, in the order in which they lie in the file.
+    /// The last change of each key, in file order.
     pub(super) fn into_places(self) -> Vec<Place> {
         let mut places: Vec<Place> = self.last.into_values().collect();
         places.extend(self.others.into_values());
         places.sort_unstable_by_key(|place| place.offset);
         places
     }
+}
+
+/// Sorts changes by their user keys, which are all in memory meanwhile.
+pub(super) fn sort_by_user_key(
+    places: Vec<Place>,
+    file: &mut ReadAhead<'_>,
+) -> Result<Vec<Place>, FileError> {
+    let keyed = |place: Place| Ok((place.find(file)?.user_key.into(), place));
+    let mut keyed: Vec<(Box<[u8]>, Place)> = places
+        .into_iter()
+        .map(keyed)
+        .collect::<Result<_, FileError>>()?;
+    keyed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    Ok(keyed.into_iter().map(|(_, place)| place).collect())
 }

@@ -1,15 +1,15 @@
-//! The store as a file of etcd's, and such a file as a store.
+//! Converts between the store and etcd's database file.
 //!
-//! A snapshot is an etcd database: what etcd's own tools have saved can be
-//! restored here, and what leaves here they can check, restore and serve. This
-//! folder maps etcd's buckets ([`schema`]) to the rows of a state and back; how
-//! bytes lie in the file is the business of [`bolt`](crate::bolt).
+//! A snapshot is an etcd database, so etcd and stele can restore each other's. This
+//! folder maps etcd's buckets ([`schema`]) to the rows of a state and back.
+//! [`bolt`](crate::bolt) knows the layout of the file's pages.
 //!
-//! - [`mod@save`] writes one revision, whatever is written to the store meanwhile;
-//!   [`mod@stream`] does so for somebody who is not here.
-//! - A [`SnapshotFile`] is a file that was looked through and found whole.
-//! - [`mod@restore`] makes the data directory of a new cluster's member from it.
+//! - [`mod@save`] writes one revision while writes continue, and [`mod@stream`] sends it
+//!   to a client.
+//! - A [`SnapshotFile`] is a file that has been read and checked.
+//! - [`mod@restore`] makes a state from it.
 
+mod cluster;
 mod file;
 mod fingerprint;
 mod hash;
@@ -21,9 +21,10 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::{ClusterRows, parse_version};
 pub use file::{CHECKSUM_LEN, Checksum, FileError, SnapshotFile, Status};
 pub use hash::{HashError, hash_kv};
-pub use restore::{Founding, RestoreError, Restored, check, restore};
+pub use restore::{Founding, RestoreError, Restored, check, load, restore};
 pub use save::SaveError;
-pub use schema::STORAGE_VERSION;
+pub use schema::{Member as JsonMember, STORAGE_VERSION};
 pub use stream::{Piece, stream};

@@ -4,11 +4,11 @@
 //! the one before it of the same key; so there is an [`Index`] over all keys, some
 //! 30 bytes for each, whatever the size of keys and values.
 //!
-//! What comes out is a member that has applied the first entry of a new cluster:
-//! its raft log begins behind the state, and whoever joins it later is sent that.
+//! A restored member has applied the first entry of a new cluster. Its raft log begins
+//! after the state, so members that join later receive the state.
 
 use super::file::{FileError, SnapshotFile, is_raised_revision, row_error};
-use super::index::Index;
+use super::index::{Index, sort_by_user_key};
 use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
 use crate::lease::table::{Checkpoint, Table};
@@ -42,7 +42,7 @@ impl From<crate::bolt::Error> for RestoreError {
     }
 }
 
-/// What the restored store becomes.
+/// The cluster that a restore founds.
 #[derive(Debug, Clone)]
 pub struct Founding {
     pub identity: Identity,
@@ -53,12 +53,10 @@ pub struct Founding {
     pub raise_revision_by: i64,
 }
 
-/// What came out.
+/// The revision and the number of live keys of a restored store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// The store's.
     pub revision: i64,
-    /// How many there are now.
     pub keys: usize,
 }
 
@@ -76,7 +74,7 @@ const CHANGES_PER_REPORT: u64 = 10_000;
 /// done, from 0 to 1.
 ///
 /// # Errors
-/// What was made until then is removed.
+/// After a failure the new files are removed.
 pub fn restore(
     file: &SnapshotFile,
     dir: &Path,
@@ -85,29 +83,54 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let new = NewDataDir::begin(dir)?;
     let engine = Engine::open(&new.state_dir(), &Settings::default())?;
-    let revision = file.revision() + founding.raise_revision_by;
-    let compacted_revision = match founding.raise_revision_by {
-        0 => file.compacted_revision,
-        _ => revision,
-    };
-    let loader = Loader::new(&engine, compacted_revision);
-    let (keys, attached) = load_keys(file, loader, revision, report)?;
-    load_leases(file, &engine, attached)?;
-    load_alarms(file, &engine)?;
-    load_accounts(file, &engine)?;
+    let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
     founding
         .identity
         .bootstrap(&engine, &founding.members, Start::NewCluster)?;
     drop(engine);
     new.finish().map_err(RestoreError::Finish)?;
+    Ok(restored)
+}
+
+/// Fills an empty engine on the disk of `dir` with everything but the members.
+pub fn load(
+    file: &SnapshotFile,
+    engine: &Engine,
+    dir: &Path,
+    raise_revision_by: i64,
+    report: impl FnMut(f64),
+) -> Result<Restored, RestoreError> {
+    let revision = file.revision() + raise_revision_by;
+    let compacted_revision = match raise_revision_by {
+        0 => file.compacted_revision,
+        _ => revision,
+    };
+    let sorts_in_memory = is_short_of_room(file, dir);
+    let loader = match sorts_in_memory {
+        true => Loader::for_sorted_keys(engine, compacted_revision),
+        false => Loader::new(engine, compacted_revision),
+    };
+    let (keys, attached) = load_keys(file, loader, revision, sorts_in_memory, report)?;
+    load_leases(file, engine, attached)?;
+    load_alarms(file, engine)?;
+    load_accounts(file, engine)?;
     Ok(Restored { revision, keys })
 }
 
-/// Loads the key space. Returns how many keys there are, and those that hang on leases.
+/// Sorting on disk reads the file sequentially and needs little memory. But it needs up
+/// to the file's size beside the state, which can take twice that size.
+fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
+    fail::fail_point!("restore_short_of_room", |_| true);
+    rustix::fs::statvfs(dir)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 4 < file.reader.byte_size())
+}
+
+/// Loads the key space. Returns the number of keys, and the keys with a lease.
 fn load_keys(
     file: &SnapshotFile,
     mut loader: Loader<'_>,
     revision: i64,
+    sorts_in_memory: bool,
     mut report: impl FnMut(f64),
 ) -> Result<(usize, Vec<(i64, Bytes)>), RestoreError> {
     let mut done = 0;
@@ -120,9 +143,12 @@ fn load_keys(
     })?;
     report(HISTORY_PART);
     let (mut keys, mut attached) = (0, Vec::new());
-    // In the order of the file, so that it is read once more from end to end.
     let mut ahead = file.reader.read_ahead();
-    for place in index.into_places() {
+    let mut places = index.into_places();
+    if sorts_in_memory {
+        places = sort_by_user_key(places, &mut ahead)?;
+    }
+    for place in places {
         let found = place.find(&mut ahead)?;
         loader.last(&found)?;
         keys += usize::from(!found.change.is_tombstone);
@@ -135,7 +161,7 @@ fn load_keys(
     Ok((keys, attached))
 }
 
-/// Visits each change with what its key was before. Returns where the last ones lie.
+/// Visits each change with its predecessor. Returns the index of the last changes.
 fn read_history<'f>(
     file: &'f SnapshotFile,
     mut visit: impl FnMut(&FoundChange<'_>, Option<Earlier<'_>>) -> Result<(), StorageError>,
@@ -168,7 +194,7 @@ fn read_history<'f>(
     Ok(index)
 }
 
-/// Whether no change can be between two: watches of the past pass each.
+/// Whether two changes are adjacent. Watches from the past rely on a history without gaps.
 fn is_next((main, sub): (i64, u32), next: (i64, u32)) -> bool {
     match next.1 {
         0 => next.0 - 1 == main,
@@ -199,7 +225,7 @@ fn load_leases(
         let granted = table.grant(&mut rows, lease.id, lease.ttl_seconds);
         granted.map_err(|error| damaged(error.to_string()))?;
         if lease.remaining_seconds > 0 {
-            // Older than whatever the new cluster will say.
+            // Older than every checkpoint that follows.
             let last = Checkpoint {
                 remaining_seconds: lease.remaining_seconds,
                 term: 0,

@@ -9,12 +9,12 @@
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` |
 //! | `members` | id in hexadecimal | [`Member`] in JSON |
 //! | `members_removed` | id in hexadecimal | `removed` |
-//! | `cluster` | `clusterVersion` | the version |
+//! | `cluster` | `clusterVersion`, `downgrade` | the version, [`Downgrade`] in JSON |
 //! | `meta` | names | applied index and term, members of the consensus group, compacted revisions, version of the schema |
 
 use crate::machine::Conf;
 use crate::proto::etcdserverpb;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub(super) const KEY: &[u8] = b"key";
 pub(super) const LEASE: &[u8] = b"lease";
@@ -28,6 +28,7 @@ pub(super) const CLUSTER: &[u8] = b"cluster";
 pub(super) const META: &[u8] = b"meta";
 
 pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
 /// 1 if authentication is on, else 0 (1 byte).
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
@@ -56,30 +57,54 @@ pub(super) struct Lease {
     pub(super) remaining_seconds: i64,
 }
 
-/// A member as etcd's JSON has it.
-#[derive(Debug, Serialize)]
-pub(super) struct Member {
+/// A member in etcd's JSON.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
     id: u64,
     #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
+    peer_urls: Option<Vec<String>>,
     #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
     is_learner: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     name: String,
     #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
     client_urls: Vec<String>,
+    /// Set only in the context of a membership change.
+    #[serde(rename = "isPromote", skip_serializing)]
+    pub is_promote: bool,
 }
 
 impl From<&etcdserverpb::Member> for Member {
     fn from(member: &etcdserverpb::Member) -> Member {
         Member {
             id: member.id,
-            peer_urls: member.peer_ur_ls.clone(),
+            peer_urls: Some(member.peer_ur_ls.clone()),
             is_learner: member.is_learner,
             name: member.name.clone(),
             client_urls: member.client_ur_ls.clone(),
+            is_promote: false,
         }
     }
+}
+
+impl From<Member> for etcdserverpb::Member {
+    fn from(member: Member) -> etcdserverpb::Member {
+        etcdserverpb::Member {
+            id: member.id,
+            name: member.name,
+            peer_ur_ls: member.peer_urls.unwrap_or_default(),
+            client_ur_ls: member.client_urls,
+            is_learner: member.is_learner,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Downgrade {
+    pub(super) enabled: bool,
+    pub(super) target_version: String,
 }
 
 /// `raftpb.ConfState` in JSON.

@@ -1,558 +1,279 @@
-//! The data directory: who may use it, and in which format it is.
+//! The data directory: its layout, its format and its locks.
 //!
 //! ```text
-//! <data-dir>/FORMAT   one line that names the format version
-//!            LOCK     locked while a process uses the directory
-//!            state/   RocksDB (`state-<n>/` after an install, see `state_dirs`)
-//!            raft/    the raft log
-//!            outgoing/, incoming/   copies of the state on their way to and
-//!                     from other members, if any
-//!            fixtures/       certificates the server has made for itself, if any
+//! <data-dir>/member/FORMAT          one line that names the format version
+//!                   wal/            the raft log, unless `--wal-dir` is set
+//!                   snap/db         a placeholder with etcd's lock on it
+//!                        state/     RocksDB (see `state_dirs`)
+//!                        outgoing/, incoming/   states in transfer
+//!            fixtures/              certificates of `--auto-tls`
 //! ```
 //!
-//! [`open_data_dir`] promises: the directory is ours or held nobody's data, no
-//! other process uses it, its format is one this program reads, and it will still
-//! be there after a power cut (each new directory entry is synced). It refuses
-//! anything else in words that tell the operator what was found.
-//!
-//! Other files are left where they are, as etcd leaves them: sockets that a test
-//! listens on, marks of a volume's snapshots, of a backup, of an editor.
+//! The folders have etcd's names because tools look for them. Those tools move, delete
+//! and put back `member/` alone, so everything that belongs to the member is inside it.
+//! Other files in the directory are left alone, as in etcd.
+
+mod files;
+mod replacement;
+mod restoring;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
 
 use super::OpenError;
-use super::state_dirs::remove_dir;
-use fail::fail_point;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use files::{at, exists, has_entries, lock, lock_file, refused, write_durably};
+pub(crate) use files::{create_dir_durably, parent_of, sync_dir};
+pub use replacement::Replacement;
+pub use restoring::NewDataDir;
 
-/// The format this program writes. It also reads every earlier one.
-///
-/// Format 1 has no column `values`, which opening adds, and another layout of the saved
-/// counts, which are then made again. Its other rows and its raft log are valid as they
-/// are, so an upgrade has no step that a crash could leave half done.
-pub const FORMAT_VERSION: u32 = 2;
+/// The format that this program writes. It also opens every earlier one.
+pub const FORMAT_VERSION: u32 = 3;
 
+const MEMBER: &str = "member";
 const FORMAT: &str = "FORMAT";
-const FORMAT_NEW: &str = "FORMAT.new";
 const FORMAT_PREFIX: &str = "stele data directory, format ";
-const LOCK: &str = "LOCK";
-const IN_USE: &str = "in use by another process";
-/// A server that was just stopped may hold its lock for a moment more: the system is still
-/// taking its memory apart, or a program it has started has not replaced its copy of us yet.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
-const STATE: &str = "state";
-/// In it a state is being made from a snapshot.
-const UNFINISHED: &str = "restoring";
-/// What a file system puts at the root of a volume.
-const LOST_AND_FOUND: &str = "lost+found";
-/// Entries that make a directory somebody's data, and whose. The last ones are
-/// our own: without [`FORMAT`] beside them it is unknown how to read them.
-const DATA: &[(&str, &str)] = &[
+const WAL: &str = "wal";
+const SNAP: &str = "snap";
+const DATABASE: &str = "snap/db";
+const STATE: &str = "snap/state";
+
+/// The content of [`DATABASE`]. etcd opens that file first and stops because it is not
+/// a bbolt database. A missing or empty file would make it create one.
+const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it.\n\
+    The data is in the folders beside this file. Export it with `etcdctl snapshot save`.\n";
+
+/// A bbolt file has at least four pages of 1 KiB, or is still empty.
+const MIN_BOLT_BYTES: u64 = 4096;
+
+/// Entries that forbid a new member in the directory, each with the reason.
+const FOREIGN: &[(&str, &str)] = &[
     (
-        "member",
-        "this is the data directory of an etcd member; stele needs one of its own (--data-dir). \
-         Move the data with `etcdctl snapshot save` and `stele snapshot restore`: member/snap/db \
-         alone lacks the last acknowledged writes if etcd crashed or was killed",
-    ),
-    (
-        UNFINISHED,
+        restoring::RESTORING,
         "restoring a snapshot into it is under way or was interrupted; restore it again",
     ),
     ("CURRENT", "this is the directory of a RocksDB or LevelDB"),
     ("PG_VERSION", "this is the data directory of PostgreSQL"),
     ("ibdata1", "this is the data directory of MySQL"),
     ("WiredTiger", "this is the data directory of MongoDB"),
-    (
-        STATE,
-        "it holds a state without the file that names its format",
-    ),
-    (
-        "raft",
-        "it holds a log without the file that names its format",
-    ),
+    ("state", NO_FORMAT),
+    ("raft", NO_FORMAT),
 ];
+const NO_FORMAT: &str = "it holds data without the file that names its format";
 
-/// A data directory that this process has locked, until it is dropped.
+/// Whose data a directory holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Content {
+    Empty,
+    Etcd,
+    Stele,
+}
+
+impl Content {
+    /// Looks at a directory, which may be missing. Changes nothing.
+    ///
+    /// # Errors
+    /// If it holds another program's data, a later format, or a mixture.
+    pub fn of(path: &Path) -> Result<Content, OpenError> {
+        let member = path.join(MEMBER);
+        if upgrade::is_due(path)? || replacement::is_half_switched(path)? {
+            return Ok(Content::Stele);
+        }
+        let database = etcd_database(path);
+        let database_len = match exists(&database)? {
+            true => Some(fs::metadata(&database).map_err(at(&database))?.len()),
+            false => None,
+        };
+        let is_placeholder = database_len.map(|len| (1..MIN_BOLT_BYTES).contains(&len));
+        match (read_format(&member)?, is_placeholder) {
+            (Some(_), Some(false)) => Err(refused(
+                path,
+                "member/snap/db was overwritten; to put a backup in place, \
+                 move the whole folder member away first",
+            )),
+            (Some(_), _) => Ok(Content::Stele),
+            (None, Some(true)) => Err(refused(path, NO_FORMAT)),
+            (None, Some(false)) => Ok(Content::Etcd),
+            (None, None) if has_entries(&member.join(WAL))? => Ok(Content::Etcd),
+            (None, None) => match FOREIGN.iter().find(|(name, _)| path.join(name).exists()) {
+                Some((_, problem)) => Err(refused(path, *problem)),
+                None => Ok(Content::Empty),
+            },
+        }
+    }
+}
+
+/// Where etcd has its database in the data directory `path`.
+pub fn etcd_database(path: &Path) -> PathBuf {
+    path.join(MEMBER).join(DATABASE)
+}
+
+/// A directory that no other process uses, with its content still unchanged.
 #[derive(Debug)]
-pub struct DataDir {
+pub struct LockedDir {
     path: PathBuf,
+    content: Content,
+    /// On the directory itself, because `member/` may be missing or get replaced.
     _lock: File,
 }
 
-impl DataDir {
+impl LockedDir {
+    /// Locks `path`, and creates it with mode 0700 if it is missing.
+    pub fn new(path: &Path) -> Result<LockedDir, OpenError> {
+        create_dir_durably(path).map_err(at(path))?;
+        Ok(LockedDir {
+            _lock: lock(path, path)?,
+            content: Content::of(path)?,
+            path: path.to_path_buf(),
+        })
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }
 
+    pub fn content(&self) -> Content {
+        self.content
+    }
+
+    /// Opens the directory for a server with this `--wal-dir`. Creates the layout, or
+    /// completes an upgrade or an import.
+    pub fn open(self, wal_dir: Option<&Path>) -> Result<DataDir, OpenError> {
+        upgrade::check_log(&self.path, wal_dir)?;
+        let dir = self.open_state()?;
+        upgrade::move_log(dir.path(), wal_dir)?;
+        replacement::switch_log(dir.path(), wal_dir)?;
+        Ok(dir)
+    }
+
+    fn open_state(self) -> Result<DataDir, OpenError> {
+        let path = &self.path;
+        if self.content == Content::Etcd {
+            let problem = "this is the data directory of an etcd member; \
+                 start the server on it to import it";
+            return Err(refused(path, problem));
+        }
+        replacement::switch_member(path)?;
+        upgrade::move_state(path)?;
+        let member = path.join(MEMBER);
+        create_layout(&member).map_err(at(&member))?;
+        Ok(DataDir {
+            state_dir: member.join(STATE),
+            _lock: Some(lock_file(path, &etcd_database(path))?),
+            root: self,
+        })
+    }
+}
+
+/// An open data directory, locked until it is dropped.
+#[derive(Debug)]
+pub struct DataDir {
+    state_dir: PathBuf,
+    /// etcd's lock. Unlike the one on the directory, it also works across NFS clients.
+    _lock: Option<File>,
+    root: LockedDir,
+}
+
+impl DataDir {
+    pub fn path(&self) -> &Path {
+        &self.root.path
+    }
+
+    pub fn member_dir(&self) -> PathBuf {
+        self.path().join(MEMBER)
+    }
+
+    /// Files that a running server never opens again.
+    pub fn marker_files(&self) -> [PathBuf; 2] {
+        [FORMAT, DATABASE].map(|name| self.member_dir().join(name))
+    }
+
     /// Where [`Engine::open`](super::Engine::open) finds the state.
     pub fn state_dir(&self) -> PathBuf {
-        self.path.join(STATE)
+        self.state_dir.clone()
     }
 
     /// Copies of the state that are being sent to other members.
     pub fn outgoing_dir(&self) -> PathBuf {
-        self.path.join("outgoing")
+        self.state_dir.with_file_name("outgoing")
     }
 
     /// A copy of another member's state while it is received.
     pub fn incoming_dir(&self) -> PathBuf {
-        self.path.join("incoming")
+        self.state_dir.with_file_name("incoming")
     }
 
-    /// The raft log's folder.
-    pub fn raft_dir(&self) -> PathBuf {
-        self.path.join("raft")
+    /// The raft log's folder, given the value of `--wal-dir`.
+    pub fn wal_dir(&self, option: Option<&Path>) -> PathBuf {
+        option.map_or_else(|| self.member_dir().join(WAL), Path::to_path_buf)
     }
 }
 
-/// Opens `path` as data directory, creating it (mode 0700) when it is missing.
+/// Opens or creates a data directory for a tool that changes the state but not the log.
 pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
-    let io_error = |source| OpenError::Io {
-        path: path.to_path_buf(),
-        source,
-    };
-    create_dir_durably(path).map_err(io_error)?;
-    // Looked at before the lock file is made: nothing is ever added to a
-    // directory that is not ours.
-    check_no_foreign_data(path)?;
-    let lock = lock(path)?;
-    if !path.join(FORMAT).exists() {
-        // Whoever had the lock before may have left something.
-        check_no_foreign_data(path)?;
-        write_format(path).map_err(io_error)?;
-    }
-    let format = check_format(path)?;
-    if format < FORMAT_VERSION {
-        // Before the state changes, so that the earlier release refuses the directory.
-        write_format(path).map_err(io_error)?;
-        tracing::info!(
-            from = format,
-            to = FORMAT_VERSION,
-            "upgraded the data directory's format"
-        );
-    }
-    let dir = DataDir {
-        path: path.to_path_buf(),
-        _lock: lock,
-    };
-    create_dir_durably(&dir.raft_dir()).map_err(io_error)?;
-    // Empty: a restore was interrupted when all else was done.
-    let _ = fs::remove_dir(path.join(UNFINISHED));
-    Ok(dir)
+    LockedDir::new(path)?.open_state()
 }
 
-/// Opens a data directory that must be one, to look into it. Nothing is created or
-/// changed. No server can use it meanwhile, unless it is a copy without `LOCK`.
+/// Opens an existing data directory of any format for reading, and keeps servers out.
 pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
-    let io_error = |source| OpenError::Io {
-        path: path.to_path_buf(),
-        source,
-    };
-    fs::metadata(path).map_err(io_error)?;
-    check_no_foreign_data(path)?;
-    if !path.join(FORMAT).exists() {
+    fs::metadata(path).map_err(at(path))?;
+    let root = LockedDir::new(path)?;
+    if root.content != Content::Stele {
         return Err(refused(path, "not a data directory"));
     }
-    // Copies may be without it.
-    let lock = match File::open(path.join(LOCK)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(path),
-        lock => lock,
+    let (state_dir, locked) = match read_format(path)? {
+        Some(..FORMAT_VERSION) => (path.join("state"), path.join(upgrade::LOCK)),
+        _ if upgrade::is_half_moved(path)? || replacement::is_half_switched(path)? => {
+            let problem = "its conversion was interrupted; start the server to complete it";
+            return Err(refused(path, problem));
+        }
+        _ => (path.join(MEMBER).join(STATE), etcd_database(path)),
     };
-    let lock = lock.map_err(io_error)?;
-    try_lock(path, &lock)?;
     Ok(DataDir {
-        path: path.to_path_buf(),
-        _lock: lock,
+        state_dir,
+        // A copy may lack the file.
+        _lock: exists(&locked)?.then(|| lock(path, &locked)).transpose()?,
+        root,
     })
 }
 
-/// A data directory that is being filled with a state from elsewhere.
-///
-/// [`NewDataDir::finish`] makes it one. Until then no server takes it for its own
-/// or for an empty one, whatever happens; dropped without that, all of it goes.
-/// What a crash leaves, the next attempt removes.
-#[derive(Debug)]
-pub struct NewDataDir {
-    path: PathBuf,
-    /// It was not there before.
-    is_created: bool,
-    is_finished: bool,
-    _lock: File,
+/// Creates the missing parts of a member's folder. [`FORMAT`] comes first, so that a
+/// crash never leaves something that looks like etcd's.
+fn create_layout(member: &Path) -> io::Result<()> {
+    create_dir_durably(member)?;
+    if !member.join(FORMAT).try_exists()? {
+        write_format(member)?;
+    }
+    create_dir_durably(&member.join(SNAP))?;
+    if !member.join(DATABASE).try_exists()? {
+        write_durably(&member.join(DATABASE), PLACEHOLDER)?;
+    }
+    create_dir_durably(&member.join(WAL))
 }
 
-impl NewDataDir {
-    /// Whether one can begin in a directory: it is missing or empty, or holds what an
-    /// attempt has left that was interrupted.
-    pub fn is_free(path: &Path) -> io::Result<bool> {
-        let entries = match fs::read_dir(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
-            entries => entries?,
-        };
-        let is_interrupted = path.join(UNFINISHED).exists() && !path.join(FORMAT).exists();
-        for entry in entries {
-            let name = entry?.file_name();
-            let is_left_over = [UNFINISHED, STATE, FORMAT_NEW, LOCK]
-                .iter()
-                .any(|left| name == *left);
-            if name != LOST_AND_FOUND && !(is_interrupted && is_left_over) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Whether a directory holds the data of a member.
-    pub fn is_finished(path: &Path) -> bool {
-        path.join(FORMAT).exists()
-    }
-
-    /// Begins one in a directory that [is free](NewDataDir::is_free).
-    ///
-    /// # Errors
-    /// [`OpenError::Refused`] when there is anything else in it, or when another process
-    /// is filling it.
-    pub fn begin(path: &Path) -> Result<NewDataDir, OpenError> {
-        let io_error = |source| OpenError::Io {
-            path: path.to_path_buf(),
-            source,
-        };
-        let is_created = !path.exists();
-        if !NewDataDir::is_free(path).map_err(io_error)? {
-            return Err(refused(path, "not empty"));
-        }
-        create_dir_durably(&path.join(UNFINISHED)).map_err(io_error)?;
-        let lock = lock(path)?;
-        // Whoever had the lock before may just have finished it.
-        if path.join(FORMAT).exists() {
-            return Err(refused(path, "not empty"));
-        }
-        let dir = NewDataDir {
-            path: path.to_path_buf(),
-            is_created,
-            is_finished: false,
-            _lock: lock,
-        };
-        dir.remove_state().map_err(io_error)?;
-        Ok(dir)
-    }
-
-    /// Where the state has to be. It must be closed before the end.
-    pub fn state_dir(&self) -> PathBuf {
-        self.path.join(UNFINISHED).join(STATE)
-    }
-
-    /// Makes it a data directory, durably.
-    pub fn finish(mut self) -> io::Result<()> {
-        fail_point!("restore_before_rename", |_| std::process::abort());
-        fs::rename(self.state_dir(), self.path.join(STATE))?;
-        sync_dir(&self.path)?;
-        fail_point!("restore_after_rename", |_| std::process::abort());
-        // Without this file it is none, and with it all else is in place.
-        write_format(&self.path)?;
-        self.is_finished = true;
-        fail_point!("restore_after_format", |_| std::process::abort());
-        // Otherwise the first server does it.
-        let _ = fs::remove_dir(self.path.join(UNFINISHED));
-        Ok(())
-    }
-
-    fn remove_state(&self) -> io::Result<()> {
-        remove_dir(&self.state_dir())?;
-        remove_dir(&self.path.join(STATE))
-    }
+fn write_format(dir: &Path) -> io::Result<()> {
+    let text = format!("{FORMAT_PREFIX}{FORMAT_VERSION}\n");
+    write_durably(&dir.join(FORMAT), &text)
 }
 
-impl Drop for NewDataDir {
-    fn drop(&mut self) {
-        if self.is_finished {
-            return;
-        }
-        // What cannot be removed now goes at the next attempt, and is refused by a server.
-        if self.remove_state().is_ok() {
-            let _ = fs::remove_file(self.path.join(LOCK));
-            let _ = fs::remove_dir(self.path.join(UNFINISHED));
-        }
-        if self.is_created {
-            let _ = fs::remove_dir(&self.path);
-        }
+/// The version in the file [`FORMAT`] of `dir`, if there is such a file.
+fn read_format(dir: &Path) -> Result<Option<u32>, OpenError> {
+    let file = dir.join(FORMAT);
+    if !exists(&file)? {
+        return Ok(None);
     }
-}
-
-fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
-    OpenError::Refused {
-        path: path.to_path_buf(),
-        problem: problem.into(),
-    }
-}
-
-fn check_no_foreign_data(path: &Path) -> Result<(), OpenError> {
-    if path.join(FORMAT).exists() {
-        return check_format(path).map(drop);
-    }
-    let found = DATA.iter().find(|(name, _)| path.join(name).exists());
-    found.map_or(Ok(()), |(_, problem)| Err(refused(path, *problem)))
-}
-
-/// The format of the directory, if this program reads it.
-fn check_format(path: &Path) -> Result<u32, OpenError> {
-    let text = fs::read_to_string(path.join(FORMAT)).map_err(|source| OpenError::Io {
-        path: path.join(FORMAT),
-        source,
-    })?;
-    let version = text
-        .trim_end()
-        .strip_prefix(FORMAT_PREFIX)
-        .and_then(|version| version.parse::<u32>().ok());
-    match version {
-        Some(version @ 1..=FORMAT_VERSION) => Ok(version),
-        Some(version) => Err(refused(
-            path,
-            format!(
-                "written in format {version}, this version of stele reads formats 1 to \
-                 {FORMAT_VERSION}; use the release that wrote it, or a later one"
-            ),
-        )),
-        None => Err(refused(
-            path,
-            format!("the file {FORMAT} is not one that stele writes"),
-        )),
-    }
-}
-
-fn lock(path: &Path) -> Result<File, OpenError> {
-    let io_error = |source| OpenError::Io {
-        path: path.join(LOCK),
-        source,
+    let text = fs::read_to_string(&file).map_err(at(&file))?;
+    let version = text.trim_end().strip_prefix(FORMAT_PREFIX);
+    let problem = match version.and_then(|version| version.parse().ok()) {
+        Some(version @ 1..=FORMAT_VERSION) => return Ok(Some(version)),
+        Some(version) => format!(
+            "written in format {version}, this version of stele reads formats 1 to \
+             {FORMAT_VERSION}; use the release that wrote it, or a later one"
+        ),
+        None => format!("the file {FORMAT} is not one that stele writes"),
     };
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(path.join(LOCK))
-        .map_err(io_error)?;
-    try_lock(path, &file)?;
-    // Who gives up a new directory removes its lock, too; others may have a new one by now.
-    let ours = file.metadata().map_err(io_error)?.ino();
-    match fs::metadata(path.join(LOCK)) {
-        Ok(there) if there.ino() == ours => Ok(file),
-        _ => Err(refused(path, IN_USE)),
-    }
-}
-
-/// Waits for [`LOCK_PATIENCE`] at most, and blocks the thread meanwhile.
-fn try_lock(path: &Path, lock: &File) -> Result<(), OpenError> {
-    let begun = Instant::now();
-    loop {
-        match lock.try_lock() {
-            Ok(()) => return Ok(()),
-            Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_PATIENCE => {
-                thread::sleep(Duration::from_millis(10));
-            }
-            Err(TryLockError::WouldBlock) => return Err(refused(path, IN_USE)),
-            Err(TryLockError::Error(source)) => {
-                return Err(OpenError::Io {
-                    path: path.join(LOCK),
-                    source,
-                });
-            }
-        }
-    }
-}
-
-/// Written aside and renamed, so that a half-written version never counts.
-fn write_format(path: &Path) -> io::Result<()> {
-    let new = path.join(FORMAT_NEW);
-    let mut file = OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(&new)?;
-    writeln!(file, "{FORMAT_PREFIX}{FORMAT_VERSION}")?;
-    file.sync_all()?;
-    fs::rename(&new, path.join(FORMAT))?;
-    sync_dir(path)
-}
-
-/// Creates a directory and its missing parents; each parent is synced, or the
-/// new entry could be gone after a power cut.
-pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = parent_of(path);
-    create_dir_durably(parent)?;
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        Err(error) => Err(error),
-        Ok(()) => sync_dir(parent),
-    }
-}
-
-/// The parent of a bare name is "", which means the working directory.
-pub(super) fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    }
-}
-
-pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    fn problem(path: &Path) -> String {
-        open_data_dir(path)
-            .expect_err("must be refused")
-            .to_string()
-    }
-
-    #[test]
-    fn a_missing_directory_is_created_private() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("a/b");
-        let dir = open_data_dir(&path).unwrap();
-        assert_eq!(
-            fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777,
-            0o700
-        );
-        assert!(dir.raft_dir().is_dir());
-        drop(dir);
-        open_data_dir(&path).expect("opens again");
-    }
-
-    #[test]
-    fn a_second_user_is_refused_until_the_first_is_gone() {
-        let root = tempfile::tempdir().unwrap();
-        let first = open_data_dir(root.path()).unwrap();
-        assert!(problem(root.path()).contains("in use by another process"));
-        drop(first);
-        open_data_dir(root.path()).unwrap();
-    }
-
-    #[test]
-    fn who_is_about_to_end_is_waited_for() {
-        let root = tempfile::tempdir().unwrap();
-        let first = open_data_dir(root.path()).unwrap();
-        let ending = thread::spawn(move || {
-            thread::sleep(Duration::from_millis(50));
-            drop(first);
-        });
-        open_data_dir(root.path()).expect("it had a moment");
-        ending.join().unwrap();
-    }
-
-    #[test]
-    fn foreign_directories_are_refused_and_left_alone() {
-        let etcd = tempfile::tempdir().unwrap();
-        fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
-        assert!(problem(etcd.path()).contains("data directory of an etcd member"));
-        assert!(problem(etcd.path()).contains("`etcdctl snapshot save`"));
-        assert!(!etcd.path().join(LOCK).exists());
-
-        let other = tempfile::tempdir().unwrap();
-        fs::write(other.path().join("PG_VERSION"), "17").unwrap();
-        assert!(problem(other.path()).contains("PostgreSQL"));
-
-        let lost = tempfile::tempdir().unwrap();
-        fs::create_dir(lost.path().join("state")).unwrap();
-        assert!(problem(lost.path()).contains("without the file that names its format"));
-
-        let newer = tempfile::tempdir().unwrap();
-        let next = FORMAT_VERSION + 1;
-        fs::write(
-            newer.path().join(FORMAT),
-            format!("{FORMAT_PREFIX}{next}\n"),
-        )
-        .unwrap();
-        assert!(problem(newer.path()).contains(&format!("written in format {next}")));
-
-        let file = tempfile::NamedTempFile::new().unwrap();
-        open_data_dir(file.path()).expect_err("a file is no directory");
-    }
-
-    #[test]
-    fn a_new_one_counts_when_it_is_finished() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("new");
-        let new = NewDataDir::begin(&path).unwrap();
-        assert!(problem(&path).contains("was interrupted"));
-        let second = NewDataDir::begin(&path).expect_err("one at a time");
-        assert!(second.to_string().contains("in use by another process"));
-        drop(new);
-        assert!(!path.exists(), "all of it goes");
-
-        fs::create_dir(&path).unwrap();
-        let new = NewDataDir::begin(&path).unwrap();
-        fs::create_dir(new.state_dir()).unwrap();
-        fs::write(new.state_dir().join("file"), "content").unwrap();
-        new.finish().unwrap();
-        let dir = open_data_dir(&path).unwrap();
-        let text = fs::read_to_string(dir.state_dir().join("file")).unwrap();
-        assert_eq!(text, "content");
-        drop(dir);
-        let refused = NewDataDir::begin(&path).expect_err("it is not empty");
-        assert!(refused.to_string().contains("not empty"));
-        assert!(path.join(FORMAT).exists(), "and stays as it was");
-    }
-
-    #[test]
-    fn what_an_interrupted_restore_has_left_makes_room() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("new");
-        for left in ["restoring/state", "state"] {
-            fs::create_dir_all(path.join("restoring")).unwrap();
-            fs::create_dir_all(path.join(left)).unwrap();
-            fs::write(path.join(left).join("file"), "half").unwrap();
-            fs::write(path.join(LOCK), "").unwrap();
-            assert!(problem(&path).contains("restore it again"));
-            let new = NewDataDir::begin(&path).unwrap();
-            assert!(!new.state_dir().exists() && !path.join(STATE).exists());
-            drop(new);
-            assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
-        }
-        fs::create_dir_all(path.join("restoring")).unwrap();
-        fs::write(path.join("notes"), "mine").unwrap();
-        NewDataDir::begin(&path).expect_err("somebody's file lies there");
-        assert!(path.join("notes").exists());
-    }
-
-    #[test]
-    fn an_interrupted_first_start_is_finished() {
-        let root = tempfile::tempdir().unwrap();
-        fs::write(root.path().join(LOCK), "").unwrap();
-        fs::write(root.path().join(FORMAT_NEW), "ste").unwrap();
-        fs::create_dir_all(root.path().join("fixtures/client")).unwrap();
-        open_data_dir(root.path()).unwrap();
-    }
-
-    #[test]
-    fn files_that_are_nobodys_data_are_left_alone() {
-        let root = tempfile::tempdir().unwrap();
-        let names = [
-            ".snapshot",
-            ".ready",
-            ".profile",
-            ".keep",
-            "etcd.sock",
-            "lost+found",
-        ];
-        for name in names {
-            fs::write(root.path().join(name), name).unwrap();
-        }
-        drop(open_data_dir(root.path()).unwrap());
-        open_data_dir(root.path()).unwrap();
-        for name in names {
-            assert_eq!(fs::read(root.path().join(name)).unwrap(), name.as_bytes());
-        }
-    }
+    Err(refused(dir, problem))
 }

@@ -29,6 +29,8 @@ pub struct Engine {
     compacting: Mutex<bool>,
     pub(super) sizes: Sizes,
     unflushed_bytes: AtomicU64,
+    /// See [`Engine::is_log_held`].
+    pub(super) log_holds: AtomicU64,
 }
 
 /// An open state that [`Engine::switch`] can make the current one. Dropping it changes
@@ -67,6 +69,7 @@ impl Engine {
             compacting: Mutex::new(false),
             sizes: Sizes::new(),
             unflushed_bytes: AtomicU64::new(0),
+            log_holds: AtomicU64::new(0),
         })
     }
 

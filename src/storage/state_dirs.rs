@@ -6,15 +6,15 @@
 //! which one counts.
 //!
 //! ```text
-//! <data-dir>/state/          the first
-//!            state-<n>/      the one that took the place of number n - 1
-//!            state.current   the name of the directory that counts; while there
-//!                            is no such file it is the first
+//! member/snap/state/          the first
+//!             state-<n>/      the one that took the place of number n - 1
+//!             state.current   the name of the directory that counts; while there
+//!                             is no such file it is the first
 //! ```
 //!
 //! Promised: the marker is replaced by a rename, after all that it names is
 //! durable. A crash before it leaves the old state, a crash after it the new
-//! one, and whatever the marker does not name is removed at the next open.
+//! one, and the other directories are removed at the next open.
 
 use super::OpenError;
 use super::data_dir::{create_dir_durably, parent_of, sync_dir};
@@ -85,13 +85,13 @@ impl StateDirs {
         self.path(self.current)
     }
 
-    /// Where the next state has to lie before [`StateDirs::switch`].
+    /// Where the next state must be before [`StateDirs::switch`].
     pub(super) fn next(&self) -> PathBuf {
         self.path(self.current + 1)
     }
 
-    /// Moves `dir`, whose files are durable, to where the next state has to
-    /// lie. An attempt before it that failed may have left something there.
+    /// Moves `dir`, whose files are durable, to where the next state must
+    /// be. A failed attempt may have left files there.
     pub(super) fn move_to_next(&self, dir: &Path) -> io::Result<PathBuf> {
         let next = self.next();
         remove_dir(&next)?;
@@ -101,8 +101,7 @@ impl StateDirs {
         Ok(next)
     }
 
-    /// Makes the next directory the one that counts. All that is in it is
-    /// durable before.
+    /// Makes the next directory the one that counts. Its files must be durable.
     pub(super) fn switch(&mut self) -> io::Result<()> {
         let next = self.next();
         let name = next.file_name().expect("a directory of ours has a name");
@@ -124,8 +123,8 @@ impl StateDirs {
         Ok(())
     }
 
-    /// Removes every state but the current one. What cannot be removed now is
-    /// left to a later open: within one process the last reader of a replaced
+    /// Removes every state but the current one. A failure leaves the files
+    /// to a later open: within one process the last reader of a replaced
     /// state may just be closing it.
     fn remove_others(&self) -> io::Result<()> {
         for entry in fs::read_dir(parent_of(&self.first))? {

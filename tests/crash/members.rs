@@ -143,7 +143,7 @@ async fn crash_in_transfer(
         );
         return true;
     }
-    let incoming = server.data_dir().join("incoming");
+    let incoming = server.data_dir().join("member/snap/incoming");
     let is_receiving = || std::fs::read_dir(&incoming).is_ok_and(|dirs| dirs.count() > 0);
     let moment = async {
         while !is_receiving() {

@@ -1,14 +1,27 @@
-//! Data directories of every format open completely and in place.
+//! Data directories of every format, and those of etcd, open completely and in place.
 //!
 //! Each archive holds a directory written by a real release, and that release's answers
-//! about it. `make.sh` makes them; a new format needs a new one.
+//! about it. `make.sh` and `make-cluster.sh` make them; a new format needs new ones.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | STELE_REFERENCE_ETCD | etcd 3.4 to 3.7, see `scripts/fetch-etcd.sh` | `etcd` |
+//! | STELE_IMPORT_ROUNDS | how often real etcd is killed | 3 |
+//! | STELE_IMPORT_KEYS | the size of the large import | 1,000,000 |
+//! | STELE_COPY_ROUNDS | how many running members are copied | 2 |
 
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 
+mod cluster;
+mod etcd;
+mod live_copy;
+mod real_servers;
 #[path = "../support/mod.rs"]
 mod support;
+mod writers;
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -27,13 +40,13 @@ use tonic::{Code, Request};
 #[tokio::test]
 async fn a_server_has_everything_and_can_write() {
     for format in 1..=FORMAT_VERSION {
-        let mut server = unpack(format);
+        let mut server = unpack(&format!("format-{format}"));
         server.restart().await;
         if format > 1 {
             check_users_and_disable_auth(&server).await;
         }
         check_contents(&server).await;
-        let marker = fs::read_to_string(server.data_dir().join("FORMAT")).unwrap();
+        let marker = fs::read_to_string(server.data_dir().join("member/FORMAT")).unwrap();
         assert!(marker.ends_with(&format!("format {FORMAT_VERSION}\n")));
 
         let value = "new".repeat(1000).into();
@@ -56,16 +69,30 @@ async fn a_server_has_everything_and_can_write() {
 
 #[tokio::test]
 async fn an_upgrade_that_ended_after_its_first_step_is_finished() {
-    let mut server = unpack(1);
+    let mut server = unpack("format-1");
     drop(stele::storage::open_data_dir(&server.data_dir()).unwrap());
     tool(&server, &["inspect"], &["check"]);
     server.restart().await;
     check_contents(&server).await;
 }
 
+#[cfg(feature = "failpoints")]
+#[tokio::test]
+async fn an_upgrade_survives_a_crash_at_each_step() {
+    for step in 0.. {
+        let mut server = unpack("format-1");
+        let has_crashed = start_after_crash(&mut server, step).await;
+        check_contents(&server).await;
+        assert_eq!(fs::read_dir(server.data_dir()).unwrap().count(), 1);
+        if !has_crashed {
+            break;
+        }
+    }
+}
+
 #[test]
 fn defragmenting_frees_the_blob_files_of_format_1() {
-    let server = unpack(1);
+    let server = unpack("format-1");
     assert!(checksums(&server).contains(".blob"));
     tool(&server, &["defrag", "--data-dir"], &[]);
     assert!(!checksums(&server).contains(".blob"));
@@ -74,7 +101,7 @@ fn defragmenting_frees_the_blob_files_of_format_1() {
 #[test]
 fn inspect_reads_the_flushed_state_and_changes_nothing() {
     for format in 1..=FORMAT_VERSION {
-        let server = unpack(format);
+        let server = unpack(&format!("format-{format}"));
         let before = checksums(&server);
         let inspect = |arguments| tool(&server, &["inspect"], arguments);
         assert!(inspect(&["check"]).ends_with("rows are sound\n"));
@@ -85,15 +112,45 @@ fn inspect_reads_the_flushed_state_and_changes_nothing() {
 }
 
 /// A stopped server whose directory is the one from the archive.
-fn unpack(format: u32) -> Server {
-    let server = Server::create(Settings::new(Program::Stele));
-    let archive = format!("tests/formats/format-{format}.tar.gz");
-    let data_dir = server.data_dir();
-    let parent = data_dir.parent().unwrap();
-    run(Command::new("tar")
-        .args(["-xzf", &archive, "-C"])
-        .arg(parent));
+fn unpack(archive: &str) -> Server {
+    let server = Server::create(Settings::new(Program::Stele).argument("--bcrypt-cost=4"));
+    extract(archive, server.data_dir().parent().unwrap());
     server
+}
+
+fn extract(archive: &str, into: &Path) {
+    let archive = format!("tests/formats/{archive}.tar.gz");
+    run(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(into));
+}
+
+/// Checks that the start fails and changes no file. Returns the end of the log.
+async fn refusal(server: &mut Server) -> String {
+    let before = checksums(server);
+    server.spawn();
+    assert!(!server.wait_for_exit().await.unwrap().success());
+    assert_eq!(checksums(server), before);
+    server.log_tail()
+}
+
+/// Crashes the server at this step of its conversion and starts it again. Returns false if
+/// there are fewer steps.
+#[cfg(feature = "failpoints")]
+async fn start_after_crash(server: &mut Server, step: usize) -> bool {
+    let point = format!("data_dir_step={step}*off->return");
+    server.settings_mut().environment = vec![("FAILPOINTS".to_owned(), point)];
+    server.spawn();
+    let Err(reason) = server.wait_until_ready().await else {
+        assert!(step > 0, "the failpoint was not reached");
+        return false;
+    };
+    assert!(
+        reason.contains("SIGABRT"),
+        "{reason}\n{}",
+        server.log_tail()
+    );
+    server.settings_mut().environment.clear();
+    server.restart().await;
+    true
 }
 
 fn run(command: &mut Command) -> String {

@@ -3,30 +3,30 @@
 # answers about it. The server is killed at the end, so its last writes are only in the
 # raft log.
 #
-#   tests/formats/make.sh STELE_BINARY [PORT]
+#   tests/formats/make.sh BINARY [PORT]
 #
-# Writes format-N.tar.gz beside this script. Needs etcdctl, and PORT and PORT + 1 free.
+# Writes format-N.tar.gz or etcd-3.N.tar.gz beside this script. Needs etcdctl, and PORT
+# and PORT + 1 free.
 # Format 1 was made by commit 8693963, format 2 by a4abc92.
 set -euo pipefail
-
-binary=${1:?usage: make.sh STELE_BINARY [PORT]}
+# shellcheck source=tests/formats/archive.sh
+source "$(dirname "$0")/archive.sh"
 port=${2:-22379}
 url=http://127.0.0.1:$port
-work=$(mktemp -d)
-server=
-trap '[[ -z $server ]] || kill "$server"; rm -rf "$work"' EXIT
 
 ask() { etcdctl --endpoints "$url" "$@"; }
 tell() { ask "$@" > /dev/null; }
 revision() { ask get any -w fields | awk '/"Revision"/ { print $3 }'; }
 grant() { ask lease grant 100000 | awk '{ print $2 }'; }
+add_learner() { ask member add learner --learner --peer-urls "$@" | awk '/^Member/ { print $2 }'; }
 large() { printf "$1%.0s" {1..1000}; }
 
 start() {
-    "$binary" --name test --data-dir "$work/data" --log-level error \
+    "$binary" --name test --data-dir "$work/data" --log-level error --bcrypt-cost 4 "$@" \
         --listen-client-urls "$url" --advertise-client-urls "$url" \
         --listen-peer-urls "http://127.0.0.1:$((port + 1))" \
-        --initial-advertise-peer-urls "http://127.0.0.1:$((port + 1))" &
+        --initial-advertise-peer-urls "http://127.0.0.1:$((port + 1))" \
+        --initial-cluster "test=http://127.0.0.1:$((port + 1))" &
     server=$!
     tell --dial-timeout 60s --command-timeout 60s get any
 }
@@ -35,7 +35,6 @@ stop() {
     kill "-$1" "$server"
     # The status only repeats the signal.
     wait "$server" || true
-    server=
 }
 
 # Every kind of change, on new keys below $1 and on keys that earlier rounds wrote.
@@ -54,34 +53,49 @@ write() {
     tell lease revoke "$lease"
 }
 
-start
-format=$(awk '{ print $NF }' "$work/data/FORMAT")
+start --snapshot-count 12
+release=$(release data)
+[[ $release != etcd-* ]] || tell member remove "$(add_learner unix://removed:1)"
 write compacted
 compacted=$(revision)
 write flushed
 tell compact --physical "$compacted"
 # The release of format 1 has no users.
-if ((format > 1)); then
+if [[ $release != format-1 ]]; then
     tell user add root:secret
     tell user grant-role root root
     tell role add reader
     tell role grant-permission reader read overwritten
 fi
+if [[ $release == etcd-* ]]; then
+    learner=$(add_learner unix://first:1)
+fi
 stop TERM
+# etcd saves its database too often to leave much in the log, so this one is put back.
+[[ $release != etcd-* ]] || cp data/member/snap/db old.db
 
 start
 write unflushed
 ask get --prefix '' -w json > "$work/present.json"
 ask get --prefix '' --rev "$compacted" -w json > "$work/past.json"
 ask endpoint hashkv -w json > "$work/hash.json"
-if ((format > 1)); then
+if [[ $release != format-1 ]]; then
     tell user add alice:secret
     tell user grant-role alice reader
     tell auth enable
 fi
+if [[ $release == etcd-* ]]; then
+    if tell --user alice:secret put denied value; then exit 1; fi
+    export ETCDCTL_USER=root:secret
+    tell member remove "$learner"
+    add_learner unix://second:1 > /dev/null
+    # etcd keeps all three of these permissions.
+    tell role grant-permission reader read a b
+    tell role grant-permission reader write a c
+    tell role grant-permission reader read a c
+    ask role get reader -w json > role.json
+    ask member list -w json > members.json
+fi
 stop KILL
-
-# RocksDB's text logs describe the machine and are never read.
-tar --create --gzip --file "$(dirname "$0")/format-$format.tar.gz" --directory "$work" \
-    --exclude 'LOG*' --sort name --owner 0 --group 0 --numeric-owner \
-    data present.json past.json hash.json
+[[ $release != etcd-* ]] || mv old.db data/member/snap/db
+archive "$release" data ./*.json

@@ -59,7 +59,7 @@ docker unpause "${pods[0]}" >/dev/null
 docker restart "${pods[1]}" >/dev/null
 wait_until_healthy "${pods[1]}"
 expect_members "a new pod joins with a removed member's volume" 'db-0 db-1'
-test -e "$scratch/1/data.removed/FORMAT"
+test -e "$scratch/1/data.removed/member/FORMAT"
 
 mkdir "$scratch/snapshots"
 touch "$scratch"/snapshots/db-{1997,1998,1999.part}

@@ -26,11 +26,10 @@ compose up -d
 in_time 'put with etcd' etcdctl put greeting hello
 compose exec -T etcd test -e /etcd-data/member/snap/db
 members=$(etcdctl member list)
-bash -ec "$(block 2)"
 
-sed -i "s|image: .*|image: $STELE_IMAGE|; s|--data-dir /etcd-data|&/stele|" "$yaml"
-bash -ec "$(block 3)"
+sed -i "s|image: .*|image: $STELE_IMAGE|" "$yaml"
+bash -ec "$(block 2)"
 wait_until_healthy "$(compose ps -q etcd)"
 expect 'get with stele' hello "$(etcdctl get greeting --print-value-only)"
 expect 'the same member' "$members" "$(etcdctl member list)"
-compose exec -T etcd test -e /etcd-data/stele/FORMAT -a -e /etcd-data/member/snap/db
+compose exec -T etcd test -e /etcd-data/member/FORMAT -a -e /etcd-data/member.before-stele/snap/db

@@ -30,5 +30,5 @@ has_key
 last=$(property MainPID)
 dpkg --purge stele
 [[ ! -e /proc/$last && $(property LoadState) == not-found ]]
-[[ -z $(find /etc /usr -name '*stele*') && -f /var/lib/stele/FORMAT ]]
+[[ -z $(find /etc /usr -name '*stele*') && -f /var/lib/stele/member/FORMAT ]]
 echo 'the package passed'

@@ -1,4 +1,4 @@
-//! An operator's first start: beside etcd's data, as the wrong user, under a supervisor.
+//! An operator's first start: with the default directory, as the wrong user, under a supervisor.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
@@ -20,17 +20,6 @@ fn shell(dir: &Path, line: &str) -> (i32, String) {
     output_of(shell.env("STELE", Program::Stele.path()).current_dir(dir))
 }
 
-/// Stops every start that gets as far as opening its data directory.
-const AUDIT_LOG: &str = "/dev/null/audit";
-
-/// The error with which a server stops.
-fn start_error(dir: &Path, flags: &str) -> String {
-    let (code, log) = shell(dir, &format!("stele {flags} --stele-audit-log {AUDIT_LOG}"));
-    assert_eq!(code, 1, "{log}");
-    let line: serde_json::Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
-    line["error"].as_str().unwrap().to_owned()
-}
-
 /// A snapshot with the key `moved` at revision 2.
 async fn snapshot() -> Vec<u8> {
     let server = Server::start(Settings::new(Program::Stele)).await;
@@ -43,44 +32,17 @@ async fn snapshot() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn etcds_data_stops_the_start_and_the_printed_command_imports_it() {
-    let snapshot = snapshot().await;
-    let named = "--name m1 --initial-advertise-peer-urls http://127.0.0.1:1";
-    let spaced = r#"--data-dir "etcd's data""#;
-    for (flags, etcd_dir, new_dir, afterwards) in [
-        ("", "default.etcd", "default.stele", AUDIT_LOG),
-        (named, "m1.etcd", "m1.stele", AUDIT_LOG),
-        (spaced, "etcd's data", "etcd's data/stele", "was imported"),
-    ] {
-        let root = tempfile::tempdir().unwrap();
-        let dir = root.path();
-        let snap = dir.join(etcd_dir).join("member/snap");
-        fs::create_dir_all(&snap).unwrap();
-        fs::write(snap.join("db"), &snapshot).unwrap();
-
-        let error = start_error(dir, flags);
-        assert!(error.contains("lacks the last acknowledged"), "{error}");
-        assert!(!dir.join(new_dir).exists());
-        let import = error
-            .lines()
-            .find(|line| line.contains("--skip-hash-check"));
-        let (code, text) = shell(dir, import.unwrap());
-        assert_eq!(code, 0, "{text}");
-        let (_, keys) = shell(dir, &format!(r#"stele inspect "{new_dir}" list"#));
-        assert!(keys.contains("moved"), "{keys}");
-        let error = start_error(dir, flags);
-        assert!(error.contains(afterwards), "{error}");
-    }
-}
-
-#[test]
-fn etcds_data_is_left_alone_if_the_options_name_another_directory() {
+async fn the_default_directory_is_etcds_unless_the_earlier_default_has_data() {
     let dir = tempfile::tempdir().unwrap();
-    fs::create_dir_all(dir.path().join("default.etcd/member")).unwrap();
-    for flags in ["--name other", "--data-dir default.stele"] {
-        let error = start_error(dir.path(), flags);
-        assert!(error.contains(AUDIT_LOG), "{error}");
-    }
+    let mut settings = Settings::new(Program::Stele).argument("--data-dir=");
+    settings.working_dir = Some(dir.path().to_owned());
+    let [etcds, earlier] = ["test.etcd", "test.stele"].map(|name| dir.path().join(name));
+    fs::create_dir(&earlier).unwrap();
+    let mut server = Server::start(settings).await;
+    server.kill();
+    fs::rename(&etcds, earlier).unwrap();
+    server.restart().await;
+    assert!(!etcds.exists());
 }
 
 #[tokio::test]

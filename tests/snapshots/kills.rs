@@ -82,14 +82,11 @@ async fn a_restore_is_done_when_it_says_so_on_the_disk() {
     let expected = content(&server).await;
     save(Tool::Stele, &server, &file);
     drop(server);
-    let points = [
-        ("restore_before_rename", false),
-        ("restore_after_rename", false),
-        ("restore_after_format", true),
-    ];
-    for (point, is_done) in points {
+    // Before and after each of three renames.
+    for step in 0..6 {
+        let (point, is_done) = (format!("data_dir_step={step}*off->return"), step == 5);
         let mut server = Server::create(Settings::new(Program::Stele));
-        let variable = ("FAILPOINTS", &*format!("{point}=return"));
+        let variable = ("FAILPOINTS", point.as_str());
         let arguments = restore_arguments(&server, &file);
         let ended = spawn(Tool::Stele, &arguments, &[variable]).wait();
         let ended = ended.expect("a child of ours can be waited for");

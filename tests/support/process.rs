@@ -65,6 +65,7 @@ pub struct Settings {
     pub program: Program,
     pub arguments: Vec<String>,
     pub environment: Vec<(String, String)>,
+    pub working_dir: Option<PathBuf>,
     log_level: &'static str,
     /// Without it the server is the only member of a cluster of its own.
     pub membership: Option<Membership>,
@@ -105,6 +106,7 @@ impl Settings {
             program,
             arguments: arguments.into_iter().flatten().collect(),
             environment: Vec::new(),
+            working_dir: None,
             log_level: "warn",
             membership: None,
             parent: None,
@@ -254,6 +256,9 @@ impl Server {
             if name.to_string_lossy().starts_with("ETCD_") {
                 command.env_remove(name);
             }
+        }
+        if let Some(dir) = &self.settings.working_dir {
+            command.current_dir(dir);
         }
         let child = command
             .args(self.arguments())

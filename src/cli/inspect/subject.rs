@@ -1,4 +1,4 @@
-//! What is looked into: a state on the disk or a database file, opened for reading.
+//! The subject of `inspect`: a state on the disk or a database file, opened for reading.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use crate::lease::table::attached_keys;
 use crate::machine::Contents;
 use crate::mvcc::{FoundChange, ReadError, Store};
 use crate::snapshot::{self, SnapshotFile};
+use crate::storage::data_dir::{Content, etcd_database};
 use crate::storage::{DataDir, Engine, Settings, look_into};
 
 pub(super) enum Subject {
@@ -20,9 +21,9 @@ pub(super) enum Subject {
     File(SnapshotFile),
 }
 
-/// What came out of reading everything.
+/// The result of [`Subject::check`].
 pub(super) struct Checked {
-    /// What was read, to be told when all is well.
+    /// The summary to print if there are no problems.
     pub(super) read: String,
     pub(super) problems: Vec<String>,
 }
@@ -30,8 +31,8 @@ pub(super) struct Checked {
 impl Subject {
     pub(super) fn open(path: &Path) -> Result<Subject, Failure> {
         check_exists(path)?;
-        let of_etcd = path.join("member/snap/db");
-        if !path.is_dir() || of_etcd.exists() {
+        let of_etcd = etcd_database(path);
+        if !path.is_dir() || Content::of(path)? == Content::Etcd {
             let file = if path.is_dir() { &of_etcd } else { path };
             return Ok(Subject::File(SnapshotFile::open(file, false)?));
         }

@@ -82,7 +82,9 @@ impl Trimmer {
         let mut checks = IdleChecks::default();
         loop {
             let request = self.requests.recv_until(Instant::now() + IDLE_CHECK);
-            self.log.purge()?;
+            if !self.engine.is_log_held() {
+                self.log.purge()?;
+            }
             match request {
                 Ok(applied) => self.flush(applied)?,
                 Err(RecvTimeoutError::Timeout) => self.flush_if_useful(&mut checks)?,

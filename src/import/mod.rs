@@ -1,0 +1,204 @@
+//! Converts the data directory of etcd 3.4 to 3.7 in place.
+//!
+//! ```text
+//! etcd's log:  ... ──────────────┬────────────────┬──────────────┐
+//!                        consistent index       commit          last
+//!              in the database   │  committed     │  undecided   │
+//!              becomes the state │  become the new raft log      │
+//! ```
+//!
+//! Entries after the recorded commit index may have been acknowledged, or may exist on
+//! this member alone. The import does not decide: it keeps every entry with its index
+//! and term, and keeps the vote, so that raft continues as after a restart of etcd.
+//!
+//! The members of a cluster stop at different indexes. etcd has applied an entry on one
+//! member that stele applies on another, so [`translate`] must preserve its effect.
+//!
+//! etcd's files are only read. [`Replacement`] exchanges them at the very end.
+
+mod messages;
+mod source;
+#[cfg(test)]
+mod tests;
+mod translate;
+mod v2_store;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tracing::info;
+
+use crate::machine::{ApplyFault, Machine};
+use crate::snapshot::{self, FileError, RestoreError};
+use crate::storage::data_dir::{LockedDir, Replacement};
+use crate::storage::{self, Engine, OpenError, StorageError};
+use crate::wal::{self, Entry, EntryType, WalError};
+use source::Source;
+pub use translate::Translator;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The options of the member that matter for an import.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub wal_dir: Option<PathBuf>,
+    pub keeps_etcd_files: bool,
+    pub storage: storage::Settings,
+    pub translator: Translator,
+}
+
+#[derive(Debug, Error)]
+pub enum ImportError {
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error(transparent)]
+    Load(#[from] RestoreError),
+    #[error(transparent)]
+    Apply(#[from] ApplyFault),
+    #[error("{path}: {source}")]
+    Database { path: PathBuf, source: FileError },
+    #[error("{path}: {problem}")]
+    Unfit { path: PathBuf, problem: String },
+    #[error(
+        "entry {index} of the log cannot be converted: {problem}; \
+         start etcd once more, write a key, and stop it cleanly"
+    )]
+    Entry { index: u64, problem: String },
+    #[error(
+        "member {0:x} has not finished joining its cluster; let etcd catch up first, or \
+         delete its data and start it with --initial-cluster-state=existing"
+    )]
+    Joining(u64),
+}
+
+fn unfit(path: &Path, problem: impl ToString) -> ImportError {
+    ImportError::Unfit {
+        path: path.to_path_buf(),
+        problem: problem.to_string(),
+    }
+}
+
+/// Imports the etcd member in `dir`. [`LockedDir::open`] must follow.
+pub fn run(dir: &mut LockedDir, settings: &Settings) -> Result<(), ImportError> {
+    info!(data_dir = %dir.path().display(), "importing etcd's data directory");
+    let files = Replacement::begin(dir, settings.wal_dir.as_deref())?;
+    let source = Source::read(&files)?;
+    match &source {
+        Some(source) => convert(source, &files, settings)?,
+        None => {
+            info!("etcd never completed its first start, so there is nothing to import");
+            files.prepare()?;
+        }
+    }
+    Ok(files.commit(settings.keeps_etcd_files)?)
+}
+
+fn convert(
+    source: &Source,
+    files: &Replacement<'_>,
+    settings: &Settings,
+) -> Result<(), ImportError> {
+    let begun = Instant::now();
+    let (applied, rest) = source.tail.entries.split_at(applied_in_import(source));
+    let rest = rest.iter().map(|entry| settings.translator.entry(entry));
+    let rest = rest.collect::<Result<Vec<_>, _>>()?;
+
+    files.prepare()?;
+    let engine = Arc::new(Engine::open(&files.new_state_dir(), &settings.storage)?);
+    let mut reported = begun;
+    let loaded = snapshot::load(
+        &source.database,
+        &engine,
+        &files.new_state_dir(),
+        0,
+        |part| {
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                info!(percent = (part * 100.0) as u64, "importing etcd's database");
+            }
+        },
+    )?;
+    let base = write_cluster(source, applied, &engine, &settings.translator)?;
+    engine.flush()?;
+
+    let metadata = wal::Metadata {
+        member_id: source.identity.member_id,
+        cluster_id: source.identity.cluster_id,
+        is_stele: true,
+    };
+    wal::create(
+        files.new_wal_dir(),
+        metadata,
+        base,
+        &source.tail.hard_state,
+        &rest,
+    )?;
+    info!(
+        keys = loaded.keys,
+        revision = loaded.revision,
+        entries_after_database = source.tail.entries.len(),
+        took = ?begun.elapsed(),
+        "imported etcd's data"
+    );
+    Ok(())
+}
+
+/// How many entries the import applies itself: those up to the last committed membership
+/// change. Consensus needs a state that lists this member, and in etcd even the first
+/// members are entries.
+fn applied_in_import(source: &Source) -> usize {
+    let commit = source.tail.hard_state.commit;
+    let is_change =
+        |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index <= commit;
+    source
+        .tail
+        .entries
+        .iter()
+        .rposition(is_change)
+        .map_or(0, |last| last + 1)
+}
+
+/// Adds the members to the state and applies `entries`. Returns the state's index and term.
+fn write_cluster(
+    source: &Source,
+    entries: &[Entry],
+    engine: &Arc<Engine>,
+    translator: &Translator,
+) -> Result<(u64, u64), ImportError> {
+    let mut cluster = source.cluster.clone();
+    let id = source.identity.member_id;
+    let mut is_known =
+        cluster.removed.contains(&id) || cluster.members.iter().any(|each| each.id == id);
+    if source.member_changes.is_empty() {
+        cluster.applied = source.tail.base;
+    }
+    cluster.write(engine, source.identity)?;
+    // Opening the machine counts all keys, so it is avoided where possible.
+    if !source.member_changes.is_empty() || !entries.is_empty() {
+        let (mut machine, _) = Machine::open(engine.clone())?;
+        for entry in source.member_changes.iter().chain(entries) {
+            match translator.command(entry)? {
+                // etcd has refused the same commands, and no client waits for the reply.
+                Some(command) => _ = machine.apply(entry.index, entry.term, &command)?,
+                None => machine.skip(entry.index, entry.term),
+            }
+        }
+        let (index, term) = source.tail.base;
+        if machine.applied().0 < index {
+            machine.skip(index, term);
+        }
+        machine.commit()?;
+        let published = machine.published();
+        is_known = published.is_removed(id) || published.members().iter().any(|each| each.id == id);
+        cluster.applied = machine.applied();
+    }
+    is_known
+        .then_some(cluster.applied)
+        .ok_or(ImportError::Joining(id))
+}

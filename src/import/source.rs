@@ -1,0 +1,196 @@
+//! Reads etcd's database and log, and checks that they belong together.
+
+use std::path::Path;
+
+use tracing::warn;
+
+use super::translate::is_about_members;
+use super::{ImportError, unfit, v2_store};
+use crate::machine::ImportedCluster;
+use crate::machine::members::Identity;
+use crate::machine::version::Version;
+use crate::snapshot::{ClusterRows, FileError, SnapshotFile};
+use crate::storage::data_dir::Replacement;
+use crate::wal::{self, Entry, HardState};
+
+/// The data of a stopped etcd member.
+pub(super) struct Source {
+    pub(super) identity: Identity,
+    pub(super) database: SnapshotFile,
+    /// The members at or before the database's index.
+    pub(super) cluster: ImportedCluster,
+    /// The entries that bring `cluster` up to that index.
+    pub(super) member_changes: Vec<Entry>,
+    pub(super) tail: Tail,
+    /// Holds etcd's lock on the log.
+    _log: wal::Reader,
+}
+
+/// The part of the log that is not in the database.
+#[derive(Debug)]
+pub(super) struct Tail {
+    /// Index and term of the last entry in the database.
+    pub(super) base: (u64, u64),
+    pub(super) entries: Vec<Entry>,
+    pub(super) hard_state: HardState,
+}
+
+impl Source {
+    /// Returns `None` for the empty database that a failed first start of etcd leaves.
+    pub(super) fn read(files: &Replacement<'_>) -> Result<Option<Source>, ImportError> {
+        let (snap_dir, wal_dir) = (files.old_snap_dir(), files.old_wal_dir());
+        let opened = SnapshotFile::of_locked(files.old_database());
+        let Some(metadata) = wal::metadata(wal_dir)?.filter(|log| !log.is_stele) else {
+            if matches!(opened, Err(FileError::Foreign))
+                || is_unused(&read_database(&snap_dir.join("db"), opened)?)
+            {
+                return Ok(None);
+            }
+            let problem = "etcd's log is not here; start with the --wal-dir that etcd had, or \
+                give up the last writes with `stele snapshot restore --skip-hash-check`";
+            return Err(unfit(wal_dir, problem));
+        };
+        let log = wal::Reader::open(wal_dir)?;
+        let (mut database, mut rows) = read_database(&snap_dir.join("db"), opened)?;
+        let mut contents = log.read(rows.cluster.applied.0)?;
+        // etcd records a snapshot from the leader before it puts the database in place.
+        if let Some(&(index, _)) = contents.snapshots.last() {
+            let received = snap_dir.join(format!("{index:016x}.snap.db"));
+            if index > rows.cluster.applied.0 && received.exists() {
+                (database, rows) = read_database(&received, SnapshotFile::open(&received, false))?;
+                contents = log.read(rows.cluster.applied.0)?;
+            }
+        }
+        let tail = Tail::after(rows.cluster.applied, contents)
+            .map_err(|problem| unfit(wal_dir, problem))?;
+
+        let (mut cluster, mut member_changes) = (rows.cluster, Vec::new());
+        // Before 3.6 the database may list removed members and miss promotions.
+        if rows.storage_version.is_none() {
+            let earlier = v2_store::newest(&snap_dir, tail.base.0)?;
+            let range = earlier.applied.0 + 1..=tail.base.0;
+            let mut entries = log.read_with(*range.start(), is_about_members)?.entries;
+            entries.retain(|entry| range.contains(&entry.index));
+            let last = entries
+                .last()
+                .map_or(earlier.applied, |last| (last.index, last.term));
+            if entries.len() == range.count() && last == tail.base {
+                member_changes = entries.into_iter().filter(is_about_members).collect();
+                cluster = ImportedCluster {
+                    downgrade: cluster.downgrade,
+                    ..earlier
+                };
+            } else {
+                warn!(
+                    "etcd's log is incomplete, so the members come from its database; check `etcdctl member list`"
+                );
+            }
+        }
+        Ok(Some(Source {
+            identity: Identity {
+                cluster_id: metadata.cluster_id,
+                member_id: metadata.member_id,
+            },
+            database,
+            cluster,
+            member_changes,
+            tail,
+            _log: log,
+        }))
+    }
+}
+
+fn is_unused((database, rows): &(SnapshotFile, ClusterRows)) -> bool {
+    database.changes() == 0 && rows.cluster.applied.0 == 0 && rows.cluster.members.is_empty()
+}
+
+fn read_database(
+    path: &Path,
+    opened: Result<SnapshotFile, FileError>,
+) -> Result<(SnapshotFile, ClusterRows), ImportError> {
+    let failed = |source| ImportError::Database {
+        path: path.to_path_buf(),
+        source,
+    };
+    let database = opened.map_err(failed)?;
+    let rows = ClusterRows::read(&database).map_err(failed)?;
+    let own = Version::OWN;
+    if let Some(found) = rows.storage_version
+        && (found.major, found.minor) > (own.major, own.minor)
+    {
+        let (found, own) = (found.text(), own.text());
+        let problem = format!("its storage version is {found}; downgrade etcd to {own} first");
+        return Err(unfit(path, problem));
+    }
+    Ok((database, rows))
+}
+
+impl Tail {
+    /// `stored_term` is the database's, or 0 before etcd 3.5.
+    pub(super) fn after(
+        (index, stored_term): (u64, u64),
+        log: wal::Contents,
+    ) -> Result<Tail, String> {
+        let wal::Contents {
+            mut entries,
+            mut hard_state,
+            snapshots,
+            ..
+        } = log;
+        let logged = entries.iter().map(|entry| (entry.index, entry.term));
+        let logged = logged.chain(snapshots).chain([(0, 0)]);
+        let logged_term = logged
+            .filter(|each| each.0 == index)
+            .map(|each| each.1)
+            .max();
+        entries.retain(|entry| entry.index > index);
+        let term = match logged_term {
+            Some(term) if index <= hard_state.commit || term >= stored_term => term,
+            None if stored_term > 0 && !entries.is_empty() => stored_term,
+            // A follower may apply entries before it has saved them. Its log then ends
+            // earlier, or with entries of a deposed leader.
+            _ if stored_term > 0 => {
+                warn!(
+                    index,
+                    "etcd's database is ahead of its log, which begins anew"
+                );
+                entries.clear();
+                stored_term
+            }
+            _ => {
+                return Err(format!(
+                    "the log lacks entry {index}, the last one in the database; \
+                 start etcd once more and let it catch up"
+                ));
+            }
+        };
+        // A snapshot from the leader replaces entries of earlier terms, but their records stay.
+        if entries.first().is_some_and(|first| first.term < term) {
+            entries.clear();
+        }
+        let last = entries
+            .last()
+            .map_or((index, term), |last| (last.index, last.term));
+        if entries
+            .first()
+            .is_some_and(|first| first.index != index + 1)
+            || hard_state.commit > last.0
+        {
+            return Err(format!(
+                "entries are missing between the database (index {index}) and the commit index {}; \
+                 restore a snapshot, or remove this member and add it again",
+                hard_state.commit
+            ));
+        }
+        hard_state.commit = hard_state.commit.max(index);
+        // A vote in that term would have been saved before it was sent.
+        if hard_state.term < last.1 {
+            (hard_state.term, hard_state.vote) = (last.1, 0);
+        }
+        Ok(Tail {
+            base: (index, term),
+            entries,
+            hard_state,
+        })
+    }
+}

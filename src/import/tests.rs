@@ -1,0 +1,117 @@
+//! Cases that are hard to provoke in a real etcd. `tests/formats` has the others.
+
+use prost::Message as _;
+
+use super::messages::{RaftRequest, Request};
+use super::source::Tail;
+use super::*;
+use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
+use crate::proto::etcdserverpb::LeaseGrantRequest;
+use crate::wal::HardState;
+
+const TRANSLATOR: Translator = Translator {
+    min_ttl_seconds: 2,
+    max_learners: 1,
+    bcrypt_cost: 4,
+};
+
+fn entry(index: u64, data: Vec<u8>) -> Entry {
+    Entry {
+        index,
+        term: 2,
+        data: data.into(),
+        ..Entry::default()
+    }
+}
+
+/// A log that has the entries 5 to 8 and a vote for member 9, all in term 2.
+fn log(commit: u64) -> wal::Contents {
+    wal::Contents {
+        metadata: wal::Metadata::default(),
+        hard_state: HardState {
+            term: 2,
+            vote: 9,
+            commit,
+            ..HardState::default()
+        },
+        snapshots: vec![(4, 2)],
+        entries: (5..=8).map(|index| entry(index, Vec::new())).collect(),
+    }
+}
+
+fn tail(database: (u64, u64), commit: u64) -> Result<Tail, String> {
+    Tail::after(database, log(commit))
+}
+
+#[test]
+fn the_tail_continues_the_database() {
+    for (case, database, base_term, entries, term_vote_commit) in [
+        ("entries after the commit index", (5, 2), 2, 3, (2, 9, 6)),
+        ("an old commit index", (7, 2), 2, 1, (2, 9, 7)),
+        ("the term from an entry", (5, 0), 2, 3, (2, 9, 6)),
+        ("the term from a snapshot", (4, 0), 2, 4, (2, 9, 6)),
+        ("a short log", (10, 2), 2, 0, (2, 9, 10)),
+        ("a deposed leader's entries", (7, 3), 3, 0, (3, 0, 7)),
+    ] {
+        let tail = tail(database, 6).unwrap();
+        let HardState {
+            term, vote, commit, ..
+        } = tail.hard_state;
+        assert_eq!(tail.base, (database.0, base_term), "{case}");
+        assert_eq!(tail.entries.len(), entries, "{case}");
+        assert_eq!((term, vote, commit), term_vote_commit, "{case}");
+    }
+}
+
+#[test]
+fn entries_that_a_snapshot_has_replaced_are_dropped() {
+    let log = wal::Contents {
+        snapshots: vec![(6, 3)],
+        ..log(6)
+    };
+    let tail = Tail::after((6, 3), log).unwrap();
+    assert_eq!((tail.base, tail.entries.len()), ((6, 3), 0));
+}
+
+#[test]
+fn a_gap_is_refused() {
+    assert!(tail((2, 2), 6).unwrap_err().contains("are missing"));
+    assert!(tail((5, 2), 9).unwrap_err().contains("are missing"));
+    assert!(tail((10, 0), 6).unwrap_err().contains("lacks entry 10"));
+}
+
+#[test]
+fn an_unknown_request_is_refused() {
+    let mut data = Vec::new();
+    prost::encoding::message::encode(1303, &(), &mut data);
+    let error = TRANSLATOR.entry(&entry(7, data)).unwrap_err();
+    assert!(matches!(error, ImportError::Entry { index: 7, .. }));
+}
+
+#[test]
+fn a_short_ttl_is_raised_and_a_checkpoint_counts() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(dir.path(), &storage::Settings::default()).unwrap();
+    let (mut machine, _) = Machine::open(Arc::new(engine)).unwrap();
+    let grant = Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 0 });
+    let checkpoint = Request::LeaseCheckpoint(LeaseCheckpoints {
+        checkpoints: vec![LeaseCheckpoint {
+            id: 7,
+            remaining_seconds: 1,
+        }],
+        ..LeaseCheckpoints::default()
+    });
+    for (index, request) in [(1, grant), (2, checkpoint)] {
+        let request = RaftRequest {
+            header: None,
+            request: Some(request),
+        };
+        let command = TRANSLATOR.command(&entry(index, request.encode_to_vec()));
+        machine
+            .apply(index, 2, &command.unwrap().unwrap())
+            .unwrap()
+            .unwrap();
+    }
+    let lease = machine.leases().next().unwrap();
+    assert_eq!((lease.ttl_seconds, lease.remaining_seconds), (2, 1));
+}

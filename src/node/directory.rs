@@ -1,0 +1,32 @@
+//! Takes a locked data directory to an open store: imports etcd's data, upgrades earlier
+//! formats, and repairs a copy of a running member.
+
+use std::sync::Arc;
+
+use super::{StartError, settings};
+use crate::config::Config;
+use crate::machine::members::Identity;
+use crate::storage::data_dir::{Content, DataDir, LockedDir};
+use crate::storage::{Engine, IncompleteState};
+use crate::{consensus, import, mvcc, wal};
+
+pub(super) fn open(
+    config: &Config,
+    mut dir: LockedDir,
+) -> Result<(DataDir, Arc<Engine>), StartError> {
+    if dir.content() == Content::Etcd {
+        import::run(&mut dir, &settings::import(config))?;
+    }
+    let dir = dir.open(config.wal_dir.as_deref())?;
+    if let Some(state) = IncompleteState::find(&dir.state_dir())? {
+        let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
+        let first = wal::first_index(&wal_dir).map_err(consensus::StartError::from)?;
+        state.roll_back(|earlier| {
+            let (applied, _) = mvcc::applied_in(earlier)?;
+            let is_in_log = first.is_some_and(|first| first <= applied);
+            Ok(is_in_log && Identity::load(earlier)?.is_some())
+        })?;
+    }
+    let engine = Engine::open(&dir.state_dir(), &settings::storage(config))?;
+    Ok((dir, Arc::new(engine)))
+}

@@ -1,0 +1,138 @@
+//! Notices that another program copies the data directory, and suspends deletions.
+//!
+//! kubeadm runs `cp -r` on the directory before each upgrade, and repeats it for 30 s if
+//! a file disappears. inotify reports two signs of a copy:
+//!
+//! - `member/` is listed. This comes first in every copy and holds the raft log, so the
+//!   copied log reaches back to the copied state.
+//! - One of the marker files is opened. This holds RocksDB's files, in time for the
+//!   second attempt at the latest. `du` and `find` do not open files, so they do not
+//!   delay the space that a compaction frees.
+//!
+//! The end of a copy cannot be seen. A hold ends after a time, or when the disk fills.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info};
+
+use crate::storage::{DataDir, Engine, Held};
+
+/// A hold lasts for kubeadm's retries plus one copy on a slow disk.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
+
+/// Further signs prolong a hold up to this many times its length, so that a program
+/// which polls the directory cannot keep files for ever.
+const MAX_LENGTHS: u32 = 4;
+
+/// The time between two holds, in which consensus deletes log segments.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A hold ends when less than this, or less than a quarter of a small disk, is free.
+const MIN_FREE_BYTES: u64 = 1 << 30;
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts to watch at once. The returned task serves copies until it is dropped.
+pub(super) fn watch(
+    data_dir: &DataDir,
+    wal_dir: PathBuf,
+    engine: Arc<Engine>,
+) -> impl Future<Output = ()> + use<> {
+    let (signs, member_dir) = (Signs::new(data_dir), data_dir.member_dir());
+    let serving = async move {
+        let signs = signs?;
+        tokio::try_join!(
+            signs.read(),
+            hold_after(&signs.listed, &engine, Held::RaftLog, &wal_dir),
+            hold_after(&signs.opened, &engine, Held::State, &member_dir),
+        )
+    };
+    async {
+        if let Err(error) = serving.await {
+            // No warning: many hosts use up their inotify instances and never copy.
+            info!(%error, "cannot watch the data directory; a copy of it may fail under load");
+        }
+    }
+}
+
+struct Signs {
+    events: AsyncFd<OwnedFd>,
+    member_watch: i32,
+    listed: Notify,
+    opened: Notify,
+}
+
+impl Signs {
+    #[allow(deprecated, reason = "`AsyncFd` is sound with an `OwnedFd`")]
+    fn new(data_dir: &DataDir) -> io::Result<Signs> {
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+        for file in data_dir.marker_files() {
+            inotify::add_watch(&events, file, WatchFlags::OPEN)?;
+        }
+        Ok(Signs {
+            member_watch: inotify::add_watch(&events, data_dir.member_dir(), WatchFlags::OPEN)?,
+            events: AsyncFd::with_interest(events, Interest::READABLE)?,
+            listed: Notify::new(),
+            opened: Notify::new(),
+        })
+    }
+
+    async fn read(&self) -> io::Result<()> {
+        // Room for an event with the longest file name.
+        let mut buffer = [MaybeUninit::uninit(); 512];
+        let drain = |events: &OwnedFd| {
+            let mut reader = inotify::Reader::new(events, &mut buffer);
+            loop {
+                let event = reader.next()?;
+                if event.wd() != self.member_watch {
+                    self.opened.notify_one();
+                // An event with a name is about a subfolder, which the server opens itself.
+                } else if event.file_name().is_none() {
+                    self.listed.notify_one();
+                }
+            }
+        };
+        self.events.async_io(Interest::READABLE, drain).await
+    }
+}
+
+/// Holds the files in `dir` after each `sign`.
+async fn hold_after(sign: &Notify, engine: &Arc<Engine>, held: Held, dir: &Path) -> io::Result<()> {
+    loop {
+        sign.notified().await;
+        let hold = engine.hold(held).map_err(io::Error::other)?;
+        let length =
+            RETRY_TIME + Duration::from_secs(engine.total_bytes() / SLOW_COPY_BYTES_PER_SECOND);
+        debug!(
+            ?held,
+            ?length,
+            "keeping files for a copy of the data directory"
+        );
+        let mut end = Instant::now() + length;
+        let latest_end = Instant::now() + length * MAX_LENGTHS;
+        while Instant::now() < end && has_room(dir) {
+            if timeout(DISK_CHECK_INTERVAL, sign.notified()).await.is_ok() {
+                end = latest_end.min(Instant::now() + length);
+            }
+        }
+        tokio::task::spawn_blocking(|| drop(hold)).await?;
+        sleep(PAUSE).await;
+    }
+}
+
+fn has_room(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|disk| {
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        bytes(disk.f_bavail) >= MIN_FREE_BYTES.min(bytes(disk.f_blocks) / 4)
+    })
+}

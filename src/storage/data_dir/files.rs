@@ -1,0 +1,186 @@
+//! File operations that survive a power cut, and locks.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fail::fail_point;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use crate::storage::OpenError;
+
+/// How long to wait for a lock. The previous process may still be exiting, or its forked
+/// child may not have called exec yet.
+const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const IN_USE: &str = "in use by another process";
+
+pub(super) fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
+    OpenError::Refused {
+        path: path.to_path_buf(),
+        problem: problem.into(),
+    }
+}
+
+/// Adds the path to an I/O error.
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
+    |source| OpenError::Io {
+        path: path.to_path_buf(),
+        source,
+    }
+}
+
+/// Unlike [`Path::exists`], this does not mistake another user's data for none.
+pub(super) fn exists(path: &Path) -> Result<bool, OpenError> {
+    path.try_exists().map_err(at(path))
+}
+
+/// The names in a directory, without the one that marks the root of a volume. A missing
+/// directory has none.
+pub(super) fn names_in(dir: &Path) -> Result<Vec<String>, OpenError> {
+    let mut names = Vec::new();
+    if exists(dir)? {
+        for entry in fs::read_dir(dir).map_err(at(dir))? {
+            let name = entry.map_err(at(dir))?.file_name();
+            names.push(name.to_string_lossy().into_owned());
+        }
+    }
+    names.retain(|name| name != "lost+found");
+    Ok(names)
+}
+
+pub(super) fn has_entries(dir: &Path) -> Result<bool, OpenError> {
+    Ok(!names_in(dir)?.is_empty())
+}
+
+/// Locks a file or folder of `data_dir` without needing permission to write.
+pub(super) fn lock(data_dir: &Path, path: &Path) -> Result<File, OpenError> {
+    wait_for_lock(data_dir, path, File::open(path).map_err(at(path))?)
+}
+
+/// Locks a file of `data_dir`. It is opened for writing, as NFS requires.
+pub(super) fn lock_file(data_dir: &Path, path: &Path) -> Result<File, OpenError> {
+    let file = File::options().read(true).write(true).open(path);
+    wait_for_lock(data_dir, path, file.map_err(at(path))?)
+}
+
+fn wait_for_lock(data_dir: &Path, path: &Path, file: File) -> Result<File, OpenError> {
+    let begun = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => break,
+            Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_PATIENCE => {
+                thread::sleep(Duration::from_millis(10));
+            }
+            Err(TryLockError::WouldBlock) => return Err(refused(data_dir, IN_USE)),
+            Err(TryLockError::Error(source)) => return Err(at(path)(source)),
+        }
+    }
+    // The previous holder may have removed or replaced it.
+    let locked = file.metadata().map_err(at(path))?.ino();
+    match fs::metadata(path) {
+        Ok(present) if present.ino() == locked => Ok(file),
+        _ => Err(refused(data_dir, IN_USE)),
+    }
+}
+
+/// Replaces the content of a file atomically.
+pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut options = File::options();
+    options.create(true).truncate(true).write(true).mode(0o600);
+    let mut file = options.open(&new)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    rename_durably(&new, path)
+}
+
+/// Every step of a restore, an import or an upgrade ends with a rename, so tests crash
+/// the process before and after each one.
+pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fail_point!("data_dir_step", |_| std::process::abort());
+    fs::rename(from, to)?;
+    sync_dir(parent_of(to))?;
+    if parent_of(from) != parent_of(to) {
+        sync_dir(parent_of(from))?;
+    }
+    fail_point!("data_dir_step", |_| std::process::abort());
+    Ok(())
+}
+
+/// Refuses links and mount points: the data would end up on another volume than the one
+/// that the operator chose.
+pub(super) fn check_movable(data_dir: &Path, dir: &Path) -> Result<(), OpenError> {
+    let volume = |path| {
+        // Only the mount id reveals a bind mount. Linux has it since 5.8.
+        let mount =
+            statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
+        fs::metadata(path)
+            .map(|found| (found.dev(), mount.ok()))
+            .map_err(at(path))
+    };
+    if !dir.is_symlink() && (!dir.is_dir() || volume(dir)? == volume(data_dir)?) {
+        return Ok(());
+    }
+    let problem = format!(
+        "{} is a link or a mount point and cannot be moved; make it a plain folder, or \
+         name a log outside the folder member with --wal-dir",
+        dir.display()
+    );
+    Err(refused(data_dir, problem))
+}
+
+/// Moves the entries whose names `is_moved` accepts into the folder `to`.
+pub(super) fn move_entries(
+    from: &Path,
+    to: &Path,
+    is_moved: impl Fn(&str) -> bool,
+) -> Result<(), OpenError> {
+    for name in names_in(from)?.iter().filter(|name| is_moved(name)) {
+        create_dir_durably(to).map_err(at(to))?;
+        let entry = from.join(name);
+        rename_durably(&entry, &to.join(name)).map_err(at(&entry))?;
+    }
+    Ok(())
+}
+
+/// Removes a file or a whole folder, if it exists.
+pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
+    let removed = match (exists(path)?, path.is_dir()) {
+        (false, _) => return Ok(()),
+        (true, true) => fs::remove_dir_all(path),
+        (true, false) => fs::remove_file(path),
+    };
+    removed
+        .and_then(|()| sync_dir(parent_of(path)))
+        .map_err(at(path))
+}
+
+/// Creates a directory and its missing parents; each parent is synced, or the
+/// new entry could be gone after a power cut.
+pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let parent = parent_of(path);
+    create_dir_durably(parent)?;
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
+        Err(error) => Err(error),
+        Ok(()) => sync_dir(parent),
+    }
+}
+
+/// The parent of a bare name is "", which means the working directory.
+pub(crate) fn parent_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}

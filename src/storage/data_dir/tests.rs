@@ -1,0 +1,220 @@
+//! Which directories are opened, and which are refused.
+
+use super::*;
+use std::os::unix::fs::PermissionsExt;
+use std::thread;
+use std::time::Duration;
+
+fn problem(path: &Path) -> String {
+    open_data_dir(path)
+        .expect_err("must be refused")
+        .to_string()
+}
+
+#[test]
+fn a_missing_directory_is_created_private() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("a/b");
+    let dir = open_data_dir(&path).unwrap();
+    assert_eq!(
+        fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777,
+        0o700
+    );
+    assert!(dir.wal_dir(None).is_dir());
+    drop(dir);
+    open_data_dir(&path).expect("opens again");
+}
+
+#[test]
+fn a_second_user_is_refused_until_the_first_is_gone() {
+    let root = tempfile::tempdir().unwrap();
+    let first = open_data_dir(root.path()).unwrap();
+    assert!(problem(root.path()).contains("in use by another process"));
+    drop(first);
+    open_data_dir(root.path()).unwrap();
+}
+
+#[test]
+fn a_process_that_is_exiting_is_waited_for() {
+    let root = tempfile::tempdir().unwrap();
+    let first = open_data_dir(root.path()).unwrap();
+    let ending = thread::spawn(move || {
+        thread::sleep(Duration::from_millis(50));
+        drop(first);
+    });
+    open_data_dir(root.path()).expect("it had a moment");
+    ending.join().unwrap();
+}
+
+#[test]
+fn foreign_directories_are_refused_and_left_alone() {
+    let etcd = tempfile::tempdir().unwrap();
+    fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
+    fs::write(etcd_database(etcd.path()), [0; 4096]).unwrap();
+    assert!(problem(etcd.path()).contains("data directory of an etcd member"));
+    assert!(!etcd.path().join("member/FORMAT").exists());
+
+    let other = tempfile::tempdir().unwrap();
+    fs::write(other.path().join("PG_VERSION"), "17").unwrap();
+    assert!(problem(other.path()).contains("PostgreSQL"));
+
+    let lost = tempfile::tempdir().unwrap();
+    fs::create_dir(lost.path().join("state")).unwrap();
+    assert!(problem(lost.path()).contains("without the file that names its format"));
+
+    let newer = tempfile::tempdir().unwrap();
+    let next = FORMAT_VERSION + 1;
+    fs::write(
+        newer.path().join(FORMAT),
+        format!("{FORMAT_PREFIX}{next}\n"),
+    )
+    .unwrap();
+    assert!(problem(newer.path()).contains(&format!("written in format {next}")));
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    open_data_dir(file.path()).expect_err("a file is no directory");
+}
+
+#[test]
+fn a_new_one_counts_when_it_is_finished() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("new");
+    let new = NewDataDir::begin(&path).unwrap();
+    assert!(problem(&path).contains("in use by another process"));
+    let second = NewDataDir::begin(&path).expect_err("one at a time");
+    assert!(second.to_string().contains("in use by another process"));
+    drop(new);
+    assert!(!path.exists(), "all of it goes");
+
+    fs::create_dir_all(path.join(replacement::KEPT)).unwrap();
+    let new = NewDataDir::begin(&path).unwrap();
+    fs::create_dir(new.state_dir()).unwrap();
+    fs::write(new.state_dir().join("file"), "content").unwrap();
+    new.finish().unwrap();
+    let dir = open_data_dir(&path).unwrap();
+    let text = fs::read_to_string(dir.state_dir().join("file")).unwrap();
+    assert_eq!(text, "content");
+    drop(dir);
+    let refused = NewDataDir::begin(&path).expect_err("it is not empty");
+    assert!(refused.to_string().contains("not empty"));
+    assert!(path.join("member/FORMAT").exists(), "and stays as it was");
+}
+
+#[test]
+fn an_interrupted_restore_can_be_repeated() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("new");
+    fs::create_dir_all(path.join("restoring/snap/state")).unwrap();
+    assert!(problem(&path).contains("restore it again"));
+    let new = NewDataDir::begin(&path).unwrap();
+    assert!(!new.state_dir().exists());
+    drop(new);
+    assert_eq!(fs::read_dir(&path).unwrap().count(), 0);
+
+    fs::create_dir_all(path.join("restoring")).unwrap();
+    fs::write(path.join("notes"), "mine").unwrap();
+    NewDataDir::begin(&path).expect_err("it holds another file");
+    assert!(path.join("notes").exists());
+}
+
+#[test]
+fn an_interrupted_first_start_is_finished() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join(MEMBER)).unwrap();
+    fs::write(root.path().join("member/FORMAT.new"), "ste").unwrap();
+    fs::create_dir_all(root.path().join("fixtures/client")).unwrap();
+    open_data_dir(root.path()).unwrap();
+}
+
+#[test]
+fn unrelated_files_are_left_alone() {
+    let root = tempfile::tempdir().unwrap();
+    let names = [
+        ".snapshot",
+        ".ready",
+        ".profile",
+        ".keep",
+        "etcd.sock",
+        "lost+found",
+    ];
+    for name in names {
+        fs::write(root.path().join(name), name).unwrap();
+    }
+    drop(open_data_dir(root.path()).unwrap());
+    open_data_dir(root.path()).unwrap();
+    for name in names {
+        assert_eq!(fs::read(root.path().join(name)).unwrap(), name.as_bytes());
+    }
+}
+
+#[test]
+fn etcds_lock_is_held() {
+    let root = tempfile::tempdir().unwrap();
+    let _dir = open_data_dir(root.path()).unwrap();
+    let database = File::open(etcd_database(root.path())).unwrap();
+    database.try_lock_shared().unwrap_err();
+}
+
+#[test]
+fn a_backup_that_was_copied_over_a_member_is_refused() {
+    let root = tempfile::tempdir().unwrap();
+    drop(open_data_dir(root.path()).unwrap());
+    fs::write(etcd_database(root.path()), [0; 4096]).unwrap();
+    assert!(problem(root.path()).contains("was overwritten"));
+    fs::write(root.path().join(FORMAT), format!("{FORMAT_PREFIX}2\n")).unwrap();
+    assert!(problem(root.path()).contains("two members"));
+}
+
+#[test]
+fn an_upgrade_waits_for_the_earlier_release_and_leaves_a_named_log_in_place() {
+    let root = tempfile::tempdir().unwrap();
+    let (path, log) = (root.path(), root.path().join("raft"));
+    fs::write(path.join(FORMAT), format!("{FORMAT_PREFIX}2\n")).unwrap();
+    for name in ["raft", "state-2", "statement", "member/wal"] {
+        fs::create_dir_all(path.join(name).join("content")).unwrap();
+    }
+    let running = File::create(path.join(upgrade::LOCK)).unwrap();
+    running.lock().unwrap();
+    assert!(problem(path).contains("in use by another process"));
+    drop(running);
+    let elsewhere = LockedDir::new(path).unwrap().open(Some(&path.join("new")));
+    assert!(
+        elsewhere
+            .unwrap_err()
+            .to_string()
+            .contains("--wal-dir is empty")
+    );
+    LockedDir::new(path).unwrap().open(Some(&log)).unwrap();
+    for name in ["raft", "member/snap/state-2", "statement"] {
+        assert!(path.join(name).join("content").exists(), "{name}");
+    }
+}
+
+#[test]
+fn the_imported_log_ends_up_in_the_wal_dir() {
+    for is_link in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let [path, wal_dir, wrong] = ["data", "wal", "wrong"].map(|name| root.path().join(name));
+        for name in [SNAP, WAL] {
+            fs::create_dir_all(path.join(MEMBER).join(name)).unwrap();
+        }
+        fs::write(etcd_database(&path), [0; 4096]).unwrap();
+        if is_link {
+            std::os::unix::fs::symlink(path.join("member/wal"), &wal_dir).unwrap();
+        }
+        let mut dir = LockedDir::new(&path).unwrap();
+        let files = Replacement::begin(&mut dir, Some(&wal_dir)).unwrap();
+        files.prepare().unwrap();
+        fs::create_dir_all(files.new_wal_dir().join("new.wal")).unwrap();
+        files.commit(false).unwrap();
+        drop(dir);
+        if !is_link {
+            LockedDir::new(&path)
+                .unwrap()
+                .open(Some(&wrong))
+                .unwrap_err();
+        }
+        LockedDir::new(&path).unwrap().open(Some(&wal_dir)).unwrap();
+        assert!(wal_dir.join("new.wal").exists());
+    }
+}

@@ -1,0 +1,213 @@
+//! Compares RocksDB's manifest with the files that are present.
+//!
+//! The manifest is a log of edits that add and remove files. Each prefix that ends
+//! outside an atomic group describes a state that a crash could have left. RocksDB's own
+//! `best_efforts_recovery` cannot replace this: it takes each column back separately,
+//! and silently empties one whose files are missing.
+//!
+//! The formats are described in RocksDB's `db/log_format.h` and `db/version_edit.h`.
+
+use std::collections::{HashMap, HashSet};
+
+use prost::encoding::decode_varint;
+
+const BLOCK_BYTES: usize = 32 << 10;
+/// Checksum (4), length (2) and kind (1) of a fragment.
+const HEADER_BYTES: usize = 7;
+/// The header and the footer of a blob file.
+const BLOB_FRAME_BYTES: u64 = 30 + 32;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Complete,
+    /// `file` is missing or short. All files of the first `usable_bytes` of the manifest
+    /// are present.
+    Lacks {
+        file: String,
+        usable_bytes: Option<usize>,
+    },
+}
+
+/// `sizes` has the length of each file in the directory. Returns `None` if the manifest
+/// contains an unknown field.
+pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Verdict> {
+    let mut files = Files::default();
+    let (mut usable_bytes, mut lacking) = (None, None);
+    let (mut offset, mut edit) = (0, Vec::new());
+    while let Some(end) = read_record(manifest, offset, &mut edit) {
+        offset = end;
+        if files.apply(Fields(&edit), sizes)? {
+            lacking = files.lacking();
+            if lacking.is_none() {
+                usable_bytes = Some(end);
+            }
+        }
+    }
+    Some(lacking.map_or(Verdict::Complete, |file| Verdict::Lacks {
+        file,
+        usable_bytes,
+    }))
+}
+
+/// Joins the fragments of the record at `offset`, and returns its end unless it is torn.
+fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Option<usize> {
+    const FULL: u8 = 1;
+    const LAST: u8 = 4;
+    const CHECKSUM_MASK: u32 = 0xa282_ead8;
+    record.clear();
+    loop {
+        if BLOCK_BYTES - offset % BLOCK_BYTES < HEADER_BYTES {
+            offset = offset.next_multiple_of(BLOCK_BYTES);
+        }
+        let (checksum, rest) = manifest.get(offset..)?.split_first_chunk()?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let checked = rest.get(..=usize::from(u16::from_le_bytes(*len)))?;
+        let found = crc32c::crc32c(checked)
+            .rotate_right(15)
+            .wrapping_add(CHECKSUM_MASK);
+        if found != u32::from_le_bytes(*checksum) {
+            return None;
+        }
+        let (kind, fragment) = checked.split_first()?;
+        record.extend_from_slice(fragment);
+        offset += HEADER_BYTES + fragment.len();
+        if matches!(*kind, FULL | LAST) {
+            return Some(offset);
+        }
+    }
+}
+
+/// The files of a state that are missing or short, by their numbers.
+#[derive(Default)]
+struct Files {
+    lacking_tables: HashSet<u64>,
+    /// Each with the number of its values that are still in use.
+    lacking_blobs: HashMap<u64, u64>,
+    /// For each table that refers to blob files, the oldest of them.
+    oldest_blobs: HashMap<u64, u64>,
+}
+
+impl Files {
+    /// Applies an edit, and returns whether the manifest could end after it.
+    fn apply(&mut self, mut edit: Fields<'_>, sizes: &HashMap<String, u64>) -> Option<bool> {
+        // A manifest begins with a list of all files, in edits without a next file number.
+        let (mut is_change, mut left_in_group) = (false, 0);
+        while !edit.0.is_empty() {
+            match edit.number()? {
+                tag::NEXT_FILE => is_change = edit.number()? > 0,
+                tag::ATOMIC_GROUP => left_in_group = edit.number()?,
+                tag::TABLE_ADDED => self.add_table(&mut edit, sizes)?,
+                tag::TABLE_REMOVED => {
+                    let [_level, number] = edit.numbers()?;
+                    self.lacking_tables.remove(&number);
+                    self.oldest_blobs.remove(&number);
+                }
+                tag::BLOB_ADDED => {
+                    let [number, values, bytes] = edit.numbers()?;
+                    let _checksum = (edit.bytes()?, edit.bytes()?);
+                    edit.extensions(0)?;
+                    if sizes.get(&blob_name(number)) < Some(&(bytes + BLOB_FRAME_BYTES)) {
+                        self.lacking_blobs.insert(number, values);
+                    }
+                }
+                tag::BLOB_GARBAGE => {
+                    let [number, garbage, _bytes] = edit.numbers()?;
+                    edit.extensions(0)?;
+                    if let Some(values) = self.lacking_blobs.remove(&number)
+                        && values > garbage
+                    {
+                        self.lacking_blobs.insert(number, values - garbage);
+                    }
+                }
+                other if tag::NUMBERS.contains(&other) => _ = edit.number()?,
+                other if tag::NAMES.contains(&other) || other & tag::OPTIONAL != 0 => {
+                    edit.bytes()?;
+                }
+                _ => return None,
+            }
+        }
+        Some(is_change && left_in_group == 0)
+    }
+
+    fn add_table(&mut self, edit: &mut Fields<'_>, sizes: &HashMap<String, u64>) -> Option<()> {
+        const END: u64 = 1;
+        const OLDEST_BLOB: u64 = 4;
+        let [_level, number, bytes] = edit.numbers()?;
+        let _key_range = (edit.bytes()?, edit.bytes()?);
+        let _sequence_range = edit.numbers::<2>()?;
+        if let Some(blob) = edit.extensions(END)?.get(&OLDEST_BLOB) {
+            self.oldest_blobs.insert(number, Fields(blob).number()?);
+        }
+        if sizes.get(&table_name(number)) < Some(&bytes) {
+            self.lacking_tables.insert(number);
+        }
+        Some(())
+    }
+
+    /// The name of a lacking file that the state needs.
+    fn lacking(&self) -> Option<String> {
+        if let Some(table) = self.lacking_tables.iter().next() {
+            return Some(table_name(*table));
+        }
+        let blob = self.lacking_blobs.keys().max()?;
+        // RocksDB drops blob files that are older than any reference, without an edit.
+        let is_needed = self.oldest_blobs.values().any(|oldest| oldest <= blob);
+        is_needed.then(|| blob_name(*blob))
+    }
+}
+
+fn table_name(number: u64) -> String {
+    format!("{number:06}.sst")
+}
+
+fn blob_name(number: u64) -> String {
+    format!("{number:06}.blob")
+}
+
+mod tag {
+    pub(super) const NEXT_FILE: u64 = 3;
+    pub(super) const TABLE_REMOVED: u64 = 6;
+    pub(super) const TABLE_ADDED: u64 = 103;
+    pub(super) const ATOMIC_GROUP: u64 = 300;
+    pub(super) const BLOB_ADDED: u64 = 400;
+    pub(super) const BLOB_GARBAGE: u64 = 401;
+    /// Numbers of logs, sequences and columns.
+    pub(super) const NUMBERS: [u64; 6] = [2, 4, 9, 10, 200, 203];
+    /// Names of comparators and columns.
+    pub(super) const NAMES: [u64; 2] = [1, 201];
+    /// The bit of fields that have a length, so that a reader can skip them.
+    pub(super) const OPTIONAL: u64 = 1 << 13;
+}
+
+/// The unread rest of an edit.
+struct Fields<'e>(&'e [u8]);
+
+impl<'e> Fields<'e> {
+    fn number(&mut self) -> Option<u64> {
+        decode_varint(&mut self.0).ok()
+    }
+
+    fn numbers<const N: usize>(&mut self) -> Option<[u64; N]> {
+        let mut numbers = [0; N];
+        for number in &mut numbers {
+            *number = self.number()?;
+        }
+        Some(numbers)
+    }
+
+    fn bytes(&mut self) -> Option<&'e [u8]> {
+        let len = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..len)
+    }
+
+    /// The tagged fields after a file's description, up to the tag `end`.
+    fn extensions(&mut self, end: u64) -> Option<HashMap<u64, &'e [u8]>> {
+        let mut fields = HashMap::new();
+        loop {
+            match self.number()? {
+                tag if tag == end => return Some(fields),
+                tag => fields.insert(tag, self.bytes()?),
+            };
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Three members that were killed with different logs and databases come to agree.
+
+use std::path::Path;
+
+use serde_json::Value;
+use stele::proto::client::etcdserverpb::HashKvRequest;
+
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::put_request;
+use crate::{extract, get};
+
+#[tokio::test]
+async fn raft_decides_the_ends_of_the_logs() {
+    for release in ["format-1", "format-2", "etcd-3.4", "etcd-3.5", "etcd-3.7"] {
+        println!("{release}");
+        let dir = tempfile::tempdir().unwrap();
+        extract(&format!("{release}-cluster"), dir.path());
+        let expected = std::fs::read(dir.path().join("hash.json")).unwrap();
+        let expected: Value = serde_json::from_slice(&expected).unwrap();
+        // These two must rebuild the data from m3's log. m2 has it in its database.
+        let mut first = ["m1", "m3"].map(|name| spawn(dir.path(), name));
+        for member in &mut first {
+            check(member, &expected).await;
+        }
+        let mut last = spawn(dir.path(), "m2");
+        check(&mut last, &expected).await;
+        let put = put_request(&"new".into(), &"value".into(), 0);
+        last.clients().kv.put(put).await.unwrap();
+    }
+}
+
+fn spawn(dir: &Path, name: &str) -> Server {
+    let mut settings = Settings::new(Program::Stele)
+        .argument(&format!("--data-dir={name}"))
+        .argument(&format!("--listen-peer-urls=unix://{name}:1"));
+    settings.working_dir = Some(dir.to_owned());
+    let mut member = Server::create(settings);
+    member.spawn();
+    member
+}
+
+async fn check(member: &mut Server, expected: &Value) {
+    assert_eq!(
+        member.wait_until_ready().await,
+        Ok(()),
+        "{}",
+        member.log_tail()
+    );
+    let mut clients = member.clients();
+    let lost = clients.kv.range(get("lost")).await.unwrap();
+    assert_eq!(lost.into_inner().count, 0);
+    let hash = clients.maintenance.hash_kv(HashKvRequest { revision: 0 });
+    assert_eq!(
+        hash.await.unwrap().into_inner().hash,
+        expected[0]["HashKV"]["hash"]
+    );
+}

@@ -1,0 +1,66 @@
+//! A copy of a running member's directory starts, as kubeadm's rollback requires.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::process::{Program, Server, Settings};
+use crate::support::settings::setting;
+use crate::writers::{Writers, check_acknowledged, summary};
+
+/// Copies in sorted order or in reverse. Waits for writes between listing a folder and copying
+/// its entries. Returns whether no file has disappeared.
+async fn copy_slowly(from: &Path, to: &Path, is_reversed: bool, writers: &Writers) -> bool {
+    if !from.is_dir() {
+        let copy = Command::new("cp").arg(from).arg(to).output();
+        return copy.unwrap().status.success();
+    }
+    fs::create_dir(to).unwrap();
+    let names = fs::read_dir(from).unwrap();
+    let mut names: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
+    names.sort();
+    if is_reversed {
+        names.reverse();
+    }
+    writers.wait_for(300).await;
+    let mut is_whole = true;
+    for name in names {
+        let (from, to) = (from.join(&name), to.join(&name));
+        is_whole &= Box::pin(copy_slowly(&from, &to, is_reversed, writers)).await;
+    }
+    is_whole
+}
+
+/// Flushes and compactions happen during every attempt. On this single thread the clients
+/// pause while a file is copied.
+#[tokio::test]
+async fn a_slow_copy_succeeds_and_starts() {
+    for round in 0..setting("STELE_COPY_ROUNDS", 2) {
+        let settings = Settings::new(Program::Stele).argument("--snapshot-count=50");
+        let members = [Server::start(settings).await];
+        let writers = Writers::start(&members, 4000);
+        writers.wait_for(100).await;
+        let acknowledged = writers.acknowledged();
+
+        let mut copy = Server::create(Settings::new(Program::Stele));
+        // kubeadm puts back this folder alone.
+        let [from, to] = [&members[0], &copy].map(|server| server.data_dir().join("member"));
+        for attempt in 1.. {
+            fs::create_dir(copy.data_dir()).unwrap();
+            if copy_slowly(&from, &to, round % 2 == 1, &writers).await {
+                break;
+            }
+            assert!(attempt < 4, "files keep disappearing");
+            copy.wipe().unwrap();
+        }
+        drop(writers);
+
+        copy.restart().await;
+        check_acknowledged(&copy, &acknowledged).await;
+        let copied = summary(&copy, 0).await;
+        assert_eq!(
+            copied.hash,
+            summary(&members[0], copied.revision).await.hash
+        );
+    }
+}

@@ -1,0 +1,177 @@
+//! stele takes over from real processes of etcd and of its own earlier release.
+
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+
+use stele::proto::client::etcdserverpb::TxnRequest;
+
+use crate::support::operation::Change;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::op;
+use crate::support::settings::setting;
+use crate::writers::{Acknowledged, Writers, check_acknowledged, summary};
+use crate::{refusal, run};
+
+fn rounds() -> std::ops::Range<u32> {
+    0..setting("STELE_IMPORT_ROUNDS", 3)
+}
+
+/// Takes snapshots often, so that some kills hit one.
+fn etcd() -> Settings {
+    Settings::new(Program::Etcd).argument("--snapshot-count=100")
+}
+
+async fn kill_under_load(members: &mut [Server]) -> Acknowledged {
+    let writers = Writers::start(members, 2000);
+    writers.wait_for(rand::random_range(1..500)).await;
+    for member in members {
+        member.kill();
+    }
+    writers.acknowledged()
+}
+
+async fn restart_as(program: Program, members: &mut [Server]) {
+    for member in &mut *members {
+        member.kill();
+        member.settings_mut().program = program;
+        member.spawn();
+    }
+    for member in members {
+        assert_eq!(
+            member.wait_until_ready().await,
+            Ok(()),
+            "{}",
+            member.log_tail()
+        );
+    }
+}
+
+async fn check_agreement(members: &[Server], acknowledged: &Acknowledged) {
+    let first = summary(&members[0], 0).await;
+    for member in members {
+        check_acknowledged(member, acknowledged).await;
+        assert_eq!(summary(member, first.revision).await.hash, first.hash);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs real etcd: make compat"]
+async fn after_a_kill_stele_has_the_same_data_as_etcd() {
+    let settings = etcd()
+        .argument("--heartbeat-interval=10")
+        .argument("--election-timeout=100");
+    let mut members = [Server::start(settings.clone()).await];
+    for round in rounds() {
+        let acknowledged = kill_under_load(&mut members).await;
+        restart_as(Program::Stele, &mut members).await;
+        check_acknowledged(&members[0], &acknowledged).await;
+        let imported = summary(&members[0], 0).await;
+
+        // The way back, as in docs/moving.md.
+        members[0].kill();
+        let dir = members[0].data_dir();
+        fs::remove_dir_all(dir.join("member")).unwrap();
+        fs::rename(dir.join("member.before-stele"), dir.join("member")).unwrap();
+        restart_as(Program::Etcd, &mut members).await;
+        assert_eq!(imported, summary(&members[0], 0).await, "round {round}");
+        if round % 10 == 9 {
+            members = [Server::start(settings.clone()).await];
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs real etcd: make compat"]
+async fn three_killed_members_of_etcd_agree() {
+    for _ in rounds() {
+        let mut members = Server::start_cluster(&etcd(), 3).await;
+        let ids = summary(&members[0], 0).await.cluster_and_member;
+        let acknowledged = kill_under_load(&mut members).await;
+        restart_as(Program::Stele, &mut members).await;
+        check_agreement(&members, &acknowledged).await;
+        assert_eq!(summary(&members[0], 0).await.cluster_and_member, ids);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs real etcd: make compat"]
+async fn steles_directory_is_refused_by_etcd() {
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    server.kill();
+    server.settings_mut().program = Program::Etcd;
+    refusal(&mut server).await;
+    let log = fs::read_to_string(server.log_path()).unwrap();
+    assert!(log.contains("invalid database"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs an earlier release in STELE_FORMER_BINARY"]
+async fn a_rolling_upgrade_loses_nothing() {
+    let settings = Settings::new(Program::FormerStele)
+        .argument("--snapshot-count=100")
+        .argument("--snapshot-catchup-entries=10");
+    let mut members = Server::start_cluster(&settings, 3).await;
+    let writers = Writers::start(&members, 2000);
+    // Each member misses enough to need a snapshot, also the last one before its upgrade.
+    let (old, new) = (Program::FormerStele, Program::Stele);
+    for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
+        writers.wait_for(50).await;
+        members[number].terminate().await;
+        writers.wait_for(400).await;
+        restart_as(program, &mut members[number..=number]).await;
+    }
+    let acknowledged = writers.acknowledged();
+    drop(writers);
+    check_agreement(&members, &acknowledged).await;
+    members[0].kill();
+    members[0].settings_mut().program = old;
+    refusal(&mut members[0]).await;
+}
+
+/// Prints the time, and checks the hash and the memory.
+#[tokio::test]
+#[ignore = "needs real etcd and 5 GB of disk"]
+async fn a_million_keys() {
+    const BATCH: u64 = 1000;
+    let settings = Settings::new(Program::Etcd)
+        .argument("--quota-backend-bytes=8000000000")
+        .argument(&format!("--max-txn-ops={BATCH}"));
+    let mut members = [Server::start(settings).await];
+    let mut kv = members[0].clients().kv;
+    for _ in 0..setting("STELE_IMPORT_KEYS", 1_000_000) / BATCH {
+        let put = |_| {
+            let key = format!("/registry/pods/default/{:016x}", rand::random::<u64>());
+            let mut value = vec![0_u8; 900];
+            rand::fill(&mut value[..450]);
+            op(&Change::Put {
+                key: key.into(),
+                value: value.into(),
+                lease: 0,
+            })
+        };
+        let success = (0..BATCH).map(put).collect();
+        kv.txn(TxnRequest {
+            success,
+            ..TxnRequest::default()
+        })
+        .await
+        .unwrap();
+    }
+    let expected = summary(&members[0], 0).await;
+    members[0].terminate().await;
+    let database = members[0].data_dir().join("member/snap/db");
+    let gigabytes = fs::metadata(database).unwrap().len() as f64 / 1e9;
+
+    let begun = Instant::now();
+    restart_as(Program::Stele, &mut members).await;
+    let seconds_per_gigabyte = begun.elapsed().as_secs_f64() / gigabytes;
+    let status = format!("/proc/{}/status", members[0].process_id().unwrap());
+    let peak_kib = run(Command::new("awk").args(["/VmHWM/ { print $2 }", &status]));
+    let peak_megabytes = peak_kib.trim().parse::<u64>().unwrap() * 1024 / 1_000_000;
+    println!(
+        "{gigabytes:.2} GB, {seconds_per_gigabyte:.1} s per GB, {peak_megabytes} MB of memory"
+    );
+    assert_eq!(summary(&members[0], 0).await, expected);
+    assert!(peak_megabytes < 300);
+}

@@ -1,0 +1,102 @@
+//! Eight clients that write without a pause and remember each acknowledged put.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use stele::proto::client::etcdserverpb::{HashKvRequest, RangeRequest};
+use tokio::task::JoinSet;
+
+use crate::get;
+use crate::support::process::Server;
+use crate::support::requests::put_request;
+
+/// Keys with the revisions of their puts.
+pub type Acknowledged = Vec<(Bytes, i64)>;
+
+/// The clients stop when this is dropped.
+pub struct Writers {
+    acknowledged: Arc<Mutex<Acknowledged>>,
+    _tasks: JoinSet<()>,
+}
+
+impl Writers {
+    pub fn start(members: &[Server], max_value_bytes: usize) -> Writers {
+        let acknowledged = Arc::new(Mutex::new(Vec::new()));
+        let mut tasks = JoinSet::new();
+        for member in members.iter().cycle().take(8) {
+            let (mut kv, acknowledged) = (member.clients().kv, acknowledged.clone());
+            tasks.spawn(async move {
+                loop {
+                    let key = Bytes::from(format!("{:016x}", rand::random::<u64>()));
+                    let value = key.repeat(rand::random_range(0..=max_value_bytes) / key.len());
+                    match kv.put(put_request(&key, &value.into(), 0)).await {
+                        Ok(response) => {
+                            let revision = response.into_inner().header.unwrap().revision;
+                            acknowledged.lock().unwrap().push((key, revision));
+                        }
+                        Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                    }
+                }
+            });
+        }
+        Writers {
+            acknowledged,
+            _tasks: tasks,
+        }
+    }
+
+    /// Waits until so many more puts are acknowledged.
+    pub async fn wait_for(&self, puts: usize) {
+        let count = || self.acknowledged.lock().unwrap().len();
+        let (goal, begun) = (count() + puts, Instant::now());
+        while count() < goal {
+            assert!(begun.elapsed().as_secs() < 120, "writes have stopped");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    pub fn acknowledged(&self) -> Acknowledged {
+        self.acknowledged.lock().unwrap().clone()
+    }
+}
+
+pub async fn check_acknowledged(server: &Server, acknowledged: &Acknowledged) {
+    let all = RangeRequest {
+        range_end: "\0".into(),
+        keys_only: true,
+        ..get("\0")
+    };
+    let found = server.clients().kv.range(all).await.unwrap().into_inner();
+    let found: HashMap<_, _> = found
+        .kvs
+        .iter()
+        .map(|kv| (&kv.key, kv.mod_revision))
+        .collect();
+    for (key, revision) in acknowledged {
+        assert_eq!(found.get(key), Some(revision), "{key:?}");
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Summary {
+    pub cluster_and_member: (u64, u64),
+    pub revision: i64,
+    pub hash: u32,
+}
+
+/// HashKV at `revision`, or at the last one for 0.
+pub async fn summary(server: &Server, revision: i64) -> Summary {
+    let mut clients = server.clients();
+    // HashKV itself does not wait for committed entries.
+    clients.kv.range(get("any")).await.unwrap();
+    let response = clients.maintenance.hash_kv(HashKvRequest { revision });
+    let response = response.await.unwrap().into_inner();
+    let header = response.header.unwrap();
+    Summary {
+        cluster_and_member: (header.cluster_id, header.member_id),
+        revision: header.revision,
+        hash: response.hash,
+    }
+}
