@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# Gets earlier releases of etcd for the import tests, as DIRECTORY/etcd-VERSION.
+#
+#   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6]...    default: all
+#
+# 3.4 and 3.5 are unpacked from Debian's packages, which needs a Debian host. 3.6 is compiled.
+# A binary that is already in DIRECTORY is kept.
+set -euo pipefail
+scripts=$(realpath "$(dirname "$0")")
+mkdir -p "${1:?usage: fetch-etcd.sh DIRECTORY [VERSION]...}"
+into=$(realpath "$1")
+shift
+(($# > 0)) || set -- 3.4 3.5 3.6
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# unpack SUITE: uses the host's mirror with a package list of its own.
+unpack() {
+    local mirror options=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)")
+    mirror=$(apt-get indextargets --no-release-info |
+        awk '$1 == "Repo-URI:" && $2 ~ /\/debian\/$/ && !found++ { print $2 }')
+    echo "deb ${mirror:?no Debian mirror is configured} $1 main" >sources.list
+    mkdir -p lists/partial
+    apt-get "${options[@]}" update
+    apt-get "${options[@]}" download etcd-server
+    dpkg-deb --extract etcd-server_*.deb .
+}
+
+compile() {
+    PATH=$("$scripts/install-go.sh"):$PATH
+    go mod init reference
+    go get "go.etcd.io/etcd/server/v3@$1"
+    CGO_ENABLED=0 go build -trimpath -o usr/bin/etcd go.etcd.io/etcd/server/v3
+}
+
+for version; do
+    [[ ! -x $into/etcd-$version ]] || continue
+    mkdir "$work/$version"
+    cd "$work/$version"
+    case $version in
+    3.4) unpack bookworm ;;
+    3.5) unpack trixie ;;
+    3.6) compile v3.6.14 ;;
+    *) echo "unknown version $version: choose 3.4, 3.5 or 3.6" >&2 && exit 2 ;;
+    esac
+    install usr/bin/etcd "$into/etcd-$version"
+done
