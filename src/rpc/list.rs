@@ -95,11 +95,12 @@ impl<M: Split> ListResponse<M> {
     /// Sends the message, and keeps its memory until the connection has taken it.
     pub(super) async fn send(self, pipe: &Pipe) -> Result<(), Status> {
         if self.bytes < LARGE_BYTES {
-            pipe.begin_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
+            pipe.write_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
         } else {
-            let mut parts = Parts::default();
-            parts.fields.extend(grpc::prefix(self.bytes)?);
-            pipe.begin_message(|_| ());
+            let mut parts = Parts {
+                lists: Vec::new(),
+                fields: pipe.begin_long_message(self.bytes)?,
+            };
             self.message.split(&mut parts);
             // Boxed, to keep idle watch streams small.
             Box::pin(parts.send(self.deferred, pipe)).await?;
@@ -127,7 +128,6 @@ impl<M: Split> IntoReply for ListResponse<M> {
 }
 
 /// An encoded message: lists with the fields before each, then the remaining fields.
-#[derive(Default)]
 pub(super) struct Parts {
     lists: Vec<List>,
     fields: Vec<u8>,
@@ -397,7 +397,11 @@ mod tests {
         assert_sends(read(), &whole).await;
         assert!(read().whole().await.unwrap().message == whole);
         let deferred = read().deferred.unwrap();
-        let sent = grpc::capture(false, async |pipe| deferred.send(2, pipe).await).await;
-        assert!(sent == respond(whole.kvs, 0).encode_to_vec());
+        let list = respond(whole.kvs, 0).encode_to_vec();
+        let sent = grpc::capture(false, async |pipe| {
+            pipe.begin_long_message(list.len())?;
+            deferred.send(2, pipe).await
+        });
+        assert!(sent.await == list);
     }
 }

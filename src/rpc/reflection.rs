@@ -60,7 +60,7 @@ impl ReflectionService {
             let body = body.collect().await?;
             match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
                 Some(status) if status.code() != Code::Ok => return Err(status),
-                _ => pipe.begin_message(|buffer| buffer.extend_from_slice(&body.to_bytes())),
+                _ => pipe.write_message(|buffer| buffer.extend_from_slice(&body.to_bytes())),
             }
             pipe.writable().await;
         }

@@ -1,6 +1,7 @@
 //! Tests the services in process, on a member that is a learner, has no leader, or adds
 //! members. The other members never run.
 
+mod interrupted;
 mod large_calls;
 mod passes;
 mod raw;

@@ -48,15 +48,19 @@ impl WatchService {
         let watching = self.watches.begin(handle, call.caller.clone());
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
-            tokio::select! {
-                // Sending comes last, so a request is answered in the same poll.
-                biased;
-                Err(error) = service.receive_all(&watching, &call.caller, &pipe) => {
+            let receiving = async {
+                if let Err(error) = service.receive_all(&watching, &call.caller, &pipe).await {
                     tracing::debug!(%error, "failed to receive a watch request");
                     let failures = &metrics::NETWORK_SERVER_STREAM_FAILURES_TOTAL;
                     failures.with_label_values(&["receive", "watch"]).inc();
-                    Err(error)
+                    pipe.fail(error);
                 }
+                std::future::pending().await
+            };
+            tokio::select! {
+                // Sending comes last, so a request is answered in the same poll.
+                biased;
+                never = receiving => never,
                 never = service.tick(&watching.handle) => never,
                 ended = service.send_all(responses, &pipe) => ended,
             }

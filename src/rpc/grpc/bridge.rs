@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use tokio::time::{Instant, Sleep, sleep_until};
+use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{ActiveCall, Fields, Transport};
@@ -121,18 +122,18 @@ impl BridgedCall {
 
 impl http_body::Body for BridgedCall {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.buffers.is_writable() {
             self.advance(cx);
         }
         match self.buffers.frames.pop_front() {
             None if !self.buffers.is_finished => Poll::Pending,
-            frame => Poll::Ready(frame.map(Ok)),
+            frame => Poll::Ready(frame),
         }
     }
 
@@ -147,7 +148,7 @@ struct Buffers {
     wanted_bytes: usize,
     is_request_complete: bool,
     head: Option<Response<()>>,
-    frames: VecDeque<Frame<Bytes>>,
+    frames: VecDeque<Result<Frame<Bytes>, Status>>,
     is_finished: bool,
     /// The gateway holds a response twice while it converts it to text.
     second_copy: Reservation,
@@ -200,11 +201,17 @@ impl Transport for Buffers {
     }
 
     fn send(&mut self, data: Bytes) {
-        self.frames.push_back(Frame::data(data));
+        self.frames.push_back(Ok(Frame::data(data)));
     }
 
     fn finish(&mut self, trailers: &Fields<'_>) {
-        self.frames.push_back(Frame::trailers(header_map(trailers)));
+        self.frames
+            .push_back(Ok(Frame::trailers(header_map(trailers))));
+        self.is_finished = true;
+    }
+
+    fn abort(&mut self, status: &Status) {
+        self.frames.push_back(Err(status.clone()));
         self.is_finished = true;
     }
 }

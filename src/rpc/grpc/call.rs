@@ -42,6 +42,8 @@ pub(super) trait Transport {
     fn is_writable(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Fields<'_>);
+    /// Breaks off the response inside a message, where a client would not read trailers.
+    fn abort(&mut self, status: &Status);
 }
 
 /// The result of a method, ready to be sent.
@@ -162,6 +164,7 @@ impl ActiveCall {
         };
         match &outcome {
             Ok(()) => transport.finish(&[("grpc-status", b"0")]),
+            Err(status) if self.unfinished_message().is_some() => transport.abort(status),
             Err(status) if matches!(self.stage, Stage::Sending(_)) => {
                 with_fields(status, |fields| transport.finish(&fields));
             }
@@ -256,8 +259,22 @@ impl ActiveCall {
         {
             return Some(status::DEADLINE_EXCEEDED);
         }
-        let lost = self.leader_lost.as_mut()?.as_mut().poll(cx);
-        lost.is_ready().then_some(status::NO_LEADER)
+        if self.leader_lost.as_mut()?.as_mut().poll(cx).is_pending() {
+            return None;
+        }
+        self.leader_lost = None;
+        let Some(streaming) = self.unfinished_message() else {
+            return Some(status::NO_LEADER);
+        };
+        streaming.fail(status::NO_LEADER.into());
+        None
+    }
+
+    fn unfinished_message(&self) -> Option<&Streaming> {
+        match &self.stage {
+            Stage::Sending(streaming) if streaming.is_inside_message() => Some(streaming),
+            _ => None,
+        }
     }
 }
 

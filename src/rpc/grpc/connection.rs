@@ -8,14 +8,14 @@ use std::task::Context;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::Services;
 use super::call::{ActiveCall, Fields, Transport};
 use super::metadata::Metadata;
 use super::record::Tally;
 use crate::consensus::Batch;
-use crate::h2::{End, Head, STALL_LIMIT, Service, Stream};
+use crate::h2::{End, ErrorCode, Head, STALL_LIMIT, Service, Stream};
 use crate::http::ClientInfo;
 use crate::rpc::api::Api;
 use crate::rpc::memory::Reservation;
@@ -119,5 +119,12 @@ impl Transport for Stream<'_> {
 
     fn finish(&mut self, trailers: &Fields<'_>) {
         self.finish(trailers.iter().copied());
+    }
+
+    fn abort(&mut self, status: &Status) {
+        self.reset(match status.code() {
+            Code::DeadlineExceeded => ErrorCode::Cancel,
+            _ => ErrorCode::Internal,
+        });
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::call::Transport;
-use super::message::{MessageReader, encode};
+use super::message::{MessageReader, encode, prefix};
 use super::record::Tally;
 use super::{BoxFuture, IntoReply, RawMessage, Reply};
 use crate::rpc::memory::Reservation;
@@ -44,6 +44,10 @@ struct PipeState {
     chunks: Vec<Bytes>,
     tail: Vec<u8>,
     messages: usize,
+    /// The unwritten part of a long message. A status must not follow half a message.
+    missing_bytes: usize,
+    /// Ends the call as soon as no bytes are missing.
+    failure: Option<Status>,
     is_transport_writable: bool,
     wants_to_write: bool,
     wants_request: bool,
@@ -85,6 +89,15 @@ impl Streaming {
         self
     }
 
+    pub(super) fn is_inside_message(&self) -> bool {
+        self.state.lock().missing_bytes > 0
+    }
+
+    /// See [`Pipe::fail`].
+    pub(super) fn fail(&self, status: Status) {
+        self.state.lock().failure.get_or_insert(status);
+    }
+
     pub(super) fn poll(
         &mut self,
         reader: MessageReader,
@@ -100,6 +113,9 @@ impl Streaming {
             for chunk in state.chunks.drain(..) {
                 tally.sent(reader.method, take(&mut state.messages), chunk.len());
                 transport.send(chunk);
+            }
+            if let Some(status) = state.failure.take_if(|_| state.missing_bytes == 0) {
+                return Poll::Ready(Err(status));
             }
             let mut can_continue = take(&mut state.wants_to_write) && transport.is_writable();
             if take(&mut state.wants_request)
@@ -146,21 +162,36 @@ impl Pipe {
 
     /// Sends a small message, then waits until there is room for more.
     pub(in crate::rpc) async fn send(&self, message: &impl Message) -> Result<(), Status> {
-        self.begin_message(|buffer| encode(message, message.encoded_len(), buffer))?;
+        self.write_message(|buffer| encode(message, message.encoded_len(), buffer))?;
         self.writable().await;
         Ok(())
     }
 
-    /// Counts a new message, and lets `write` append any part of it, starting with the prefix.
-    pub(in crate::rpc) fn begin_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    /// Lets `write` append a whole message with its prefix.
+    pub(in crate::rpc) fn write_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut state = self.state.lock();
         state.messages += 1;
         write(&mut state.tail)
     }
 
-    /// Continues a message, without copying or waiting.
+    /// Begins a message of `len` bytes. Returns its prefix, which the caller writes first.
+    pub(in crate::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>, Status> {
+        let prefix = prefix(len)?;
+        let mut state = self.state.lock();
+        state.messages += 1;
+        state.missing_bytes = prefix.len() + len;
+        Ok(prefix.into())
+    }
+
+    /// Ends the call with `status` once the message that is being sent is complete.
+    pub(in crate::rpc) fn fail(&self, status: Status) {
+        self.state.lock().failure.get_or_insert(status);
+    }
+
+    /// Continues a long message, without copying or waiting.
     pub(in crate::rpc) fn write(&self, chunk: Bytes) {
         let mut state = self.state.lock();
+        state.missing_bytes -= chunk.len();
         state.close_tail();
         state.chunks.extend((!chunk.is_empty()).then_some(chunk));
     }

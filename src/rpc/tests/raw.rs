@@ -17,7 +17,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
 
@@ -25,9 +25,9 @@ const USER_ADD: &str = "/etcdserverpb.Auth/UserAdd";
 const KEY: &[u8] = &[0x0a, 1, b'a'];
 
 /// Cannot be decoded as any request.
-const GARBAGE: &[u8] = &[0x0a, 9];
+pub(super) const GARBAGE: &[u8] = &[0x0a, 9];
 
-fn message(flag: u8, content: &[u8]) -> Vec<u8> {
+pub(super) fn message(flag: u8, content: &[u8]) -> Vec<u8> {
     let length = (content.len() as u32).to_be_bytes();
     [&[flag][..], &length, content].concat()
 }
