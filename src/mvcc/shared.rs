@@ -18,6 +18,8 @@ pub(super) struct Shared {
     pub(super) past_counts: PastCounts,
     pub(super) counted_ranges: CountedRanges,
     finished_revision: AtomicI64,
+    /// The highest revision that a view found in the engine before it was published.
+    viewed_revision: AtomicI64,
     /// The number of watchers that want previous values. While it is 0, the writer does not
     /// read large previous values for events.
     previous_wanted: Arc<AtomicUsize>,
@@ -43,6 +45,7 @@ impl Shared {
             past_counts: PastCounts::default(),
             counted_ranges: CountedRanges::default(),
             finished_revision: AtomicI64::new(NEVER_COMPACTED),
+            viewed_revision: AtomicI64::new(0),
             previous_wanted: Arc::default(),
         }
     }
@@ -54,6 +57,15 @@ impl Shared {
     /// The state must already be written to the engine.
     pub(super) fn publish(&self, committed: Committed) {
         self.committed.store(Arc::new(committed));
+    }
+
+    /// No later read may report a lower revision.
+    pub(super) fn viewed_revision(&self) -> i64 {
+        self.viewed_revision.load(Ordering::Acquire)
+    }
+
+    pub(super) fn raise_viewed_revision(&self, revision: i64) {
+        self.viewed_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
     pub(super) fn previous_wanted(&self) -> Arc<AtomicUsize> {

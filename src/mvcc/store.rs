@@ -44,9 +44,10 @@ impl Store {
         &self.shared
     }
 
-    /// The revision of the last commit; 1 on a new store.
+    /// The revision of the last commit; 1 on a new store. Never below an earlier view's.
     pub fn revision(&self) -> i64 {
-        self.shared.load().revision
+        let published = self.shared.load().revision;
+        published.max(self.shared.viewed_revision())
     }
 
     /// -1 when nothing was ever compacted.
@@ -103,10 +104,14 @@ impl Store {
     }
 
     /// The fast path for the latest version of one key: no snapshot and no iterator.
-    /// Returns `None` if a concurrent commit may have changed the key.
+    /// Returns `None` if a concurrent commit may have changed the key, or if a view has
+    /// already reported that commit.
     fn get(&self, request: &RangeRequest) -> Result<Option<RangeResult>, ReadError> {
         let committed = self.shared.load();
         let (key, revision) = (&request.key[..], committed.revision);
+        if self.shared.viewed_revision() > revision {
+            return Ok(None);
+        }
         let columns = committed.generation.columns();
         let stored = if let Some((_, stored)) = committed.key_cache.get(key, revision) {
             Some(stored)

@@ -63,6 +63,9 @@ impl View {
         // anything, so the snapshot has all rows from this revision on.
         let compacted_revision = shared.load().compacted_revision;
         let revision = current_row::read_revision(snapshot.columns())?;
+        if revision > committed.revision {
+            shared.raise_viewed_revision(revision);
+        }
         Ok(View {
             shared: Arc::clone(shared),
             snapshot,

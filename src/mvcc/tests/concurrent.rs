@@ -135,6 +135,7 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
 #[test]
 fn a_get_is_never_older_than_an_earlier_view() {
     let mut fixture = Fixture::new();
+    fixture.put("unchanged", "");
     fixture.put("z", "");
     let store = fixture.store.clone();
     let writing = thread::spawn(move || {
@@ -151,13 +152,15 @@ fn a_get_is_never_older_than_an_earlier_view() {
         }
         fixture
     });
-    let get = RangeRequest {
-        key: bytes("z"),
+    let get = |key| RangeRequest {
+        key: bytes(key),
         ..RangeRequest::default()
     };
     while !writing.is_finished() {
         let seen = store.view().unwrap().revision();
-        let result = store.range(&get).unwrap();
+        assert!(store.revision() >= seen);
+        assert!(store.range(&get("unchanged")).unwrap().revision >= seen);
+        let result = store.range(&get("z")).unwrap();
         let kv = KeyValue::decode(result.kvs[0].clone()).unwrap();
         assert!(kv.mod_revision >= seen, "{kv:?} after revision {seen}");
         assert_eq!(kv.mod_revision, result.revision);
