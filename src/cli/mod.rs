@@ -18,17 +18,12 @@ mod systemd;
 mod tools;
 
 use std::ffi::OsString;
-use std::path::Path;
 use std::process::ExitCode;
 
 /// The whole process, from its arguments to its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    let is_etcdutl = args
-        .first()
-        .and_then(|program| Path::new(program).file_name())
-        .is_some_and(|name| name == "etcdutl");
-    if is_etcdutl {
+    if tools::is_called_etcdutl() {
         return tools::run(args);
     }
     let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());

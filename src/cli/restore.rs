@@ -9,7 +9,7 @@ use clap::Args;
 use tracing::info;
 
 use super::progress::Progress;
-use super::tools::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, SnapshotPath};
+use super::tools::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, SnapshotPath, is_called_etcdutl};
 use crate::config::{self, Bootstrap, Config, Request, Start};
 use crate::machine::members::Identity;
 use crate::proto::etcdserverpb::Member;
@@ -23,7 +23,8 @@ const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
 pub(super) struct RestoreOptions {
     #[command(flatten)]
     path: SnapshotPath,
-    /// Path of the data directory, which must be missing or empty [default: NAME.etcd]
+    /// Path of the data directory, which must be missing or empty [default: NAME.stele, or
+    /// NAME.etcd when called as etcdutl]
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Accepted for etcdutl's sake: the server creates the log
@@ -76,12 +77,20 @@ impl RestoreOptions {
         if let Some(dir) = &self.data_dir {
             args.push(format!("--data-dir={}", dir.display()));
         }
-        let Request::Serve(config) = config::read(args, [])? else {
+        let Request::Serve(mut config) = config::read(args, [])? else {
             unreachable!("options of a server were given");
         };
         let Start::New(bootstrap) = config.initial.start(&config.name)? else {
             unreachable!("a new cluster is the default");
         };
+        // Scripts for the first release expect NAME.stele. A server prefers that name, so it
+        // must not hide a member in NAME.etcd.
+        if self.data_dir.is_none()
+            && !is_called_etcdutl()
+            && Content::of(&config.data_dir)? != Content::Stele
+        {
+            config.data_dir = format!("{}.stele", config.name).into();
+        }
         check_free(&config.data_dir)?;
         let file = SnapshotFile::open(path, !self.skip_hash_check)?;
         if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {

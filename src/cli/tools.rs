@@ -120,6 +120,12 @@ pub(super) fn has(name: &str) -> bool {
         .any(|tool| tool.get_name() == name)
 }
 
+/// Whether the program runs under the name `etcdutl`.
+pub(super) fn is_called_etcdutl() -> bool {
+    let program = std::env::args_os().next().map(PathBuf::from);
+    program.is_some_and(|path| path.ends_with("etcdutl"))
+}
+
 /// Moves options that precede the tool's name to the end. etcdutl takes
 /// them there too, and Kubernetes' manual restores with `etcdutl --data-dir DIR snapshot
 /// restore FILE`.

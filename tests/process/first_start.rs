@@ -46,6 +46,20 @@ async fn the_default_directory_is_etcds_unless_the_earlier_default_has_data() {
 }
 
 #[tokio::test]
+async fn a_restore_has_the_default_directory_that_scripts_expect() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("db"), snapshot().await).unwrap();
+    for line in [
+        "stele snapshot restore db && rm -r default.stele",
+        r#"ln -s "$STELE" etcdutl && ./etcdutl snapshot restore db && test -d default.etcd"#,
+        "! stele snapshot restore db && ! test -e default.stele",
+    ] {
+        let (code, output) = shell(dir.path(), line);
+        assert_eq!(code, 0, "{line}: {output}");
+    }
+}
+
+#[tokio::test]
 async fn a_restore_raises_the_revision_beyond_32_bits() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("db"), snapshot().await).unwrap();
