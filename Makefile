@@ -29,7 +29,7 @@ help: ## these lines
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
 .PHONY: run
-run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.stele
+run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd
 	$(git_sha) $(cargo) build $(cargo_flags) --bin stele
 	'$(target)/quick/stele'
 
@@ -89,6 +89,10 @@ compat: server etcd h2spec ## the scripts against real etcd, 52,000 random reque
 	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --include-ignored --nocapture
 	STELE_REFERENCE_ETCD=$(reference)/etcd \
 	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --include-ignored --nocapture
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test formats -- --ignored etcd
+	STELE_REFERENCE_ETCD=$(reference)/etcd \
+	    $(cargo) test $(cargo_flags) $(test_features) --test crash damage:: -- --ignored
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
