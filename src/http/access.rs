@@ -132,17 +132,9 @@ fn asks_for_grpc_web(headers: &HeaderMap) -> bool {
 /// The requested host, without the port and the brackets of an IPv6 address. HTTP/2 has it in
 /// the URI, HTTP/1 in the Host header.
 fn host_name(request: &Request) -> &str {
-    let host = request
-        .uri()
-        .authority()
-        .map(http::uri::Authority::as_str)
-        .or_else(|| {
-            request
-                .headers()
-                .get(header::HOST)
-                .and_then(|host| host.to_str().ok())
-        });
-    let host = host.unwrap_or_default();
+    let in_uri = request.uri().authority().map(http::uri::Authority::as_str);
+    let in_header = || request.headers().get(header::HOST)?.to_str().ok();
+    let host = in_uri.or_else(in_header).unwrap_or_default();
     match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None => host.split_once(':').map_or(host, |(name, _)| name),

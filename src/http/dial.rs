@@ -6,23 +6,24 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::BoxError;
+use futures_util::future::BoxFuture;
 use http::uri::{Authority, Scheme as UriScheme};
 use http::{HeaderMap, Request, Response, Uri};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tower::Service;
 
 use super::Url;
-use super::socket::tune;
+use super::connection::ByteStream;
+use super::socket::{tcp_socket, tune};
 use super::tls::{ClientTls, TlsError};
 
 /// The receive window of each stream and of the connection. Responses are small: snapshots and
@@ -61,7 +62,6 @@ pub enum DialError {
 #[derive(Debug, Clone)]
 pub struct Dialer {
     settings: Arc<Settings>,
-    tls: Option<Arc<ClientTls>>,
 }
 
 /// Sends requests over one connection. Cheap to clone; a request on a broken
@@ -75,26 +75,16 @@ pub struct Link<B> {
 }
 
 /// Drives a connection until it closes. Dropping the future closes the connection.
-pub type Connection = Pin<Box<dyn Future<Output = Result<(), hyper::Error>> + Send>>;
+pub type Connection = BoxFuture<'static, Result<(), hyper::Error>>;
 
 /// The bounds that hyper puts on a request body.
-pub trait SendableBody:
-    Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + Unpin + 'static
-{
-}
+pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
-impl<B> SendableBody for B where
-    B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
-        + Send
-        + Unpin
-        + 'static
-{
-}
+impl<B> SendableBody for B where B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
 impl Dialer {
     pub fn new(settings: Settings) -> Dialer {
         Dialer {
-            tls: settings.tls.clone().map(Arc::new),
             settings: Arc::new(settings),
         }
     }
@@ -105,68 +95,45 @@ impl Dialer {
         url: &Url,
         headers: HeaderMap,
     ) -> Result<(Link<B>, Connection), DialError> {
-        let connecting = self.connect(url, headers);
-        match tokio::time::timeout(self.settings.connect_limit, connecting).await {
-            Ok(result) => result,
-            Err(_) => Err(DialError::TimedOut(url.clone())),
-        }
+        let connecting = async { self.handshake(url, self.connect(url).await?, headers).await };
+        let outcome = tokio::time::timeout(self.settings.connect_limit, connecting).await;
+        outcome.map_err(|_| DialError::TimedOut(url.clone()))?
     }
 
-    async fn connect<B: SendableBody>(
-        &self,
-        url: &Url,
-        headers: HeaderMap,
-    ) -> Result<(Link<B>, Connection), DialError> {
+    async fn connect(&self, url: &Url) -> Result<Box<dyn ByteStream>, DialError> {
         let failed = |source| DialError::Connect {
             url: url.clone(),
             source,
         };
-        if let Some((host, port)) = url.host_and_port() {
-            let stream = connect_tcp(host, port, self.settings.local_address).await;
-            let stream = stream.map_err(failed)?;
-            tune(&stream);
-            return self.secure(url, host, stream, headers).await;
-        }
-        let path = url.socket_file().unwrap_or_default();
-        let stream = UnixStream::connect(path).await.map_err(failed)?;
-        self.secure(url, "localhost", stream, headers).await
-    }
-
-    async fn secure<S, B>(
-        &self,
-        url: &Url,
-        host: &str,
-        stream: S,
-        headers: HeaderMap,
-    ) -> Result<(Link<B>, Connection), DialError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        B: SendableBody,
-    {
-        if !url.scheme().is_tls() {
-            return self.handshake(url, stream, headers).await;
-        }
-        let Some(tls) = &self.tls else {
-            return Err(DialError::NoTls(url.clone()));
+        let (host, stream): (_, Box<dyn ByteStream>) = match url.host_and_port() {
+            Some((host, port)) => {
+                let stream = connect_tcp(host, port, self.settings.local_address).await;
+                (host, Box::new(stream.inspect(tune).map_err(failed)?))
+            }
+            None => {
+                let stream = UnixStream::connect(url.socket_file().unwrap_or_default()).await;
+                ("localhost", Box::new(stream.map_err(failed)?))
+            }
         };
-        let stream = Arc::clone(tls).connect(host, stream).await;
-        let stream = stream.map_err(|source| DialError::Tls {
-            url: url.clone(),
-            source,
-        })?;
-        self.handshake(url, stream, headers).await
+        if !url.scheme().is_tls() {
+            return Ok(stream);
+        }
+        let url = url.clone();
+        let Some(tls) = &self.settings.tls else {
+            return Err(DialError::NoTls(url));
+        };
+        match tls.clone().connect(host, stream).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(source) => Err(DialError::Tls { url, source }),
+        }
     }
 
-    async fn handshake<S, B>(
+    async fn handshake<B: SendableBody>(
         &self,
         url: &Url,
-        stream: S,
+        stream: Box<dyn ByteStream>,
         headers: HeaderMap,
-    ) -> Result<(Link<B>, Connection), DialError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        B: SendableBody,
-    {
+    ) -> Result<(Link<B>, Connection), DialError> {
         let handshake = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(WINDOW_BYTES)
@@ -205,21 +172,14 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
         if remote.is_ipv4() != local.is_ipv4() {
             continue;
         }
-        match connect_from(local, remote).await {
+        let socket = tcp_socket(remote)?;
+        socket.bind(SocketAddr::new(local, 0))?;
+        match socket.connect(remote).await {
             Ok(stream) => return Ok(stream),
             Err(error) => failure = error,
         }
     }
     Err(failure)
-}
-
-async fn connect_from(local: IpAddr, remote: SocketAddr) -> io::Result<TcpStream> {
-    let socket = match remote {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.bind(SocketAddr::new(local, 0))?;
-    socket.connect(remote).await
 }
 
 /// The host and port of a URL; a socket file has neither.
@@ -243,8 +203,7 @@ impl<B> Clone for Link<B> {
 impl<B: SendableBody> Service<Request<B>> for Link<B> {
     type Response = Response<Incoming>;
     type Error = hyper::Error;
-    type Future =
-        Pin<Box<dyn Future<Output = Result<Response<Incoming>, hyper::Error>> + Send + 'static>>;
+    type Future = BoxFuture<'static, Result<Response<Incoming>, hyper::Error>>;
 
     /// Always ready: if the connection is broken, the call itself fails with a more useful
     /// error.

@@ -286,15 +286,14 @@ mod tests {
     /// Responds for a zone with two members.
     fn answer(query: &[u8], is_cut: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
-        let name = query.questions[0].qname.to_string();
+        let qname = &query.questions[0].qname;
+        let name = qname.to_string();
+        let record = |data| ResourceRecord::new(qname.clone(), CLASS::IN, 60, data);
         let mut answer = Packet::new_reply(query.id());
         if name == "1.2.0.192.in-addr.arpa" {
             for host in ["m1.clients.example", "m1.peers.example"] {
                 let data = RData::PTR(PTR(Name::new(host).unwrap()));
-                let name = query.questions[0].qname.clone();
-                answer
-                    .answers
-                    .push(ResourceRecord::new(name, CLASS::IN, 60, data));
+                answer.answers.push(record(data));
             }
         } else if name != NAME {
             *answer.rcode_mut() = RCODE::NameError;
@@ -308,9 +307,7 @@ mod tests {
                     port: 2380,
                     target: Name::new(target).unwrap(),
                 });
-                let name = Name::new(NAME).unwrap();
-                let record = ResourceRecord::new(name, CLASS::IN, 60, data);
-                answer.answers.push(record);
+                answer.answers.push(record(data));
             }
         }
         answer.build_bytes_vec().unwrap()

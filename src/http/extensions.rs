@@ -30,13 +30,10 @@ pub struct ResponseMemory {
 }
 
 impl ResponseMemory {
-    pub fn new(
-        memory: Arc<dyn Send + Sync>,
-        deadline: Option<std::time::Instant>,
-    ) -> ResponseMemory {
+    pub fn new(memory: Arc<dyn Send + Sync>, deadline: Option<Instant>) -> ResponseMemory {
         ResponseMemory {
             _memory: memory,
-            deadline: deadline.map(Instant::from_std),
+            deadline,
         }
     }
 }

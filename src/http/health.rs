@@ -7,12 +7,12 @@
 
 use axum::Router;
 use axum::extract::{Path, Query, State as Extract};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, header};
 use tracing::{debug, warn};
 
-use super::response::{NOSNIFF, error, method_not_allowed, not_found, plain};
+use super::response::{NOSNIFF, error, method_not_allowed, not_found};
 use super::{Alarm, Member, State};
 use crate::metrics;
 
@@ -61,9 +61,7 @@ impl Check {
     }
 
     async fn run(self, member: Option<&dyn Member>) -> Result<(), String> {
-        let Some(member) = member else {
-            return Err(STARTING.to_owned());
-        };
+        let member = member.ok_or(STARTING)?;
         match self {
             Check::DataCorruption if member.alarms().contains(&Alarm::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
@@ -133,11 +131,7 @@ async fn run_probe(
     if !query.iter().any(|(key, _)| key == "verbose") {
         lines.clear();
     }
-    let mut response = plain(StatusCode::OK, lines + "ok\n");
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
-    response
+    ([(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF)], lines + "ok\n").into_response()
 }
 
 fn is_excluded(query: &[(String, String)], name: &str) -> bool {
@@ -164,7 +158,7 @@ async fn health(Extract(state): Extract<State>, method: Method, Query(query): Pa
         Ok(()) => {
             metrics::SERVER_HEALTH_SUCCESS.inc();
             debug!("healthy");
-            plain(StatusCode::OK, health_body(true, ""))
+            health_body(true, "").into_response()
         }
         Err(reason) => {
             metrics::SERVER_HEALTH_FAILURES.inc();
@@ -184,9 +178,7 @@ fn health_body(is_healthy: bool, reason: &str) -> String {
 
 /// Checks the alarms, the leader and a read, and returns the first failure.
 async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Result<(), String> {
-    let Some(member) = member else {
-        return Err(STARTING.to_owned());
-    };
+    let member = member.ok_or(STARTING)?;
     for alarm in member.alarms() {
         let name = match alarm {
             Alarm::NoSpace => "NOSPACE",

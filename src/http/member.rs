@@ -20,9 +20,7 @@ pub trait Member: Send + Sync + 'static {
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// The cluster, as this member knows it. Only the peer port reports it.
-    fn cluster(&self) -> Cluster {
-        Cluster::default()
-    }
+    fn cluster(&self) -> Cluster;
 
     fn is_auth_enabled(&self) -> bool;
 
@@ -91,31 +89,25 @@ pub struct Versions {
 /// It begins without a member, because the metrics ports open before the store does. Probes
 /// fail with 503 until [`State::serve`] is called.
 #[derive(Clone)]
-pub struct State(Arc<Shared>);
-
-struct Shared {
-    versions: Versions,
-    member: OnceLock<Arc<dyn Member>>,
+pub struct State {
+    pub(super) versions: Arc<Versions>,
+    member: Arc<OnceLock<Arc<dyn Member>>>,
 }
 
 impl State {
     pub fn new(versions: Versions) -> State {
-        State(Arc::new(Shared {
-            versions,
-            member: OnceLock::new(),
-        }))
+        State {
+            versions: Arc::new(versions),
+            member: Arc::default(),
+        }
     }
 
     /// Connects the routes to `member`. Later calls are ignored.
     pub fn serve(&self, member: Arc<dyn Member>) {
-        let _ = self.0.member.set(member);
-    }
-
-    pub(super) fn versions(&self) -> &Versions {
-        &self.0.versions
+        let _ = self.member.set(member);
     }
 
     pub(super) fn member(&self) -> Option<&dyn Member> {
-        self.0.member.get().map(|member| &**member)
+        self.member.get().map(|member| &**member)
     }
 }

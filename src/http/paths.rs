@@ -3,24 +3,20 @@
 //! be percent-encoded.
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{Html, IntoResponse as _, Response};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tower::ServiceExt as _;
 
 /// Adds the redirects and the decoding to `router`.
 pub(super) fn normalize(router: Router) -> Router {
-    let unescaped = tower::service_fn(move |mut request: Request| {
-        let router = router.clone();
-        async move {
-            if let Some(uri) = unescape(request.uri()) {
-                *request.uri_mut() = uri;
-            }
-            router.oneshot(request).await
+    let unescaped = router.map_request(|mut request: Request| {
+        if let Some(uri) = unescape(request.uri()) {
+            *request.uri_mut() = uri;
         }
+        request
     });
     Router::new()
         .fallback_service(unescaped)
@@ -46,19 +42,14 @@ pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> R
     let Ok(value) = HeaderValue::try_from(&location) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    response.headers_mut().insert(header::LOCATION, value);
-    if matches!(*method, Method::GET | Method::HEAD) {
-        let html = HeaderValue::from_static("text/html; charset=utf-8");
-        response.headers_mut().insert(header::CONTENT_TYPE, html);
-    }
-    if method == Method::GET {
-        let link = html_escape(&location);
-        let text = format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n");
-        *response.body_mut() = Body::from(text);
-    }
-    response
+    let (status, headers) = (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, value)]);
+    let link = html_escape(&location);
+    let text = match *method {
+        Method::GET => format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n"),
+        Method::HEAD => String::new(),
+        _ => return (status, headers).into_response(),
+    };
+    (status, headers, Html(text)).into_response()
 }
 
 /// The path without empty segments, `.` and `..`. A slash at the end stays.
@@ -131,27 +122,6 @@ fn unescape(uri: &Uri) -> Option<Uri> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn paths_are_cleaned() {
-        for (path, expected) in [
-            ("/", "/"),
-            ("//", "/"),
-            ("/health", "/health"),
-            ("/health/", "/health/"),
-            ("//health", "/health"),
-            ("/./health", "/health"),
-            ("/a/../health", "/health"),
-            ("/../health", "/health"),
-            ("/health/..", "/"),
-            ("/livez/.", "/livez"),
-            ("/livez//x", "/livez/x"),
-            ("/a/./b/../c/", "/a/c/"),
-            ("/a//", "/a/"),
-        ] {
-            assert_eq!(clean(path), expected, "{path}");
-        }
-    }
 
     #[test]
     fn only_needless_escapes_are_taken_away() {

@@ -6,10 +6,6 @@ use http::{HeaderValue, StatusCode, header};
 
 pub(super) const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-pub(super) fn plain(status: StatusCode, body: String) -> Response {
-    (status, body).into_response()
-}
-
 pub(super) fn json(status: StatusCode, body: impl Into<Body>) -> Response {
     let json = HeaderValue::from_static("application/json");
     (status, [(header::CONTENT_TYPE, json)], body.into()).into_response()

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::{Request, State as Extract};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use http::{HeaderValue, Method, StatusCode, Uri, header};
+use http::{Method, StatusCode, Uri, header};
 use serde::Serialize;
 
 use super::response::{error, json, method_not_allowed, not_found};
@@ -59,17 +59,14 @@ async fn version(Extract(state): Extract<State>, method: Method) -> Response {
         etcdcluster: &'a str,
         storage: &'a str,
     }
-    let Versions { server, storage } = state.versions();
+    let Versions { server, storage } = &*state.versions;
     let cluster = state.member().and_then(Member::cluster_version);
     let body = VersionBody {
         etcdserver: server,
         etcdcluster: cluster.as_deref().unwrap_or("not_decided"),
         storage,
     };
-    match serde_json::to_string(&body) {
-        Ok(body) => json(StatusCode::OK, body),
-        Err(reason) => error(StatusCode::INTERNAL_SERVER_ERROR, &reason.to_string()),
-    }
+    json(StatusCode::OK, to_json(&body))
 }
 
 async fn members(Extract(state): Extract<State>, method: Method) -> Response {
@@ -80,15 +77,13 @@ async fn members(Extract(state): Extract<State>, method: Method) -> Response {
         return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
     };
     let cluster = member.cluster();
-    let body = match serde_json::to_string(&cluster.members) {
-        Ok(body) => body + "\n",
-        Err(reason) => return error(StatusCode::INTERNAL_SERVER_ERROR, &reason.to_string()),
-    };
-    let mut response = json(StatusCode::OK, body);
-    if let Ok(id) = HeaderValue::try_from(format!("{:x}", cluster.id)) {
-        response.headers_mut().insert("X-Etcd-Cluster-ID", id);
-    }
-    response
+    let headers = [("X-Etcd-Cluster-ID", format!("{:x}", cluster.id))];
+    let body = to_json(&cluster.members) + "\n";
+    (headers, json(StatusCode::OK, body)).into_response()
+}
+
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("strings and numbers can be serialised")
 }
 
 async fn scrape(Extract(state): Extract<State>, method: Method) -> Response {

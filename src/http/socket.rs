@@ -48,11 +48,7 @@ pub struct Listener {
 #[derive(Debug)]
 pub(super) enum Socket {
     Tcp(TcpListener),
-    Unix {
-        listener: UnixListener,
-        /// Removed when the socket is dropped.
-        _file: SocketFile,
-    },
+    Unix(UnixListener, SocketFile),
 }
 
 /// An accepted connection.
@@ -77,7 +73,7 @@ impl Socket {
                 let (stream, peer) = listener.accept().await?;
                 Ok(Accepted::tcp(stream, peer))
             }
-            Socket::Unix { listener, .. } => {
+            Socket::Unix(listener, _file) => {
                 let (stream, _) = listener.accept().await?;
                 Ok(Accepted::Unix(stream))
             }
@@ -97,7 +93,7 @@ impl Socket {
                     waiting.push(Accepted::tcp(TcpStream::from_std(stream)?, peer));
                 }
             }
-            Socket::Unix { listener, _file } => {
+            Socket::Unix(listener, _file) => {
                 let listener = listener.into_std()?;
                 while let Ok((stream, _)) = listener.accept() {
                     stream.set_nonblocking(true)?;
@@ -182,7 +178,7 @@ impl Listener {
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
-            Socket::Unix { .. } => None,
+            Socket::Unix(..) => None,
         }
     }
 }
@@ -216,13 +212,10 @@ fn bind_tcp(
         }
         return bind_address(address, options);
     }
-    bind_address((Ipv4Addr::LOCALHOST, port).into(), options).or_else(|error| {
-        let has_no_ipv4 = error.kind() == io::ErrorKind::AddrNotAvailable;
-        if has_no_ipv4 {
-            bind_address((Ipv6Addr::LOCALHOST, port).into(), options)
-        } else {
-            Err(error)
-        }
+    let bind = |ip: IpAddr| bind_address((ip, port).into(), options);
+    bind(Ipv4Addr::LOCALHOST.into()).or_else(|error| match error.kind() {
+        io::ErrorKind::AddrNotAvailable => bind(Ipv6Addr::LOCALHOST.into()),
+        _ => Err(error),
     })
 }
 
@@ -230,11 +223,8 @@ fn bind_tcp(
 fn bind_dual_stack(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
     let dual = TcpSocket::new_v6().and_then(|socket| {
         socket2::SockRef::from(&socket).set_only_v6(false)?;
-        listen(
-            socket,
-            (Ipv6Addr::UNSPECIFIED, address.port()).into(),
-            options,
-        )
+        let any = (Ipv6Addr::UNSPECIFIED, address.port());
+        listen(socket, any.into(), options)
     });
     dual.or_else(|error| {
         let listener = bind_address(address, options)?;
@@ -244,12 +234,14 @@ fn bind_dual_stack(address: SocketAddr, options: &SocketOptions) -> io::Result<T
 }
 
 fn bind_address(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    listen(socket, address, options)
+    listen(tcp_socket(address)?, address, options)
+}
+
+pub(super) fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
 }
 
 fn listen(
@@ -270,9 +262,5 @@ fn bind_unix(path: PathBuf) -> io::Result<Socket> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(&path)?;
-    Ok(Socket::Unix {
-        listener,
-        _file: SocketFile(path),
-    })
+    Ok(Socket::Unix(UnixListener::bind(&path)?, SocketFile(path)))
 }

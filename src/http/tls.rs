@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `client_auth` | verification of client certificates |
 //! | `dialing` | verification of server certificates |
-//! | `anchored` | certificates that are in the CA file themselves |
+//! | `authorities` | the CA file, and certificates that are in it themselves |
 //! | `purpose` | extended key usage |
 //! | `version1` | X.509 versions that rustls cannot parse |
 //! | `revocation` | revocation lists |
@@ -21,7 +21,7 @@
 //! | `self_made` | self-signed certificates |
 //! | `suites` | versions and cipher suites |
 
-mod anchored;
+mod authorities;
 mod client_auth;
 mod dialing;
 mod names;
@@ -43,7 +43,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{ServerConfig, SignatureScheme};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -151,14 +151,11 @@ impl Settings {
     }
 
     /// Performs the server's handshake. `remote` is `None` on a Unix socket.
-    pub(super) async fn accept<S>(
+    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Settings>,
         stream: S,
         remote: Option<IpAddr>,
-    ) -> Result<TlsStream<S>, TlsError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    ) -> Result<TlsStream<S>, TlsError> {
         let checked = remote.filter(|_| self.checks_origin);
         let read = tokio::task::spawn_blocking(move || self.server_config());
         let config = read.await.map_err(io::Error::other)??;
@@ -193,23 +190,6 @@ impl Settings {
         config.send_tls13_tickets = 0;
         Ok(config)
     }
-}
-
-/// Converts the authorities that were read from `path` for rustls.
-fn authorities(
-    path: &Path,
-    certificates: &[CertificateDer<'static>],
-) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        roots
-            .add(certificate.clone())
-            .map_err(|source| TlsError::Authority {
-                path: path.to_owned(),
-                source,
-            })?;
-    }
-    Ok(roots)
 }
 
 /// Loads our own chain and key. Any X.509 version is allowed; the other side decides which it

@@ -212,20 +212,16 @@ mod tests {
 
     #[test]
     fn texts_become_urls_or_say_why_not() {
-        let error = |text: &str| text.parse::<Url>().unwrap_err();
-        assert_eq!(
-            error("localhost:2379"),
-            UrlError::Scheme("localhost:2379".into())
-        );
-        assert_eq!(error("tcp://a:1"), UrlError::Scheme("tcp://a:1".into()));
-        assert_eq!(error("http://a"), UrlError::NoPort("http://a".into()));
-        assert_eq!(error("http://a:x"), UrlError::NoPort("http://a:x".into()));
-        assert_eq!(
-            error("http://::1:80"),
-            UrlError::NoPort("http://::1:80".into())
-        );
-        assert_eq!(error("http://a:1/b"), UrlError::Path("http://a:1/b".into()));
-        assert_eq!(error("unix://"), UrlError::NoFile("unix://".into()));
+        let check = |text: &str, error: fn(String) -> UrlError| {
+            assert_eq!(text.parse::<Url>(), Err(error(text.into())));
+        };
+        check("localhost:2379", UrlError::Scheme);
+        check("tcp://a:1", UrlError::Scheme);
+        check("http://a", UrlError::NoPort);
+        check("http://a:x", UrlError::NoPort);
+        check("http://::1:80", UrlError::NoPort);
+        check("http://a:1/b", UrlError::Path);
+        check("unix://", UrlError::NoFile);
 
         let url: Url = " https://[::1]:2379".parse().unwrap();
         assert_eq!(url.as_str(), "https://[::1]:2379");
@@ -275,12 +271,7 @@ mod tests {
         assert!(is_bindable("unix://localhost:m1"));
         assert!(!is_bindable("http://example.com:1"));
         assert!(!is_bindable("http://:1"));
-        assert!(
-            "http://:1"
-                .parse::<Url>()
-                .unwrap()
-                .check_advertisable()
-                .is_err()
-        );
+        let no_host: Url = "http://:1".parse().unwrap();
+        assert!(no_host.check_advertisable().is_err());
     }
 }

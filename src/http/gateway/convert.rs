@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::methods::GatewayMethod;
 use super::{json, writer};
@@ -26,10 +26,7 @@ static READERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 
 /// Encodes a request, with gRPC's prefix.
-pub(super) async fn from_json(
-    method: &'static GatewayMethod,
-    text: Bytes,
-) -> Result<Bytes, Status> {
+pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Result<Bytes> {
     let is_long = text.len() >= LONG_REQUEST_BYTES;
     let permit = if is_long {
         READERS.acquire().await.ok()
@@ -52,10 +49,7 @@ pub(super) async fn from_json(
 }
 
 /// Writes a response. In a stream it is wrapped in `result` and ends with a newline.
-pub(super) async fn to_json(
-    method: &'static GatewayMethod,
-    message: Bytes,
-) -> Result<Bytes, Status> {
+pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> Result<Bytes> {
     let is_long = message.len() >= LONG_RESPONSE_BYTES;
     let (before, after) = if method.is_server_streaming {
         (r#"{"result":"#, "}\n")
@@ -76,8 +70,8 @@ pub(super) async fn to_json(
 
 async fn run(
     is_long: bool,
-    work: impl FnOnce() -> Result<Bytes, Status> + Send + 'static,
-) -> Result<Bytes, Status> {
+    work: impl FnOnce() -> Result<Bytes> + Send + 'static,
+) -> Result<Bytes> {
     if !is_long {
         return work();
     }

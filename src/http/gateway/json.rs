@@ -224,12 +224,8 @@ impl<'a> Reader<'a> {
     fn position(&self, token: Token<'a>) -> String {
         let before = String::from_utf8_lossy(&self.text[..token.offset]);
         let line = before.matches('\n').count() + 1;
-        let column = before
-            .chars()
-            .rev()
-            .take_while(|each| *each != '\n')
-            .count()
-            + 1;
+        let last_line = before.rsplit('\n').next().unwrap_or_default();
+        let column = last_line.chars().count() + 1;
         format!("{line}:{column}")
     }
 }
@@ -310,18 +306,8 @@ mod tests {
 
     #[test]
     fn every_field_of_a_request_can_be_read() {
-        let mut seen = std::collections::BTreeSet::new();
-        let mut messages: Vec<_> = methods::all().map(|method| method.input.clone()).collect();
-        while let Some(message) = messages.pop() {
-            for field in message
-                .fields()
-                .filter(|field| seen.insert(field.full_name().to_owned()))
-            {
-                match field.kind() {
-                    Kind::Message(inner) if !field.is_map() => messages.push(inner),
-                    kind => assert!(scalar_name(&kind).is_some(), "{}", field.full_name()),
-                }
-            }
+        for field in methods::fields(|method| &method.input) {
+            assert!(scalar_name(&field.kind()).is_some(), "{field:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use tonic::Status;
+use tonic::{Result, Status};
 
 use crate::http::CallTimeout;
 
@@ -29,7 +29,7 @@ const RESERVED: &[&str] = &[
     "user-agent",
 ];
 
-pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap, Status> {
+pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap> {
     let mut metadata = HeaderMap::new();
     metadata.insert(
         header::CONTENT_TYPE,
@@ -61,7 +61,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     Ok(metadata)
 }
 
-fn check_base64(name: &str, value: &HeaderValue) -> Result<(), Status> {
+fn check_base64(name: &str, value: &HeaderValue) -> Result<()> {
     let engine = if value.len().is_multiple_of(4) {
         BASE64_STANDARD
     } else {
@@ -77,7 +77,7 @@ fn check_base64(name: &str, value: &HeaderValue) -> Result<(), Status> {
 
 /// Unlike in gRPC, zero means no timeout, and the number may be negative or longer than eight
 /// digits.
-pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>, Status> {
+pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>> {
     let text = headers
         .get("grpc-timeout")
         .map_or(&[][..], HeaderValue::as_bytes);
@@ -118,16 +118,9 @@ mod tests {
         fields.iter().map(field).collect()
     }
 
-    fn of(fields: &[(&str, &str)]) -> HeaderMap {
-        let mut metadata = from_headers(&headers(fields)).unwrap();
-        assert_eq!(metadata.remove("content-type").unwrap(), "application/grpc");
-        assert_eq!(metadata.remove("te").unwrap(), "trailers");
-        metadata
-    }
-
     #[test]
     fn only_the_token_and_prefixed_headers_become_metadata() {
-        let passed = of(&[
+        let given = headers(&[
             ("Authorization", "Bearer a.1"),
             ("Grpc-Metadata-hasleader", "true"),
             ("Grpc-Metadata-Token", "b.2"),
@@ -137,12 +130,14 @@ mod tests {
             ("Content-Type", "application/json"),
         ]);
         let expected = [
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
             ("authorization", "Bearer a.1"),
             ("hasleader", "true"),
             ("token", "b.2"),
             ("x-bin", "AAA"),
         ];
-        assert_eq!(passed, headers(&expected));
+        assert_eq!(from_headers(&given).unwrap(), headers(&expected));
         let refused = from_headers(&headers(&[("Grpc-Metadata-X-Bin", "!")]));
         assert!(refused.is_err());
     }

@@ -110,6 +110,23 @@ pub(super) fn all() -> impl Iterator<Item = &'static GatewayMethod> {
     METHODS.values()
 }
 
+/// The scalar and map fields, at any depth, of one side of all methods.
+#[cfg(test)]
+pub(super) fn fields(
+    side: fn(&GatewayMethod) -> &MessageDescriptor,
+) -> Vec<prost_reflect::FieldDescriptor> {
+    let mut unseen: Vec<_> = all().flat_map(|method| side(method).fields()).collect();
+    let mut fields = Vec::new();
+    while let Some(field) = unseen.pop() {
+        if !fields.contains(&field) {
+            unseen.extend(field.kind().as_message().iter().flat_map(|it| it.fields()));
+            fields.push(field);
+        }
+    }
+    fields.retain(|field| field.is_map() || field.kind().as_message().is_none());
+    fields
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -33,7 +33,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 use http::Version;
-use tonic::Status;
+use tonic::{Result, Status};
 use tower::ServiceExt as _;
 
 use super::access::is_websocket;
@@ -100,7 +100,7 @@ impl Gateway {
         &self,
         method: &'static GatewayMethod,
         request: Request,
-    ) -> Result<Request<tonic::body::Body>, Status> {
+    ) -> Result<Request<tonic::body::Body>> {
         let (mut head, body) = request.into_parts();
         if let Some(timeout) = metadata::timeout(&head.headers)? {
             head.extensions.insert(timeout);
@@ -113,7 +113,7 @@ impl Gateway {
         if let Some(client) = head.extensions.get_mut::<Arc<ClientInfo>>() {
             Arc::make_mut(client).common_name = None;
         }
-        let reader = RequestReader::new(method, body, self.max_text_bytes, self.stall_limit);
+        let reader = RequestReader::new(method, body, self);
         Ok(Request::from_parts(head, reader.into_grpc().await?))
     }
 }

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use tonic::Status;
 use tonic::body::Body as GrpcBody;
+use tonic::{Result, Status};
 use tracing::debug;
 
-use super::convert;
 use super::json::ValueSplitter;
 use super::methods::GatewayMethod;
+use super::{Gateway, convert};
 
 /// One chunk may hold thousands of messages. After this many, the task lets others run.
 const YIELD_MESSAGES: usize = 64;
@@ -33,20 +33,19 @@ impl RequestReader {
     pub(super) fn new(
         method: &'static GatewayMethod,
         body: Body,
-        max_text_bytes: usize,
-        stall_limit: Duration,
+        gateway: &Gateway,
     ) -> RequestReader {
         RequestReader {
             method,
             body: body.into_data_stream().fuse(),
             values: ValueSplitter::default(),
-            max_text_bytes,
-            stall_limit,
+            max_text_bytes: gateway.max_text_bytes,
+            stall_limit: gateway.stall_limit,
         }
     }
 
     /// Returns the body of the call, or an error if the first message is invalid.
-    pub(super) async fn into_grpc(mut self) -> Result<GrpcBody, Status> {
+    pub(super) async fn into_grpc(mut self) -> Result<GrpcBody> {
         if !self.method.is_client_streaming {
             let text = self.next_value().await?.unwrap_or_default();
             let message = convert::from_json(self.method, text).await?;
@@ -71,7 +70,7 @@ impl RequestReader {
         Ok(GrpcBody::new(StreamBody::new(frames)))
     }
 
-    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_message(&mut self) -> Result<Option<Bytes>> {
         match self.next_value().await? {
             Some(text) => convert::from_json(self.method, text).await.map(Some),
             None => Ok(None),
@@ -79,7 +78,7 @@ impl RequestReader {
     }
 
     /// The last value may be incomplete, which the parser then reports.
-    async fn next_value(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_value(&mut self) -> Result<Option<Bytes>> {
         loop {
             let value = self.values.next();
             let len = value.as_ref().map_or(self.values.len(), Bytes::len);
@@ -99,7 +98,7 @@ impl RequestReader {
     }
 
     /// A stream may pause between its messages for any time, since it buffers nothing then.
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
         let chunk = if self.method.is_client_streaming && self.values.len() == 0 {
             // Frees the buffer of earlier messages.
             self.values = ValueSplitter::default();

@@ -5,13 +5,13 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use http_body_util::BodyExt as _;
 use tonic::body::Body as GrpcBody;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 
 use super::convert::{self, PREFIX_BYTES};
 use super::errors;
@@ -47,10 +47,7 @@ pub(super) async fn from_grpc(
     response
 }
 
-async fn unary(
-    method: &'static GatewayMethod,
-    mut messages: MessageReader,
-) -> Result<Response, Status> {
+async fn unary(method: &'static GatewayMethod, mut messages: MessageReader) -> Result<Response> {
     let message = messages.next().await?;
     let message = message.ok_or_else(|| Status::internal("the call returned no message"))?;
     // The status follows the message and may be an error.
@@ -62,7 +59,7 @@ async fn unary(
 async fn streaming(
     method: &'static GatewayMethod,
     mut messages: MessageReader,
-) -> Result<Response, Status> {
+) -> Result<Response> {
     let Some(first) = messages.next_json(method).await? else {
         return Ok(Response::default());
     };
@@ -82,12 +79,8 @@ async fn streaming(
 }
 
 fn success(body: Body) -> Response {
-    let mut response = response::json(StatusCode::OK, body);
-    let grpc = HeaderValue::from_static("application/grpc");
-    response
-        .headers_mut()
-        .insert("grpc-metadata-content-type", grpc);
-    response
+    let headers = [("grpc-metadata-content-type", "application/grpc")];
+    (headers, response::json(StatusCode::OK, body)).into_response()
 }
 
 /// Assembles messages, which the services send in pieces if they are long.
@@ -99,14 +92,14 @@ struct MessageReader {
 }
 
 impl MessageReader {
-    async fn next_json(&mut self, method: &'static GatewayMethod) -> Result<Option<Bytes>, Status> {
+    async fn next_json(&mut self, method: &'static GatewayMethod) -> Result<Option<Bytes>> {
         match self.next().await? {
             Some(message) => convert::to_json(method, message).await.map(Some),
             None => Ok(None),
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next(&mut self) -> Result<Option<Bytes>> {
         let mut yield_at = YIELD_BYTES;
         loop {
             if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk() {
@@ -131,7 +124,7 @@ impl MessageReader {
         }
     }
 
-    async fn receive(&mut self) -> Result<(), Status> {
+    async fn receive(&mut self) -> Result<()> {
         let frame = self.body.frame().await;
         let frame = frame.ok_or_else(|| Status::internal("the call ended without a status"))??;
         match frame.into_data() {

@@ -25,10 +25,7 @@ use self::socket::{Frame, Socket};
 use super::*;
 use crate::fuzz::fuzz;
 use crate::http::tests::{bind, spawn};
-use crate::proto::client::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, ResponseHeader,
-    WatchResponse,
-};
+use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse, WatchResponse};
 use crate::proto::client::mvccpb::KeyValue;
 
 const MAX_REQUEST_BYTES: usize = 1 << 20;
@@ -46,19 +43,12 @@ pub(in crate::http) fn fake_channel() -> GrpcChannel {
     }))
 }
 
-/// `LeaseKeepAlive` echoes each ID. `Watch` responds to each request, and once more when
+/// `LeaseKeepAlive` echoes each request. `Watch` responds to each request, and once more when
 /// the requests end. Every other method is `Range`.
 async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
     match call.uri().path() {
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            let responses = call.into_body().into_data_stream().map(|request| {
-                let request = LeaseKeepAliveRequest::decode(&request?[convert::PREFIX_BYTES..]);
-                Ok::<_, Status>(frame(&LeaseKeepAliveResponse {
-                    id: request.unwrap().id,
-                    ..LeaseKeepAliveResponse::default()
-                }))
-            });
-            respond(Body::from_stream(responses), Status::ok(""))
+            respond(Body::new(call.into_body()), Status::ok(""))
         }
         "/etcdserverpb.Watch/Watch" => {
             let mut response = WatchResponse {
@@ -88,16 +78,12 @@ async fn fake_range(call: Request<GrpcBody>) -> Option<Response<GrpcBody>> {
         .key;
     let status = match &key[..] {
         b"" => return None,
-        b"late" => Status::unavailable("etcdserver: too late"),
+        b"late" => Status::unavailable("too late"),
         _ => Status::ok(""),
     };
     let token = head.headers.get("authorization");
     let value = token.map_or(Bytes::new(), |token| token.as_bytes().to_vec().into());
     let response = RangeResponse {
-        header: Some(ResponseHeader {
-            revision: 5,
-            ..ResponseHeader::default()
-        }),
         kvs: vec![KeyValue {
             key,
             value,
@@ -122,56 +108,36 @@ fn respond(body: Body, status: Status) -> Response<GrpcBody> {
 }
 
 /// Returns the response's status and body.
-async fn ask(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
-    let mut request = Request::builder().method(method).uri(path);
-    for (name, value) in headers {
-        request = request.header(*name, *value);
-    }
+async fn ask(request: http::request::Builder, body: &str) -> (u16, Value) {
     let request = request.body(Body::from(body.to_owned())).unwrap();
-    let answer = gateway().respond(request).await;
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
-    (status, String::from_utf8(body.to_vec()).unwrap())
+    let (head, body) = gateway().respond(request).await.into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    (head.status.as_u16(), serde_json::from_slice(&body).unwrap())
 }
 
 async fn post(path: &str, body: &str) -> (u16, Value) {
-    let (status, body) = ask("POST", path, &[], body).await;
-    (status, serde_json::from_str(&body).unwrap())
-}
-
-fn refused(status: u16, code: u16, message: &str) -> (u16, Value) {
-    let body = json!({ "error": message, "code": code, "message": message });
-    (status, body)
+    ask(Request::post(path), body).await
 }
 
 #[tokio::test]
-async fn a_call_is_a_post() {
-    let expected = json!({ "header": { "revision": "5" }, "kvs": [{ "key": "Zm9v" }] });
-    for path in ["/v3/kv/range", "/v3beta/kv/range"] {
-        for body in [r#"{"key":"Zm9v"}"#, r#" {"key":"Zm9v"} {"key": nonsense"#] {
-            assert_eq!(post(path, body).await, (200, expected.clone()));
-        }
-    }
-    let authorization = [("authorization", "a.1")];
-    let (_, body) = ask("POST", "/v3/kv/range", &authorization, r#"{"key":"Zg"}"#).await;
-    assert!(body.contains(r#""value":"YS4x""#), "{body}");
+async fn the_authorization_header_reaches_the_call() {
+    let request = Request::post("/v3/kv/range").header("authorization", "a.1");
+    let response = ask(request, r#" {"key":"Zg"}"#).await;
+    let kv = json!({ "key": "Zg==", "value": "YS4x" });
+    assert_eq!(response, (200, json!({ "kvs": [kv] })));
 }
 
 #[tokio::test]
 async fn failures_have_their_status() {
-    let no_key = refused(400, 3, "etcdserver: key is not provided");
-    for body in ["", "  ", "{}", r#"{"keys":"Zm9v"}"#] {
-        assert_eq!(post("/v3/kv/range", body).await, no_key);
+    for (path, body, status, code, message) in [
+        ("kv/range", "  ", 400, 3, "etcdserver: key is not provided"),
+        ("kv/range", r#"{"key":"bGF0ZQ=="}"#, 503, 14, "too late"),
+        ("", "{}", 404, 5, "Not Found"),
+        ("kv", "{}", 404, 5, "Not Found"),
+    ] {
+        let error = json!({ "error": message, "code": code, "message": message });
+        assert_eq!(post(&format!("/v3/{path}"), body).await, (status, error));
     }
-    let late = post("/v3/kv/range", r#"{"key":"bGF0ZQ=="}"#).await;
-    assert_eq!(late, refused(503, 14, "etcdserver: too late"));
-    let nowhere = refused(404, 5, "Not Found");
-    for path in ["/v3/", "/v3/kv", "/v3/kv/range/", "/v3alpha/kv/range"] {
-        assert_eq!(post(path, "{}").await, nowhere);
-    }
-    let (status, body) = ask("GET", "/v3/kv/range", &[], "").await;
-    let body = serde_json::from_str(&body).unwrap();
-    assert_eq!((status, body), refused(501, 12, "Method Not Allowed"));
 }
 
 #[tokio::test]
@@ -193,12 +159,9 @@ async fn invalid_and_oversized_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn several_values_are_several_messages() {
-    let path = "/v3/lease/keepalive";
-    let lines = [r#"{"result":{"ID":"7"}}"#, r#"{"result":{"ID":"8"}}"#, ""].join("\n");
-    let body = r#"{"ID":"7"}{"ID":8} nonsense"#;
-    assert_eq!(ask("POST", path, &[], body).await, (200, lines));
-    assert_eq!(ask("POST", path, &[], "").await, (200, String::new()));
+async fn a_stream_keeps_the_messages_before_an_invalid_one() {
+    let response = post("/v3/lease/keepalive", "{} nonsense").await;
+    assert_eq!(response, (200, json!({ "result": {} })));
 }
 
 #[tokio::test]

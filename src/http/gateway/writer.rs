@@ -140,7 +140,6 @@ impl WriteError {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use proptest::prelude::*;
     use prost::Message as _;
@@ -152,25 +151,14 @@ mod tests {
     /// For example, the writer does not support packed repeated numbers.
     #[test]
     fn every_field_of_a_response_can_be_written() {
-        let mut seen = BTreeSet::new();
-        let mut messages: Vec<_> = methods::all().map(|method| method.output.clone()).collect();
-        while let Some(message) = messages.pop() {
-            if !seen.insert(message.full_name().to_owned()) {
-                continue;
-            }
-            for field in message.fields() {
-                let is_written = match field.kind() {
-                    Kind::Message(inner) => {
-                        messages.push(inner);
-                        !field.is_map()
-                    }
-                    Kind::Bytes | Kind::String => true,
-                    Kind::Int64 | Kind::Uint64 | Kind::Int32 | Kind::Uint32 => !field.is_list(),
-                    Kind::Bool | Kind::Enum(_) => !field.is_list(),
-                    _ => false,
-                };
-                assert!(is_written, "{}", field.full_name());
-            }
+        for field in methods::fields(|method| &method.output) {
+            let is_written = match field.kind() {
+                Kind::Bytes | Kind::String => true,
+                Kind::Int64 | Kind::Uint64 | Kind::Int32 | Kind::Uint32 => !field.is_list(),
+                Kind::Bool | Kind::Enum(_) => !field.is_list(),
+                _ => false,
+            };
+            assert!(is_written, "{}", field.full_name());
         }
     }
 

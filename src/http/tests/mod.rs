@@ -34,13 +34,8 @@ pub(super) fn spawn(
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let settings = listener::Settings::for_peers(TIME_LIMIT);
     let services = Services::from_router(router);
-    tokio::spawn(listener::serve(
-        vec![listener],
-        services,
-        tls,
-        settings,
-        stop.clone(),
-    ));
+    let serving = listener::serve(vec![listener], services, tls, settings, stop.clone());
+    tokio::spawn(serving);
     (address, stop)
 }
 

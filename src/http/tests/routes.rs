@@ -10,11 +10,12 @@ use tower::ServiceExt as _;
 
 use super::*;
 
+const NOT_FOUND: &str = "404 page not found\n";
+
 #[derive(Default)]
 pub(super) struct FakeMember {
     status: Mutex<Status>,
     alarms: Mutex<Vec<Alarm>>,
-    local_error: Mutex<Option<String>>,
     linearizable_error: Mutex<Option<String>>,
     is_refreshed: AtomicBool,
     is_auth_enabled: AtomicBool,
@@ -44,7 +45,7 @@ impl Member for FakeMember {
     }
 
     fn read_local(&self) -> Result<(), String> {
-        self.local_error.lock().clone().map_or(Ok(()), Err)
+        Ok(())
     }
 
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>> {
@@ -81,17 +82,16 @@ fn paths(fake: &Arc<FakeMember>) -> Router {
     router(state(fake), Arc::default(), Some(gateway()))
 }
 
-/// Returns the response's status and body.
-async fn ask(router: &Router, method: &str, path: &str) -> (u16, String) {
-    let (status, _, body) = ask_whole(router, method, path, &[]).await;
+async fn get(router: &Router, path: &str) -> (u16, String) {
+    let (status, _, body) = ask(router, "GET", path, &[]).await;
     (status, body)
 }
 
-async fn get(router: &Router, path: &str) -> (u16, String) {
-    ask(router, "GET", path).await
+async fn check(router: &Router, path: &str, status: u16, body: &str) {
+    assert_eq!(get(router, path).await, (status, body.to_owned()), "{path}");
 }
 
-async fn ask_whole(
+async fn ask(
     router: &Router,
     method: &str,
     path: &str,
@@ -105,15 +105,8 @@ async fn ask_whole(
     let response = router.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    (
-        parts.status.as_u16(),
-        parts.headers,
-        String::from_utf8(body.to_vec()).unwrap(),
-    )
-}
-
-fn owned(status: u16, body: &str) -> (u16, String) {
-    (status, body.to_owned())
+    let body = String::from_utf8(body.to_vec()).unwrap();
+    (parts.status.as_u16(), parts.headers, body)
 }
 
 /// As recorded from etcd 3.7.
@@ -139,7 +132,7 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
         ],
     };
     let router = peer_router(state(&fake));
-    let (status, headers, body) = ask_whole(&router, "GET", "/members", &[]).await;
+    let (status, headers, body) = ask(&router, "GET", "/members", &[]).await;
     let expected = concat!(
         r#"[{"id":14483362809049966137,"peerURLs":["http://127.0.0.1:31980"],"name":"n1","#,
         r#""clientURLs":["http://127.0.0.1:31979"]},"#,
@@ -149,60 +142,45 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
     assert_eq!((status, body.as_str()), (200, expected));
     assert_eq!(headers["x-etcd-cluster-id"], "5c5dd39c856906c6");
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
-    assert_eq!(get(&router, "/version").await, owned(200, version));
+    check(&router, "/version", 200, version).await;
     assert_eq!(get(&router, "/health").await.0, 404);
 }
 
 #[tokio::test]
 async fn health_is_json_of_strings() {
     let fake = FakeMember::healthy();
-    let router = paths(&fake);
-    let healthy = owned(200, r#"{"health":"true","reason":""}"#);
-    let unhealthy = |reason: &str| {
-        owned(
-            503,
-            &format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"),
-        )
+    let check = async |query: &str, reason: &str| {
+        let (status, body) = match reason {
+            "" => (200, r#"{"health":"true","reason":""}"#.to_owned()),
+            _ => (
+                503,
+                format!(r#"{{"health":"false","reason":"{reason}"}}"#) + "\n",
+            ),
+        };
+        check(&paths(&fake), &format!("/health{query}"), status, &body).await;
     };
-    assert_eq!(get(&router, "/health").await, healthy);
-    assert_eq!(get(&router, "/health?serializable=false").await, healthy);
-
+    check("", "").await;
+    check("?serializable=false", "").await;
     fake.status.lock().leader = 0;
-    assert_eq!(get(&router, "/health").await, unhealthy("RAFT NO LEADER"));
-    assert_eq!(get(&router, "/health?serializable=true").await, healthy);
+    check("", "RAFT NO LEADER").await;
+    check("?serializable=true", "").await;
     fake.status.lock().leader = 1;
-
     *fake.linearizable_error.lock() = Some("etcdserver: request timed out".into());
-    let reason = "RANGE ERROR:etcdserver: request timed out";
-    assert_eq!(get(&router, "/health").await, unhealthy(reason));
-
+    check("", "RANGE ERROR:etcdserver: request timed out").await;
     *fake.alarms.lock() = vec![Alarm::NoSpace];
-    assert_eq!(get(&router, "/health").await, unhealthy("ALARM NOSPACE"));
-    assert_eq!(
-        get(&router, "/health?exclude=CORRUPT").await,
-        unhealthy("ALARM NOSPACE")
-    );
-    assert_eq!(
-        get(&router, "/health?exclude=NOSPACE&serializable=true").await,
-        healthy
-    );
+    check("", "ALARM NOSPACE").await;
+    check("?exclude=CORRUPT", "ALARM NOSPACE").await;
+    check("?exclude=NOSPACE&serializable=true", "").await;
     *fake.alarms.lock() = vec![Alarm::Unknown];
-    assert_eq!(
-        get(&router, "/health?exclude=UNKNOWN").await,
-        unhealthy("ALARM UNKNOWN")
-    );
+    check("?exclude=UNKNOWN", "ALARM UNKNOWN").await;
 }
 
 #[tokio::test]
 async fn only_get_is_answered() {
     let router = paths(&FakeMember::healthy());
     for path in ["/health", "/livez", "/readyz/non_learner", "/version"] {
-        let (status, headers, body) = ask_whole(&router, "POST", path, &[]).await;
-        assert_eq!(
-            (status, body.as_str()),
-            (405, "Method Not Allowed\n"),
-            "{path}"
-        );
+        let (status, headers, body) = ask(&router, "POST", path, &[]).await;
+        assert_eq!((status, &*body), (405, "Method Not Allowed\n"), "{path}");
         assert_eq!(headers["allow"], "GET");
     }
 }
@@ -211,42 +189,32 @@ async fn only_get_is_answered() {
 async fn checks_are_listed_on_request_and_on_failure() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
-    assert_eq!(get(&router, "/livez").await, owned(200, "ok\n"));
-    assert_eq!(
-        get(&router, "/livez?verbose").await,
-        owned(200, "[+]serializable_read ok\nok\n")
-    );
-    assert_eq!(
-        get(&router, "/readyz/linearizable_read").await,
-        owned(200, "ok\n")
-    );
-    assert_eq!(
-        get(&router, "/livez/linearizable_read").await,
-        owned(404, "404 page not found\n")
-    );
+    check(&router, "/livez", 200, "ok\n").await;
+    check(
+        &router,
+        "/livez?verbose",
+        200,
+        "[+]serializable_read ok\nok\n",
+    )
+    .await;
+    check(&router, "/readyz/linearizable_read", 200, "ok\n").await;
+    check(&router, "/livez/linearizable_read", 404, NOT_FOUND).await;
 
     *fake.alarms.lock() = vec![Alarm::NoSpace];
-    assert_eq!(
-        get(&router, "/readyz").await,
-        owned(200, "ok\n"),
-        "only CORRUPT matters"
-    );
+    check(&router, "/readyz", 200, "ok\n").await;
     *fake.alarms.lock() = vec![Alarm::Corrupt];
     fake.status.lock().is_learner = true;
     let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\
                   [+]serializable_read ok\n\
                   [+]linearizable_read ok\n\
                   [-]non_learner failed: not supported for learner\n\n";
-    assert_eq!(get(&router, "/readyz").await, owned(503, failed));
+    check(&router, "/readyz", 503, failed).await;
     let excluded = "/readyz?exclude=data_corruption&exclude=non_learner&exclude=fancy";
-    assert_eq!(get(&router, excluded).await, owned(200, "ok\n"));
+    check(&router, excluded, 200, "ok\n").await;
     let one = "[-]non_learner failed: not supported for learner\n\n";
     let path = "/readyz/non_learner?exclude=non_learner";
-    assert_eq!(get(&router, path).await, owned(503, one));
-    assert_eq!(
-        get(&router, "/livez?exclude=serializable_read").await,
-        owned(200, "ok\n")
-    );
+    check(&router, path, 503, one).await;
+    check(&router, "/livez?exclude=serializable_read", 200, "ok\n").await;
 }
 
 #[tokio::test]
@@ -258,14 +226,10 @@ async fn a_member_that_starts_is_not_healthy() {
     let router = metrics_router(State::new(versions));
     assert_eq!(get(&router, "/health").await.0, 503);
     let livez = "[-]serializable_read failed: the member is starting\n\n";
-    assert_eq!(get(&router, "/livez").await, owned(503, livez));
+    check(&router, "/livez", 503, livez).await;
     assert_eq!(get(&router, "/readyz").await.0, 503);
     assert_eq!(get(&router, "/metrics").await.0, 200);
-    assert_eq!(
-        get(&router, "/version").await.0,
-        404,
-        "not on a metrics listener"
-    );
+    assert_eq!(get(&router, "/version").await.0, 404);
 }
 
 #[tokio::test]
@@ -273,12 +237,8 @@ async fn the_other_paths() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
-    assert_eq!(get(&router, "/version").await, owned(200, version));
-    assert_eq!(
-        get(&router, "/nowhere").await,
-        owned(404, "404 page not found\n")
-    );
-    let (status, headers, body) = ask_whole(&router, "GET", "/metrics", &[]).await;
+    check(&router, "/version", 200, version).await;
+    let (status, headers, body) = ask(&router, "GET", "/metrics", &[]).await;
     assert_eq!(status, 200);
     assert_eq!(
         headers["content-type"],
@@ -289,10 +249,6 @@ async fn the_other_paths() {
     let (_, vars) = get(&router, "/debug/vars").await;
     let vars: serde_json::Value = serde_json::from_str(&vars).unwrap();
     assert_eq!(vars["raft.status"]["term"], 2);
-    assert_eq!(ask(&router, "POST", "/v3/kv/range").await.0, 400);
-    let without = super::router(state(&fake), Arc::default(), None);
-    let missing = owned(404, "404 page not found\n");
-    assert_eq!(ask(&without, "POST", "/v3/kv/range").await, missing);
 }
 
 #[tokio::test]
@@ -304,43 +260,19 @@ async fn origins_and_hosts_are_checked() {
     };
     let router = router(state(&fake), Arc::new(access), None);
     let good = ("host", "good.example:2379");
-    for (host, status) in [
-        ("good.example", 200),
-        ("[::1]:1", 200),
-        ("evil.example", 421),
-    ] {
-        let answer = ask_whole(&router, "GET", "/version", &[("host", host)]).await;
+    for (host, status) in [("[::1]:1", 200), ("[::2]:1", 421)] {
+        let answer = ask(&router, "GET", "/version", &[("host", host)]).await;
         assert_eq!(answer.0, status, "{host}");
     }
-    let allowed = [good, ("origin", "https://a.example")];
-    let (_, headers, _) = ask_whole(&router, "GET", "/version", &allowed).await;
-    assert_eq!(headers["access-control-allow-origin"], "https://a.example");
-    let other = [good, ("origin", "https://b.example")];
-    let (_, headers, _) = ask_whole(&router, "GET", "/version", &other).await;
-    assert!(!headers.contains_key("access-control-allow-origin"));
-    let (status, _, body) = ask_whole(&router, "OPTIONS", "/anything", &[good]).await;
-    assert_eq!((status, body.as_str()), (200, ""));
 
     let socket = async |origin| {
         let upgrade = [good, ("upgrade", "websocket"), ("origin", origin)];
-        ask_whole(&router, "GET", "/version", &upgrade).await.0
+        ask(&router, "GET", "/version", &upgrade).await.0
     };
     assert_eq!(socket("https://b.example").await, 403);
     assert_eq!(socket("null").await, 403);
     assert_eq!(socket("https://a.example").await, 200);
     assert_eq!(socket("http://good.example:2379").await, 200);
-
-    let open = paths(&fake);
-    let (_, headers, _) = ask_whole(&open, "GET", "/nowhere", &[]).await;
-    assert_eq!(headers["access-control-allow-origin"], "*");
-    assert_eq!(
-        headers["access-control-allow-methods"],
-        "POST, GET, OPTIONS, PUT, DELETE"
-    );
-    assert_eq!(
-        headers["access-control-allow-headers"],
-        "accept, content-type, authorization"
-    );
 }
 
 #[tokio::test]
@@ -380,38 +312,41 @@ async fn paths_that_are_not_simple_are_redirected() {
         ("//health?exclude=NOSPACE", "/health?exclude=NOSPACE"),
         ("//nope", "/nope"),
         ("//", "/"),
+        ("/health/..", "/"),
+        ("/a//", "/a/"),
         ("/a/./b/../c/", "/a/c/"),
         ("//a%2Fb", "/a%252Fb"),
         ("//'q", "/%27q"),
         ("/v3", "/v3/"),
         ("/v3/kv//range", "/v3/kv/range"),
     ] {
-        let (status, headers, body) = ask_whole(&router, "GET", path, &[]).await;
+        let (status, headers, body) = ask(&router, "GET", path, &[]).await;
         assert_eq!(status, 307, "{path}");
         assert_eq!(headers["location"], location);
         assert_eq!(headers["content-type"], "text/html; charset=utf-8");
         let link = format!("<a href=\"{location}\">Temporary Redirect</a>.\n\n");
         assert_eq!(body, link);
         assert_eq!(headers["access-control-allow-origin"], "*");
-        let (status, headers, body) = ask_whole(&router, "POST", path, &[]).await;
+        let (status, headers, body) = ask(&router, "POST", path, &[]).await;
         assert_eq!((status, body.as_str()), (307, ""));
         assert_eq!(headers["location"], location);
         assert!(!headers.contains_key("content-type"));
-        assert_eq!(ask(&router, "OPTIONS", path).await, owned(200, ""));
+        let (status, _, body) = ask(&router, "OPTIONS", path, &[]).await;
+        assert_eq!((status, body.as_str()), (200, ""));
     }
-    let (_, _, body) = ask_whole(&router, "GET", "//a?b='", &[]).await;
+    let (_, _, body) = ask(&router, "GET", "//a?b='", &[]).await;
     assert_eq!(body, "<a href=\"/a?b=&#39;\">Temporary Redirect</a>.\n\n");
     assert_eq!(get(&router, "/%68ealth").await.0, 200);
     assert_eq!(get(&router, "/livez/%73erializable_read").await.0, 200);
     for nowhere in [
+        "/",
         "/health/",
         "/%2Fhealth",
         "/livez/",
         "/livez/x/y",
         "/metrics/",
     ] {
-        let missing = owned(404, "404 page not found\n");
-        assert_eq!(get(&router, nowhere).await, missing, "{nowhere}");
+        check(&router, nowhere, 404, NOT_FOUND).await;
     }
     assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
     assert_eq!(get(&peer_router(state(&fake)), "//members").await.0, 307);

@@ -1,12 +1,10 @@
 //! Clients that stop reading or sending must not hold memory forever.
 
-use std::time::Instant;
-
 use axum::Extension;
 use axum::body::Body;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::*;
 

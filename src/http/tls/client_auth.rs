@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::anchored::is_anchor;
+use super::authorities::Authorities;
 use super::names::AllowedNames;
 use super::purpose::Purpose;
-use super::rejection::{check_key, explain};
+use super::rejection::check_key;
 use super::revocation::RevocationLists;
-use super::{TlsError, authorities, certificates, version1};
+use super::{TlsError, version1};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAuth {
@@ -40,20 +40,13 @@ impl ClientAuth {
         &self,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-        let authorities_der = certificates(&self.ca_file)?;
-        let roots = Arc::new(authorities(&self.ca_file, &authorities_der)?);
-        let inner =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
+        let ca = Authorities::read(&self.ca_file, provider)?;
+        let inner = WebPkiClientVerifier::builder_with_provider(ca.roots.clone(), provider.clone());
+        let crl_file = self.crl_file.as_deref();
         Ok(Arc::new(ClientVerifier {
             inner: inner.build()?,
-            roots,
-            authorities: authorities_der,
-            algorithms: provider.signature_verification_algorithms,
-            revoked: self
-                .crl_file
-                .as_deref()
-                .map(RevocationLists::read)
-                .transpose()?,
+            ca,
+            revoked: crl_file.map(RevocationLists::read).transpose()?,
             allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
         }))
     }
@@ -62,9 +55,7 @@ impl ClientAuth {
 #[derive(Debug)]
 struct ClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    roots: Arc<RootCertStore>,
-    authorities: Vec<CertificateDer<'static>>,
-    algorithms: WebPkiSupportedAlgorithms,
+    ca: Authorities,
     revoked: Option<RevocationLists>,
     allowed: AllowedNames,
 }
@@ -81,19 +72,11 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         check_key(end_entity)?;
+        let ClientVerifier { inner, ca, .. } = self;
         if let Some(old) = version1::parse(end_entity) {
-            version1::verify(&old, &self.authorities, &self.algorithms, now)?;
-        } else {
-            let inner = &self.inner;
-            let verified = inner.verify_client_cert(end_entity, intermediates, now);
-            if let Err(error) = verified
-                && !is_anchor(end_entity, &self.authorities, Purpose::Client, now)
-            {
-                let (roots, algorithms) = (&self.roots, &self.algorithms);
-                Purpose::Client
-                    .verify_again(error, end_entity, intermediates, roots, algorithms, now)
-                    .map_err(|error| explain(error, end_entity, intermediates))?;
-            }
+            version1::verify(&old, ca, now)?;
+        } else if let Err(error) = inner.verify_client_cert(end_entity, intermediates, now) {
+            ca.reconsider(error, Purpose::Client, end_entity, intermediates, now)?;
         }
         if let Some(revoked) = &self.revoked {
             revoked.check(std::iter::once(end_entity).chain(intermediates))?;
@@ -105,19 +88,19 @@ impl ClientCertVerifier for ClientVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        certificate: &CertificateDer<'_>,
+        der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        version1::verify_handshake(TLSv1_2, message, certificate, signature, &self.algorithms)
+        version1::verify_handshake(TLSv1_2, message, der, signature, &self.ca.algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        certificate: &CertificateDer<'_>,
+        der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        version1::verify_handshake(TLSv1_3, message, certificate, signature, &self.algorithms)
+        version1::verify_handshake(TLSv1_3, message, der, signature, &self.ca.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -6,27 +6,25 @@
 //! `baseConfig`). Members with `--peer-auto-tls` accept any certificate.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::anchored::is_anchor;
+use super::authorities::Authorities;
 use super::names::AllowedNames;
 use super::purpose::Purpose;
-use super::rejection::{check_key, explain};
-use super::{
-    TlsError, Version, authorities, certificates, certified_key, provider, version1, versions,
-};
+use super::rejection::check_key;
+use super::{TlsError, Version, certified_key, provider, version1, versions};
 
 /// The TLS settings of outgoing connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,14 +80,11 @@ impl ClientTls {
     }
 
     /// Performs the client's handshake with `host`.
-    pub(in crate::http) async fn connect<S>(
-        self: Arc<ClientTls>,
+    pub(in crate::http) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        self,
         host: &str,
         stream: S,
-    ) -> Result<TlsStream<S>, TlsError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    ) -> Result<TlsStream<S>, TlsError> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let read = tokio::task::spawn_blocking(move || self.client_config());
         let config = read.await.map_err(io::Error::other)??;
@@ -100,12 +95,14 @@ impl ClientTls {
     fn client_config(&self) -> Result<ClientConfig, TlsError> {
         let versions = versions(self.min_version, self.max_version);
         let provider = Arc::new(provider(&self.cipher_suites, versions)?);
-        let verifier: Arc<dyn ServerCertVerifier> = match &self.trust {
-            Trust::Authorities(path) => Arc::new(self.verifier(path, &provider)?),
-            Trust::Anybody => Arc::new(AnyServer {
-                algorithms: provider.signature_verification_algorithms,
-            }),
-        };
+        let verifier = Arc::new(ServerVerifier {
+            authorities: match &self.trust {
+                Trust::Authorities(path) => Some(Authorities::read(path, &provider)?),
+                Trust::Anybody => None,
+            },
+            algorithms: provider.signature_verification_algorithms,
+            allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
+        });
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?
             .dangerous()
@@ -123,33 +120,14 @@ impl ClientTls {
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
-
-    fn verifier(
-        &self,
-        ca_file: &Path,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<ServerVerifier, TlsError> {
-        let trusted = certificates(ca_file)?;
-        let roots = Arc::new(authorities(ca_file, &trusted)?);
-        let inner =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        Ok(ServerVerifier {
-            inner: inner.build()?,
-            roots,
-            algorithms: provider.signature_verification_algorithms,
-            authorities: trusted,
-            allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
-        })
-    }
 }
 
 /// Accepts valid certificates that have an allowed name.
 #[derive(Debug)]
 struct ServerVerifier {
-    inner: Arc<WebPkiServerVerifier>,
-    roots: Arc<RootCertStore>,
+    /// `None` accepts any certificate whose key the server has.
+    authorities: Option<Authorities>,
     algorithms: WebPkiSupportedAlgorithms,
-    authorities: Vec<CertificateDer<'static>>,
     allowed: AllowedNames,
 }
 
@@ -159,70 +137,21 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        check_key(end_entity)?;
-        let verified = self.inner.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
-        if let Err(error) = verified {
-            if !is_anchor(end_entity, &self.authorities, Purpose::Server, now) {
-                let (roots, algorithms) = (&self.roots, &self.algorithms);
-                Purpose::Server
-                    .verify_again(error, end_entity, intermediates, roots, algorithms, now)
-                    .map_err(|error| explain(error, end_entity, intermediates))?;
+        if let Some(authorities) = &self.authorities {
+            check_key(end_entity)?;
+            let (roots, all) = (&authorities.roots, self.algorithms.all);
+            let verified = ParsedCertificate::try_from(end_entity).and_then(|own| {
+                verify_server_cert_signed_by_trust_anchor(&own, roots, intermediates, now, all)
+            });
+            if let Err(error) = verified {
+                authorities.reconsider(error, Purpose::Server, end_entity, intermediates, now)?;
             }
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+            self.allowed.check(end_entity)?;
         }
-        self.allowed.check(end_entity)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-/// Accepts any certificate whose key the other side has.
-#[derive(Debug)]
-struct AnyServer {
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
         Ok(ServerCertVerified::assertion())
     }
 

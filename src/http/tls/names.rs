@@ -19,26 +19,20 @@ const TEXTS: [Tag; 3] = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
 /// An empty list allows every name.
 #[derive(Debug)]
 pub(super) struct AllowedNames {
-    hosts: Vec<ServerName<'static>>,
+    hosts: Vec<String>,
     common_names: Vec<String>,
-    /// Whether hosts were configured. If all of them are invalid, no certificate is accepted.
-    has_hosts: bool,
 }
 
 impl AllowedNames {
     pub(super) fn new(hosts: &[String], common_names: &[String]) -> AllowedNames {
-        let names = hosts.iter().cloned();
         AllowedNames {
-            hosts: names
-                .filter_map(|name| ServerName::try_from(name).ok())
-                .collect(),
+            hosts: hosts.to_vec(),
             common_names: common_names.to_vec(),
-            has_hosts: !hosts.is_empty(),
         }
     }
 
     pub(super) fn check(&self, end_entity: &CertificateDer<'_>) -> Result<(), Error> {
-        if !self.has_hosts && self.common_names.is_empty() {
+        if self.hosts.is_empty() && self.common_names.is_empty() {
             return Ok(());
         }
         let certificate =
@@ -46,22 +40,21 @@ impl AllowedNames {
         if self.has_host(end_entity) && self.allows_common_name(&certificate) {
             return Ok(());
         }
-        Err(Rejection::NotAllowed {
-            subject: rejection::subject(&certificate),
-        }
-        .into())
+        let subject = rejection::subject(&certificate);
+        Err(Rejection::NotAllowed { subject }.into())
     }
 
     fn has_host(&self, end_entity: &CertificateDer<'_>) -> bool {
-        if !self.has_hosts {
+        if self.hosts.is_empty() {
             return true;
         }
         // A certificate that rustls cannot parse has no host names.
         let Ok(certificate) = ParsedCertificate::try_from(end_entity) else {
             return false;
         };
-        let mut hosts = self.hosts.iter();
-        hosts.any(|name| verify_server_name(&certificate, name).is_ok())
+        let hosts = self.hosts.iter().map(String::as_str);
+        let mut names = hosts.flat_map(ServerName::try_from);
+        names.any(|name| verify_server_name(&certificate, &name).is_ok())
     }
 
     fn allows_common_name(&self, certificate: &Certificate) -> bool {
@@ -91,25 +84,24 @@ fn common_name_of(certificate: &Certificate) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::LazyLock;
 
-    use rcgen::{CertificateParams, DnType, KeyPair};
-    use rustls::pki_types::pem::PemObject as _;
+    use rcgen::{DnType, KeyPair};
 
+    use super::super::tests::{certificate_of, params};
     use super::super::version1;
     use super::*;
     use crate::fuzz::fuzz;
 
-    #[test]
-    fn common_names_are_found_and_garbage_has_none() {
-        let mut params = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
+    fn certificate(hosts: &[&str]) -> CertificateDer<'static> {
+        let (mut params, key) = (params("member one", hosts), KeyPair::generate().unwrap());
         let subject = &mut params.distinguished_name;
         subject.push(DnType::OrganizationName, "no name");
-        subject.push(DnType::CommonName, "member one");
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.self_signed(&key).unwrap();
-        let der = certificate.der();
+        params.self_signed(&key).unwrap().into()
+    }
+
+    #[test]
+    fn common_names_are_found_and_garbage_has_none() {
+        let der = &certificate(&["a.example"]);
         let is_allowed = |hosts: &[&str], names: &[&str], der: &CertificateDer<'_>| {
             let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
             let (hosts, names): (Vec<String>, Vec<String>) = (owned(hosts), owned(names));
@@ -136,25 +128,14 @@ mod tests {
     /// These functions parse certificates before their signature is verified.
     #[test]
     fn fuzzed_certificates_have_names_or_none() {
-        static KNOWN: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-            let names = ["a.example", "*.b.example", "192.0.2.1", "2001:db8::1"];
-            let named = names.map(str::to_owned).to_vec();
-            let made = [named, Vec::new()].map(|names| {
-                let mut params = CertificateParams::new(names).unwrap();
-                let subject = &mut params.distinguished_name;
-                subject.push(DnType::CommonName, "member one");
-                let key = KeyPair::generate().unwrap();
-                params.self_signed(&key).unwrap().der().to_vec()
-            });
-            let old = ["version-1-p256.pem", "version-1-rsa.pem"].map(|name| {
-                let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");
-                let der = CertificateDer::from_pem_file(data.join(name)).unwrap();
-                der.to_vec()
-            });
-            made.into_iter().chain(old).collect()
-        });
+        let known = [
+            certificate(&["a.example", "*.b.example", "192.0.2.1", "2001:db8::1"]),
+            certificate(&[]),
+            certificate_of("version-1-p256"),
+            certificate_of("version-1-rsa"),
+        ];
         let allowed = AllowedNames::new(&["a.example".to_owned()], &["member one".to_owned()]);
-        fuzz(&KNOWN, |der| {
+        fuzz(Vec::from(known).leak(), |der| {
             let der = CertificateDer::from(der);
             let _ = common_name(&der);
             let _ = allowed.check(&der);

@@ -31,13 +31,8 @@ pub(super) async fn check(
         .map_err(|_| TlsError::Config(CertificateError::BadEncoding.into()))?;
     let (addresses, hosts) = rejection::alternative_names(&certificate);
     let remote = remote.to_canonical();
-    if addresses.is_empty() && hosts.is_empty() {
-        return Ok(());
-    }
-    if addresses
-        .iter()
-        .any(|address| address.to_canonical() == remote)
-    {
+    let is_listed = addresses.iter().any(|own| own.to_canonical() == remote);
+    if is_listed || (addresses.is_empty() && hosts.is_empty()) {
         return Ok(());
     }
     if hosts.is_empty() {

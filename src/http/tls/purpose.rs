@@ -16,7 +16,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::rejection::{self, Rejection};
+use super::rejection::Rejection;
 
 // RFC 5280, section 4.2.1.12.
 const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
@@ -58,23 +58,16 @@ impl Purpose {
             return Err(error);
         };
         let verified = EndEntityCert::try_from(end_entity).and_then(|own| {
-            own.verify_for_usage(
-                algorithms.all,
-                &roots.roots,
-                intermediates,
-                now,
-                self,
-                None,
-                None,
-            )
-            .map(drop)
+            let (all, roots) = (algorithms.all, &roots.roots);
+            own.verify_for_usage(all, roots, intermediates, now, self, None, None)
+                .map(drop)
         });
         verified.map_err(|fault| match (fault, Certificate::from_der(end_entity)) {
             (webpki::Error::RequiredEkuNotFoundContext(_), _) | (_, Err(_)) => error,
-            (fault, Ok(certificate)) => Error::from(Rejection::Unusable {
-                subject: rejection::subject(&certificate),
-                problem: format!("has no valid chain to a trusted authority: {fault}"),
-            }),
+            (fault, Ok(certificate)) => {
+                let problem = format!("has no valid chain to a trusted authority: {fault}");
+                Rejection::unusable(&certificate, problem).into()
+            }
         })
     }
 

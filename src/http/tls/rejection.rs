@@ -59,6 +59,11 @@ impl From<Rejection> for Error {
 }
 
 impl Rejection {
+    pub(super) fn unusable(certificate: &Certificate, problem: String) -> Rejection {
+        let subject = subject(certificate);
+        Rejection::Unusable { subject, problem }
+    }
+
     /// Extracts the rejection from the error of a handshake.
     pub(super) fn from_io(error: &std::io::Error) -> Option<Rejection> {
         let error = error.get_ref()?.downcast_ref::<Error>()?;
@@ -123,8 +128,7 @@ pub(super) fn explain(
             _ => issuer_problem(&certificate).or_else(|| problem(&certificate)),
         };
         if let Some(problem) = problem {
-            let subject = subject(&certificate);
-            return Rejection::Unusable { subject, problem }.into();
+            return Rejection::unusable(&certificate, problem).into();
         }
     }
     error
@@ -137,10 +141,7 @@ pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Rejection
         return Ok(());
     };
     match key_problem(&certificate.tbs_certificate.subject_public_key_info) {
-        Some(problem) => Err(Rejection::Unusable {
-            subject: subject(&certificate),
-            problem,
-        }),
+        Some(problem) => Err(Rejection::unusable(&certificate, problem)),
         None => Ok(()),
     }
 }

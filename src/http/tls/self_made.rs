@@ -137,7 +137,7 @@ mod tests {
     fn a_pair_is_made_once_as_etcd_makes_it() {
         let dir = tempfile::tempdir().unwrap();
         let hosts = ["127.0.0.1", "::1", "localhost"].map(str::to_owned);
-        let made = SelfMade {
+        let mut made = SelfMade {
             directory: dir.path().join("fixtures/client"),
             hosts: hosts.to_vec(),
             validity_years: 3,
@@ -151,19 +151,11 @@ mod tests {
         let usage = own.get::<KeyUsage>().unwrap().unwrap().1;
         assert!(usage.digital_signature() && usage.key_encipherment() && usage.crl_sign());
         assert!(!usage.key_cert_sign());
-        assert!(
-            Purpose::Server.is_allowed_by(&certificate)
-                && !Purpose::Client.is_allowed_by(&certificate)
-        );
+        assert!(Purpose::Server.is_allowed_by(&certificate));
+        assert!(!Purpose::Client.is_allowed_by(&certificate));
         let (addresses, names) = alternative_names(&certificate);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        assert_eq!(
-            (addresses, names),
-            (
-                vec!["127.0.0.1".into(), "::1".into()],
-                vec!["localhost".to_owned()]
-            )
-        );
+        assert_eq!((&addresses[..], &names[..]), hosts.split_at(2));
         let validity = &own.validity;
         let (from, to) = (&validity.not_before, &validity.not_after);
         let seconds = to.to_unix_duration() - from.to_unix_duration();
@@ -172,23 +164,14 @@ mod tests {
         assert_eq!(mode(&made.key_file()), 0o600);
         assert_eq!(mode(&made.directory), 0o700);
 
-        let read = || fs::read(made.cert_file()).unwrap();
+        let cert_file = made.cert_file();
+        let read = || fs::read(&cert_file).unwrap();
         let first = read();
         made.make_if_missing().unwrap();
         assert_eq!(read(), first, "used again");
         fs::remove_file(made.key_file()).unwrap();
+        made.validity_years = SelfMade::MAX_VALIDITY_YEARS;
         made.make_if_missing().unwrap();
         assert_ne!(read(), first, "made anew, both");
-    }
-
-    #[test]
-    fn the_longest_validity_can_be_made() {
-        let dir = tempfile::tempdir().unwrap();
-        let made = SelfMade {
-            directory: dir.path().to_owned(),
-            hosts: vec!["localhost".to_owned()],
-            validity_years: SelfMade::MAX_VALIDITY_YEARS,
-        };
-        made.make_if_missing().unwrap();
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use axum::Router;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SignatureAlgorithm,
 };
-use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -31,17 +31,17 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
-        Authority::with_keys(&rcgen::PKCS_ECDSA_P256_SHA256)
+        Authority::named("ca", &rcgen::PKCS_ECDSA_P256_SHA256)
     }
 
-    fn with_keys(algorithm: &'static SignatureAlgorithm) -> Authority {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    fn named(name: &str, algorithm: &'static SignatureAlgorithm) -> Authority {
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
+        let issuer = CertifiedIssuer::self_signed(ca_params(name), key).unwrap();
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("ca.pem"), issuer.pem()).unwrap();
-        Authority { issuer, dir }
+        let authority = Authority { issuer, dir };
+        authority.renew_server();
+        authority
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -49,28 +49,28 @@ impl Authority {
     }
 
     /// Issues a certificate with the authority's key algorithm.
-    fn certificate(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
+    fn issue(&self, params: CertificateParams) -> (rcgen::Certificate, KeyPair) {
         let key = KeyPair::generate_for(self.issuer.key().algorithm()).unwrap();
-        let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 
     /// Gives the server another certificate, in the same files.
     fn renew_server(&self) -> CertificateDer<'static> {
-        let (certificate, key) = self.certificate("localhost");
-        std::fs::write(self.dir.path().join("server.pem"), certificate.pem()).unwrap();
-        std::fs::write(self.dir.path().join("server.key"), key.serialize_pem()).unwrap();
+        let (certificate, key) = self.issue(params("server", &["localhost"]));
+        std::fs::write(self.file("server.pem"), certificate.pem()).unwrap();
+        std::fs::write(self.file("server.key"), key.serialize_pem()).unwrap();
         certificate.der().clone()
     }
 
-    fn settings(&self, client_auth: Option<&[&str]>) -> Settings {
+    /// The server requires client certificates.
+    fn settings(&self) -> Settings {
         Settings {
-            cert_file: self.dir.path().join("server.pem"),
-            key_file: self.dir.path().join("server.key"),
-            client_auth: client_auth.map(|names| ClientAuth {
-                ca_file: self.dir.path().join("ca.pem"),
+            cert_file: self.file("server.pem"),
+            key_file: self.file("server.key"),
+            client_auth: Some(ClientAuth {
+                ca_file: self.file("ca.pem"),
                 crl_file: None,
-                allowed_hostnames: names.iter().map(|name| (*name).to_owned()).collect(),
+                allowed_hostnames: Vec::new(),
                 allowed_common_names: Vec::new(),
                 names_users: true,
             }),
@@ -81,42 +81,89 @@ impl Authority {
         }
     }
 
-    /// A client with a certificate for `name`, or without one.
-    fn client(&self, name: Option<&str>) -> TlsConnector {
-        let own = name.map(|name| {
-            let (certificate, key) = self.certificate(name);
-            own(vec![certificate.der().clone()], &key)
-        });
-        client(self.issuer.der(), own, Version::Tls13)
+    fn settings_with(&self, change: impl FnOnce(&mut ClientAuth)) -> Settings {
+        let mut settings = self.settings();
+        change(settings.client_auth.as_mut().unwrap());
+        settings
     }
+
+    fn without_client_auth(&self) -> Settings {
+        Settings {
+            client_auth: None,
+            ..self.settings()
+        }
+    }
+
+    fn certified(&self, host: &str, serial: u64) -> CertifiedKey {
+        let mut params = params("client", &[host]);
+        params.serial_number = Some(serial.into());
+        let (certificate, key) = self.issue(params);
+        own(vec![certificate.into()], &key)
+    }
+
+    /// A client that trusts this authority.
+    fn client(&self, own: Option<&CertifiedKey>) -> TlsConnector {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.issuer.der().clone()).unwrap();
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
+        let config = match own.cloned() {
+            None => builder.with_no_client_auth(),
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        };
+        TlsConnector::from(Arc::new(config))
+    }
+
+    /// The server's result of a handshake with a client that appears to be at 192.0.2.1.
+    async fn admit(&self, settings: &Settings, own: &CertifiedKey) -> Result<(), String> {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let name = ServerName::try_from("localhost").unwrap();
+        let serving = Arc::new(settings.clone()).accept(far, Some([192, 0, 2, 1].into()));
+        let (served, _dialed) = tokio::join!(serving, self.client(Some(own)).connect(name, near));
+        served.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+pub(super) fn params(name: &str, hosts: &[&str]) -> CertificateParams {
+    let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
+    let mut params = CertificateParams::new(hosts).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = params(name, &[]);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+fn data(name: &str) -> PathBuf {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls")).join(name)
+}
+
+pub(super) fn certificate_of(name: &str) -> CertificateDer<'static> {
+    CertificateDer::from_pem_file(data(&format!("{name}.pem"))).unwrap()
+}
+
+/// A certificate and its key from `tests/data/tls`.
+fn stored(name: &str) -> CertifiedKey {
+    let key = std::fs::read_to_string(data(&format!("{name}.key"))).unwrap();
+    let key = KeyPair::from_pem(&key).unwrap();
+    own(vec![certificate_of(name)], &key)
+}
+
+#[track_caller]
+fn assert_fails(outcome: Result<(), impl ToString>, reason: &str) {
+    let error = outcome.expect_err(reason).to_string();
+    assert!(error.contains(reason), "{error}");
 }
 
 /// A client's chain and key.
 fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let key = aws_lc_rs::default_provider()
-        .key_provider
-        .load_private_key(key);
-    CertifiedKey::new(chain, key.unwrap())
-}
-
-/// A client that trusts `authority` and uses one TLS version.
-fn client(
-    authority: &CertificateDer<'static>,
-    own: Option<CertifiedKey>,
-    version: Version,
-) -> TlsConnector {
-    let mut roots = RootCertStore::empty();
-    roots.add(authority.clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_protocol_versions(versions(version, version))
-        .unwrap()
-        .with_root_certificates(roots);
-    let config = match own {
-        None => builder.with_no_client_auth(),
-        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
-    };
-    TlsConnector::from(Arc::new(config))
+    CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key).unwrap())
 }
 
 /// Serves on a port of the kernel's choice until the end of the test.
@@ -133,9 +180,7 @@ async fn ask(
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::try_from("localhost").unwrap();
     let mut stream = client.connect(name, stream).await?;
-    let shown = stream.get_ref().1.peer_certificates().unwrap()[0]
-        .clone()
-        .into_owned();
+    let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
     let ask = http1(&mut stream, "/", "");
     let answer = tokio::time::timeout(Duration::from_secs(10), ask).await??;
     Ok((answer, shown))
@@ -145,7 +190,7 @@ async fn ask(
 async fn certificates_are_read_again_for_each_handshake() {
     let authority = Authority::new();
     let first = authority.renew_server();
-    let address = serve(authority.settings(None));
+    let address = serve(authority.without_client_auth());
     let client = authority.client(None);
     let (answer, shown) = ask(&client, address).await.unwrap();
     assert!(answer.ends_with("served"), "{answer}");
@@ -155,66 +200,41 @@ async fn certificates_are_read_again_for_each_handshake() {
     assert_ne!(first, second);
     assert_eq!(ask(&client, address).await.unwrap().1, second);
 
-    let cert_file = authority.dir.path().join("server.pem");
+    let cert_file = authority.file("server.pem");
     std::fs::write(cert_file, "no certificate").unwrap();
-    assert!(
-        ask(&client, address).await.is_err(),
-        "a bad file fails handshakes"
-    );
+    assert!(ask(&client, address).await.is_err());
     let third = authority.renew_server();
-    assert_eq!(
-        ask(&client, address).await.unwrap().1,
-        third,
-        "a good one heals them"
-    );
+    assert_eq!(ask(&client, address).await.unwrap().1, third);
 }
 
 #[tokio::test]
 async fn clients_must_show_a_certificate_of_the_authority() {
-    let authority = Authority::new();
-    authority.renew_server();
-    let address = serve(authority.settings(Some(&[])));
-    assert!(ask(&authority.client(None), address).await.is_err());
-    assert!(
-        ask(&authority.client(Some("anybody")), address)
-            .await
-            .is_ok()
-    );
-
-    let address = serve(authority.settings(Some(&["admin.example"])));
-    assert!(
-        ask(&authority.client(Some("anybody")), address)
-            .await
-            .is_err()
-    );
-    assert!(
-        ask(&authority.client(Some("admin.example")), address)
-            .await
-            .is_ok()
-    );
+    let ca = Authority::new();
+    let [anybody, admin] = ["anybody", "admin.example"].map(|host| ca.certified(host, 1));
+    let address = serve(ca.settings());
+    assert!(ask(&ca.client(None), address).await.is_err());
+    assert!(ask(&ca.client(Some(&anybody)), address).await.is_ok());
+    let named = ca.settings_with(|auth| auth.allowed_hostnames.push("admin.example".into()));
+    assert_fails(ca.admit(&named, &anybody).await, "none of the allowed");
+    ca.admit(&named, &admin).await.unwrap();
 }
 
 #[tokio::test]
 async fn plaintext_on_a_tls_port_gets_nothing() {
     let authority = Authority::new();
-    authority.renew_server();
-    let address = serve(authority.settings(None));
+    let address = serve(authority.without_client_auth());
     let stream = TcpStream::connect(address).await.unwrap();
     let answer = http1(stream, "/", "").await;
     assert!(!answer.unwrap_or_default().contains("HTTP/1.1 200"));
-    assert!(
-        ask(&authority.client(None), address).await.is_ok(),
-        "others are served"
-    );
+    assert!(ask(&authority.client(None), address).await.is_ok());
 }
 
 #[tokio::test]
 async fn a_tcp_probe_is_told_from_a_failed_handshake() {
     let authority = Authority::new();
-    authority.renew_server();
     for (sent, is_probe) in [("", true), ("GET / HTTP/1.1\r\n\r\n", false)] {
         let stream = tokio::io::join(sent.as_bytes(), tokio::io::sink());
-        let accepted = Arc::new(authority.settings(None))
+        let accepted = Arc::new(authority.without_client_auth())
             .accept(stream, None)
             .await;
         assert_eq!(accepted.unwrap_err().is_disconnect(), is_probe, "{sent:?}");
@@ -224,12 +244,15 @@ async fn a_tcp_probe_is_told_from_a_failed_handshake() {
 #[tokio::test]
 async fn one_port_serves_with_and_without_tls() {
     let authority = Authority::new();
-    authority.renew_server();
     let urls = ["http://127.0.0.1:0", "https://127.0.0.1:0"].map(|url| url.parse().unwrap());
     let mut listeners = Listener::bind_all(&urls, &SocketOptions::default()).unwrap();
     assert_eq!(listeners.len(), 1);
     let router = Router::new().fallback(|| async { "served" });
-    let (address, _) = spawn(listeners.remove(0), router, Some(authority.settings(None)));
+    let (address, _) = spawn(
+        listeners.remove(0),
+        router,
+        Some(authority.without_client_auth()),
+    );
     // A silent client does not block others.
     let _silent = TcpStream::connect(address).await.unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
@@ -242,14 +265,18 @@ async fn one_port_serves_with_and_without_tls() {
 #[test]
 fn bad_files_fail_the_start() {
     let authority = Authority::new();
-    let settings = authority.settings(Some(&[]));
-    let error = settings.check().unwrap_err().to_string();
-    assert!(error.contains("server.key"), "{error}");
-    authority.renew_server();
+    let settings = authority.settings();
     settings.check().unwrap();
-    std::fs::write(authority.dir.path().join("ca.pem"), "").unwrap();
-    let error = settings.check().unwrap_err().to_string();
-    assert!(error.starts_with("no certificate in "), "{error}");
+    std::fs::write(authority.file("ca.pem"), "").unwrap();
+    assert_fails(settings.check(), "no certificate in ");
+    let other = KeyPair::generate().unwrap().serialize_pem();
+    std::fs::write(&settings.key_file, other).unwrap();
+    assert_fails(
+        settings.check(),
+        "server.key is not that of the certificate",
+    );
+    std::fs::remove_file(&settings.key_file).unwrap();
+    assert_fails(settings.check(), "server.key: ");
 }
 
 #[test]
@@ -266,8 +293,7 @@ fn cipher_suites_have_the_names_of_go() {
     assert!(!is_cipher_suite("TLS_FANCY"));
 
     let authority = Authority::new();
-    authority.renew_server();
-    let mut settings = authority.settings(None);
+    let mut settings = authority.without_client_auth();
     settings.cipher_suites = vec!["TLS_RSA_WITH_AES_256_CBC_SHA".to_owned()];
     settings.check().expect("TLS 1.3 is still there");
     settings.max_version = Version::Tls12;
@@ -284,9 +310,8 @@ fn cipher_suites_have_the_names_of_go() {
 async fn a_slow_reader_gets_the_end_of_an_answer() {
     const BODY_BYTES: usize = 8 << 20;
     let authority = Authority::new();
-    authority.renew_server();
     let router = Router::new().fallback(|| async { vec![b'x'; BODY_BYTES] });
-    let tls = Some(authority.settings(None));
+    let tls = Some(authority.without_client_auth());
     let (address, _) = spawn(bind("https://127.0.0.1:0"), router, tls);
     let client = authority.client(None);
     for _ in 0..3 {

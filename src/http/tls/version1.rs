@@ -23,7 +23,7 @@ use x509_cert::der::{Decode, Encode, SliceReader};
 use x509_cert::ext::pkix::{KeyUsage, NameConstraints};
 use x509_cert::{Certificate, Version};
 
-use super::anchored::is_valid_at;
+use super::authorities::{Authorities, is_valid_at};
 use super::purpose::Purpose;
 use super::rejection::{self, Rejection};
 
@@ -38,8 +38,7 @@ pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
 /// Verifies that the certificate is valid at `now` and signed by one of `authorities`.
 pub(super) fn verify(
     certificate: &Certificate,
-    authorities: &[CertificateDer<'_>],
-    algorithms: &WebPkiSupportedAlgorithms,
+    authorities: &Authorities,
     now: UnixTime,
 ) -> Result<(), Error> {
     let signed = &certificate.tbs_certificate;
@@ -53,7 +52,7 @@ pub(super) fn verify(
         );
     }
     let mut problem = None;
-    for der in authorities {
+    for der in &authorities.certificates {
         let Ok(authority) = Certificate::from_der(der) else {
             continue;
         };
@@ -64,18 +63,14 @@ pub(super) fn verify(
             problem = Some("is signed by an authority that may not sign for clients, or not now");
             continue;
         }
-        if has_signed(&authority, certificate, algorithms) {
+        if has_signed(&authority, certificate, &authorities.algorithms) {
             return Ok(());
         }
         problem = Some("has a signature that is not its authority's, or of an unknown kind");
     }
     match problem {
         None => Err(CertificateError::UnknownIssuer.into()),
-        Some(problem) => Err(Rejection::Unusable {
-            subject: rejection::subject(certificate),
-            problem: problem.to_owned(),
-        }
-        .into()),
+        Some(problem) => Err(Rejection::unusable(certificate, problem.to_owned()).into()),
     }
 }
 
@@ -142,22 +137,12 @@ pub(super) fn verify_handshake(
     signature: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    match (parse(der), version) {
-        (Some(old), _) => verify_old_handshake(version, message, &old, signature, algorithms),
-        (None, ProtocolVersion::TLSv1_3) => {
-            verify_tls13_signature(message, der, signature, algorithms)
-        }
-        (None, _) => verify_tls12_signature(message, der, signature, algorithms),
-    }
-}
-
-fn verify_old_handshake(
-    version: ProtocolVersion,
-    message: &[u8],
-    certificate: &Certificate,
-    signature: &DigitallySignedStruct,
-    algorithms: &WebPkiSupportedAlgorithms,
-) -> Result<HandshakeSignatureValid, Error> {
+    let Some(certificate) = parse(der) else {
+        return match version {
+            ProtocolVersion::TLSv1_3 => verify_tls13_signature(message, der, signature, algorithms),
+            _ => verify_tls12_signature(message, der, signature, algorithms),
+        };
+    };
     let spki = certificate.tbs_certificate.subject_public_key_info.to_der();
     let spki = SubjectPublicKeyInfoDer::from(spki.map_err(|_| CertificateError::BadEncoding)?);
     if version == ProtocolVersion::TLSv1_3 {

@@ -14,8 +14,8 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use tokio::time::{Instant, Sleep, sleep_until};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Result, Status};
 
 use super::call::{ActiveCall, Fields, Transport};
 use super::metadata::Metadata;
@@ -127,7 +127,7 @@ impl http_body::Body for BridgedCall {
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>>>> {
         if self.buffers.is_writable() {
             self.advance(cx);
         }
@@ -148,7 +148,7 @@ struct Buffers {
     wanted_bytes: usize,
     is_request_complete: bool,
     head: Option<Response<()>>,
-    frames: VecDeque<Result<Frame<Bytes>, Status>>,
+    frames: VecDeque<Result<Frame<Bytes>>>,
     is_finished: bool,
     /// The gateway holds a response twice while it converts it to text.
     second_copy: Reservation,
@@ -189,7 +189,7 @@ impl Transport for Buffers {
 
     fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
         self.second_copy = memory.duplicate();
-        let held = ResponseMemory::new(memory.clone(), deadline.map(Instant::into_std));
+        let held = ResponseMemory::new(memory.clone(), deadline);
         self.head
             .get_or_insert_default()
             .extensions_mut()

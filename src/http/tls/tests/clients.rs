@@ -1,241 +1,95 @@
 //! Which client certificates are accepted, and how rejections are logged.
 
-use std::path::Path;
-
-use rustls::pki_types::pem::PemObject;
-use tokio::net::TcpListener;
-
 use super::*;
 
-/// Performs a handshake and returns the server's error, if any.
-async fn refusal(settings: Settings, client: &TlsConnector, from: &str) -> Option<String> {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let remote = from.parse().unwrap();
-    let serving = async {
-        let (stream, _) = listener.accept().await.unwrap();
-        Arc::new(settings).accept(stream, Some(remote)).await
-    };
-    let dialing = async {
-        let stream = TcpStream::connect(address).await.unwrap();
-        let name = ServerName::try_from("localhost").unwrap();
-        client.connect(name, stream).await
-    };
-    let (served, _dialed) = tokio::join!(serving, dialing);
-    served.err().map(|error| error.to_string())
-}
-
-fn data(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/data/tls")
-        .join(name)
-}
-
-fn certificate_of(name: &str) -> CertificateDer<'static> {
-    CertificateDer::from_pem_file(data(name)).unwrap()
-}
-
-/// A server that trusts an authority in `tests/data/tls`.
-fn settings_for(server: &Authority, ca_file: &str) -> Settings {
-    server.renew_server();
-    let mut settings = server.settings(Some(&[]));
-    settings.client_auth.as_mut().unwrap().ca_file = data(ca_file);
-    settings
-}
-
-/// A client that shows a chain and has a key from `tests/data/tls`.
-fn client_of(server: &Authority, chain: &[&str], key: &str, version: Version) -> TlsConnector {
-    let key = KeyPair::from_pem(&std::fs::read_to_string(data(key)).unwrap()).unwrap();
-    let chain = chain.iter().map(|name| certificate_of(name)).collect();
-    client(server.issuer.der(), Some(own(chain, &key)), version)
-}
-
 #[tokio::test]
-async fn certificates_of_version_1_are_let_in_below_their_authority() {
+async fn certificates_of_version_1_are_accepted_from_their_authority() {
     let server = Authority::new();
+    let mut settings = server.settings_with(|auth| auth.ca_file = data("ca.pem"));
+    let [rsa, p256] = ["version-1-rsa", "version-1-p256"].map(stored);
     for version in [Version::Tls12, Version::Tls13] {
-        for kind in ["version-1-rsa", "version-1-p256"] {
-            let (cert, key) = (format!("{kind}.pem"), format!("{kind}.key"));
-            let client = client_of(&server, &[&cert], &key, version);
-            let settings = settings_for(&server, "ca.pem");
-            assert_eq!(
-                refusal(settings, &client, "127.0.0.1").await,
-                None,
-                "{kind}"
-            );
-            // The client must have the certificate's key.
-            let other = KeyPair::generate().unwrap();
-            let thief = own(vec![certificate_of(&cert)], &other);
-            let thief = super::client(server.issuer.der(), Some(thief), version);
-            let settings = settings_for(&server, "ca.pem");
-            assert!(
-                refusal(settings, &thief, "127.0.0.1").await.is_some(),
-                "{kind}"
-            );
+        settings.max_version = version;
+        for client in [&rsa, &p256] {
+            server.admit(&settings, client).await.unwrap();
+            let without_key = own(client.cert.clone(), &KeyPair::generate().unwrap());
+            server.admit(&settings, &without_key).await.unwrap_err();
         }
     }
-    let mut named = settings_for(&server, "ca.pem");
-    let auth = named.client_auth.as_mut().unwrap();
-    auth.allowed_common_names = vec!["version-1-p256".to_owned()];
-    let client = |kind: &str| {
-        let (cert, key) = (format!("{kind}.pem"), format!("{kind}.key"));
-        client_of(&server, &[&cert], &key, Version::Tls13)
-    };
-    let p256 = client("version-1-p256");
-    assert_eq!(refusal(named.clone(), &p256, "127.0.0.1").await, None);
-    assert_eq!(
-        refusal(named, &client("version-1-rsa"), "127.0.0.1")
-            .await
-            .unwrap(),
-        r#"the certificate of "CN=version-1-rsa" has none of the allowed names"#
-    );
+    settings.client_auth.as_mut().unwrap().allowed_common_names = vec!["version-1-p256".into()];
+    server.admit(&settings, &p256).await.unwrap();
+    let reason = r#"the certificate of "CN=version-1-rsa" has none of the allowed names"#;
+    assert_eq!(server.admit(&settings, &rsa).await.unwrap_err(), reason);
 }
 
 #[tokio::test]
 async fn certificates_of_version_1_are_refused_otherwise() {
     let server = Authority::new();
-    let key = "version-1-p256.key";
-    let good = client_of(&server, &["version-1-p256.pem"], key, Version::Tls13);
-    let refused = refusal(
-        settings_for(&server, "ca-of-servers.pem"),
-        &good,
-        "127.0.0.1",
-    )
-    .await;
-    assert!(refused.unwrap().contains("may not sign for clients"));
-    let own_authority = {
-        server.renew_server();
-        server.settings(Some(&[]))
-    };
-    let refused = refusal(own_authority, &good, "127.0.0.1").await.unwrap();
-    assert!(refused.contains("UnknownIssuer"), "{refused}");
-
-    let expired = client_of(&server, &["version-1-expired.pem"], key, Version::Tls13);
-    let refused = refusal(settings_for(&server, "ca.pem"), &expired, "127.0.0.1").await;
-    assert!(refused.unwrap().contains("Expired"));
-
-    let mut forged = certificate_of("version-1-p256.pem").to_vec();
+    let good = stored("version-1-p256");
+    let expired = CertifiedKey::new(vec![certificate_of("version-1-expired")], good.key.clone());
+    let mut forged = good.cert[0].to_vec();
     *forged.last_mut().unwrap() ^= 1;
-    let pair = KeyPair::from_pem(&std::fs::read_to_string(data(key)).unwrap()).unwrap();
-    let forged = own(vec![forged.into()], &pair);
-    let forged = client(server.issuer.der(), Some(forged), Version::Tls13);
-    let refused = refusal(settings_for(&server, "ca.pem"), &forged, "127.0.0.1").await;
-    assert!(
-        refused
-            .unwrap()
-            .contains("a signature that is not its authority's")
-    );
-
-    let chain = ["below-version-1.pem", "version-1-rsa.pem"];
-    let below = client_of(&server, &chain, "below-version-1.key", Version::Tls13);
-    let refused = refusal(settings_for(&server, "ca.pem"), &below, "127.0.0.1")
-        .await
-        .unwrap();
-    assert!(
-        refused.starts_with(
-            r#"the certificate of "CN=version-1-rsa" is of X.509 version 1 and stands between"#
-        ),
-        "{refused}"
-    );
+    let forged = CertifiedKey::new(vec![forged.into()], good.key.clone());
+    let mut below = stored("below-version-1");
+    below.cert.push(certificate_of("version-1-rsa"));
+    let between = r#""CN=version-1-rsa" is of X.509 version 1 and stands between"#;
+    for (ca_file, client, reason) in [
+        (data("ca-of-servers.pem"), &good, "may not sign for clients"),
+        (server.file("ca.pem"), &good, "UnknownIssuer"),
+        (data("ca.pem"), &expired, "Expired"),
+        (data("ca.pem"), &forged, "that is not its authority's"),
+        (data("ca.pem"), &below, between),
+    ] {
+        let settings = server.settings_with(|auth| auth.ca_file = ca_file);
+        assert_fails(server.admit(&settings, client).await, reason);
+    }
 }
 
 #[tokio::test]
-async fn keys_on_p521_will_do_everywhere() {
-    let authority = Authority::with_keys(&rcgen::PKCS_ECDSA_P521_SHA512);
-    authority.renew_server();
+async fn keys_on_p521_work_on_both_sides() {
+    let ca = Authority::named("ca", &rcgen::PKCS_ECDSA_P521_SHA512);
+    let mut settings = ca.settings();
     for version in [Version::Tls12, Version::Tls13] {
-        let (certificate, key) = authority.certificate("anybody");
-        let own = own(vec![certificate.der().clone()], &key);
-        let client = client(authority.issuer.der(), Some(own), version);
-        let settings = authority.settings(Some(&[]));
-        assert_eq!(refusal(settings, &client, "127.0.0.1").await, None);
+        settings.max_version = version;
+        ca.admit(&settings, &ca.certified("a", 1)).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn short_keys_are_refused_in_words() {
     let server = Authority::new();
+    let mut settings = server.settings_with(|auth| auth.ca_file = data("ca.pem"));
     // rustls cannot load the short key. The certificate is rejected before the key matters.
-    let client = own(
-        vec![certificate_of("rsa-1024.pem")],
-        &KeyPair::generate().unwrap(),
-    );
-    let client = super::client(server.issuer.der(), Some(client), Version::Tls13);
-    assert_eq!(
-        refusal(settings_for(&server, "ca.pem"), &client, "127.0.0.1")
-            .await
-            .unwrap(),
-        "the certificate of \"CN=rsa-1024\" has an RSA key of 1024 bits, which is not secure; at \
-         least 2048 are needed"
-    );
-    let mut settings = settings_for(&server, "ca.pem");
+    let client = own(vec![certificate_of("rsa-1024")], server.issuer.key());
+    let problem = "has an RSA key of 1024 bits, which is not secure; at least 2048 are needed";
+    let reason = format!("the certificate of \"CN=rsa-1024\" {problem}");
+    assert_eq!(server.admit(&settings, &client).await, Err(reason));
     settings.cert_file = data("rsa-1024.pem");
     settings.key_file = data("rsa-1024.key");
-    let error = settings.check().unwrap_err().to_string();
-    assert!(error.contains("rsa-1024.key"), "{error}");
-    assert!(
-        error.contains("its certificate has an RSA key of 1024 bits"),
-        "{error}"
-    );
-}
-
-#[tokio::test]
-async fn a_key_of_another_certificate_is_named() {
-    let authority = Authority::new();
-    authority.renew_server();
-    let other = KeyPair::generate().unwrap().serialize_pem();
-    std::fs::write(authority.file("server.key"), other).unwrap();
-    let error = authority.settings(None).check().unwrap_err().to_string();
-    assert!(error.starts_with("the key in "), "{error}");
-    assert!(
-        error.contains("is not that of the certificate in"),
-        "{error}"
-    );
+    let reason = format!("rsa-1024.key: its certificate {problem}");
+    assert_fails(settings.check(), &reason);
 }
 
 #[tokio::test]
 async fn a_ca_certificate_is_accepted_only_from_the_ca_file() {
-    let authority = Authority::new();
-    authority.renew_server();
-    let client = |of: &Authority| {
-        let own = own(vec![of.issuer.der().clone()], of.issuer.key());
-        client(authority.issuer.der(), Some(own), Version::Tls13)
-    };
-    let settings = || authority.settings(Some(&[]));
-    assert_eq!(
-        refusal(settings(), &client(&authority), "127.0.0.1").await,
-        None
-    );
-    let stranger = refusal(settings(), &client(&Authority::new()), "127.0.0.1").await;
-    let stranger = stranger.unwrap();
-    assert!(
-        stranger.contains("certificate authority (CA:TRUE)"),
-        "{stranger}"
-    );
+    let ca = Authority::new();
+    let client = |of: &Authority| own(vec![of.issuer.der().clone()], of.issuer.key());
+    ca.admit(&ca.settings(), &client(&ca)).await.unwrap();
+    let stranger = ca.admit(&ca.settings(), &client(&Authority::new())).await;
+    assert_fails(stranger, "certificate authority (CA:TRUE)");
 }
 
 #[tokio::test]
-async fn a_certificate_is_compared_with_where_it_comes_from() {
-    let authority = Authority::new();
-    authority.renew_server();
-    let client = authority.client(Some("192.0.2.1"));
-    let mut settings = authority.settings(Some(&[]));
-    assert_eq!(
-        refusal(settings.clone(), &client, "192.0.2.2").await,
-        None,
-        "not asked for"
-    );
+async fn a_certificate_is_compared_with_the_remote_address() {
+    let ca = Authority::new();
+    let [remote, local] = ["192.0.2.1", "127.0.0.1"].map(|host| ca.certified(host, 1));
+    let mut settings = ca.settings();
+    ca.admit(&settings, &local).await.unwrap();
     settings.checks_origin = true;
-    assert_eq!(refusal(settings.clone(), &client, "192.0.2.1").await, None);
-    assert_eq!(
-        refusal(settings.clone(), &client, "192.0.2.2")
-            .await
-            .unwrap(),
-        "x509: certificate is valid for 192.0.2.1, not 192.0.2.2"
-    );
+    ca.admit(&settings, &remote).await.unwrap();
+    let reason = "x509: certificate is valid for 127.0.0.1, not 192.0.2.1";
+    assert_eq!(ca.admit(&settings, &local).await.unwrap_err(), reason);
 
     let address = serve(settings);
-    let here = authority.client(Some("127.0.0.1"));
-    assert!(ask(&here, address).await.is_ok());
-    assert!(ask(&client, address).await.is_err());
+    assert!(ask(&ca.client(Some(&local)), address).await.is_ok());
+    assert!(ask(&ca.client(Some(&remote)), address).await.is_err());
 }

@@ -1,7 +1,7 @@
 //! Both sides show a certificate and verify the other's, as members do.
 
+use rcgen::ExtendedKeyUsagePurpose;
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning, ServerAuth};
-use rcgen::{DnType, ExtendedKeyUsagePurpose};
 
 use super::*;
 
@@ -13,10 +13,7 @@ async fn handshake(
     client: &Authority,
     host: &str,
 ) -> Result<(), String> {
-    let accepting = Settings {
-        client_auth: trusted.settings(Some(&[])).client_auth,
-        ..server.settings(None)
-    };
+    let accepting = server.settings_with(|auth| auth.ca_file = trusted.file("ca.pem"));
     let own = crate::http::tls::KeyPair {
         cert_file: client.file("server.pem"),
         key_file: client.file("server.key"),
@@ -24,7 +21,7 @@ async fn handshake(
     let dialing = ClientTls::new(Some(own), Trust::Authorities(trusted.file("ca.pem")));
     let (near, far) = tokio::io::duplex(1 << 20);
     let (dialed, accepted) = tokio::join!(
-        Arc::new(dialing).connect(host, near),
+        dialing.connect(host, near),
         Arc::new(accepting).accept(far, None)
     );
     dialed.map_err(|error| format!("client: {error}"))?;
@@ -36,11 +33,7 @@ async fn handshake(
 /// An authority whose `server.pem` is a chain through an intermediate, with these usages.
 fn chain(intermediate: &[ExtendedKeyUsagePurpose], own: &[ExtendedKeyUsagePurpose]) -> Authority {
     let authority = Authority::new();
-    let mut params = CertificateParams::default();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "intermediate");
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let mut params = ca_params("intermediate");
     params.extended_key_usages = intermediate.to_vec();
     let issuer =
         CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &authority.issuer)
@@ -78,8 +71,7 @@ async fn a_certificate_for_any_purpose_needs_its_authority_and_name() {
         (&other, &ca, "localhost", "no valid chain"),
         (&ca, &ca, "other.example", "not valid for name"),
     ] {
-        let error = handshake(&ca, server, client, host).await.unwrap_err();
-        assert!(error.contains(reason), "{error}");
+        assert_fails(handshake(&ca, server, client, host).await, reason);
     }
 }
 
@@ -90,14 +82,12 @@ async fn ml_dsa_certificates_work_with_tls_1_3() {
         &rcgen::PKCS_ML_DSA_65,
         &rcgen::PKCS_ML_DSA_87,
     ] {
-        let ca = Authority::with_keys(algorithm);
-        ca.renew_server();
+        let ca = Authority::named("ca", algorithm);
         let key = PrivateKeyDer::from_pem_file(ca.file("server.key")).unwrap();
         assert_eq!(key.secret_der().len(), 54, "the file holds only the seed");
         handshake(&ca, &ca, &ca, "localhost").await.unwrap();
-        let mut settings = ca.settings(None);
+        let mut settings = ca.without_client_auth();
         settings.max_version = Version::Tls12;
-        let error = settings.check().unwrap_err().to_string();
-        assert!(error.contains("ML-DSA keys need TLS 1.3"), "{error}");
+        assert_fails(settings.check(), "ML-DSA keys need TLS 1.3");
     }
 }
