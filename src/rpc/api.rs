@@ -7,19 +7,18 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use prost::{Message, Name};
-use tonic::Status;
+use tonic::Result;
 
 use super::audit::Auditor;
 use super::auth::AuthService;
 use super::authorizer::{Authorizer, Right};
 use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
-use super::election::ElectionService;
+use super::contenders::Contenders;
 use super::grpc::{Cardinality, IntoReply, Leadership, Method, RawMessage, Reply};
 use super::health::HealthService;
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::reflection::ReflectionService;
 use super::watch::WatchService;
@@ -97,11 +96,11 @@ methods! {
         Unary "RoleGrantPermission" RootAtApply => role_grant_permission;
         Unary "RoleRevokePermission" RootAtApply => role_revoke_permission;
     }
-    "v3lockpb.Lock" lock {
+    "v3lockpb.Lock" contenders {
         Unary "Lock" Keys => lock;
         Unary "Unlock" Keys => unlock;
     }
-    "v3electionpb.Election" election {
+    "v3electionpb.Election" contenders {
         Unary "Campaign" Keys => campaign;
         Unary "Proclaim" Keys => proclaim;
         Unary "Leader" Keys => leader;
@@ -128,11 +127,10 @@ pub(super) struct Api {
     pub(super) kv: Arc<KvService>,
     pub(super) watch: Arc<WatchService>,
     pub(super) lease: Arc<LeaseService>,
-    pub(super) cluster: ClusterService,
+    pub(super) cluster: Arc<ClusterService>,
     pub(super) maintenance: MaintenanceService,
     pub(super) auth: AuthService,
-    pub(super) lock: LockService,
-    pub(super) election: ElectionService,
+    pub(super) contenders: Arc<Contenders>,
     pub(super) health: HealthService,
     pub(super) reflection: ReflectionService,
     pub(super) alpha_reflection: ReflectionService,
@@ -155,11 +153,11 @@ impl Api {
         caller: Caller,
         request: RawMessage,
         function: impl FnOnce(Call<In>) -> Running,
-    ) -> Result<Reply, Status>
+    ) -> Result<Reply>
     where
         In: Message + Name + Default + 'static,
         Out: IntoReply,
-        Running: Future<Output = Result<Out, Status>>,
+        Running: Future<Output = Result<Out>>,
     {
         let method = request.method();
         let message: In = request.decode().await?;
@@ -167,8 +165,7 @@ impl Api {
             .auditor
             .as_ref()
             .filter(|_| method.cardinality != Cardinality::BidiStream);
-        let entry =
-            auditor.and_then(|auditor| auditor.of_method(method.path)?.begin(&caller, &message));
+        let entry = auditor.and_then(|auditor| auditor.begin(method.path, &caller, &message));
         let outcome = match self.authorizer.require(right, &caller).await {
             Ok(()) => function(Call { caller, message }).await,
             Err(refusal) => Err(refusal.into()),

@@ -70,44 +70,34 @@ pub(super) struct Auditor {
     pub(super) authorizer: Arc<Authorizer>,
 }
 
-/// Logs the calls of one method.
-#[derive(Clone)]
-pub(super) struct MethodAuditor {
-    auditor: Auditor,
-    /// `package.Service/Method`.
-    method: &'static str,
-}
-
 impl Auditor {
-    /// Returns `None` if the method `/package.Service/Method` is not logged.
-    pub(super) fn of_method(&self, path: &'static str) -> Option<MethodAuditor> {
-        // Health and reflection show no data.
-        (!path.starts_with("/grpc.") && self.log.has_class(class(path))).then(|| MethodAuditor {
-            auditor: self.clone(),
-            method: &path[1..],
-        })
-    }
-}
-
-impl MethodAuditor {
     /// Starts the record of a call, or returns `None` if the call is not logged. The box keeps
     /// such calls small.
-    pub(super) fn begin(&self, caller: &Caller, message: &dyn Any) -> Option<Box<AuditEntry>> {
+    pub(super) fn begin(
+        &self,
+        path: &'static str,
+        caller: &Caller,
+        message: &dyn Any,
+    ) -> Option<Box<AuditEntry>> {
+        // Health and reflection show no data.
+        if path.starts_with("/grpc.") || !self.log.has_class(class(path)) {
+            return None;
+        }
         let mut subject = Subject::default();
         describe(message, &mut subject);
-        let log = &self.auditor.log;
+        let log = &self.log;
         let is_chosen = |(_, key, range_end): &KeyUse<'_>| log.has_keys_in(key, range_end);
         if log.asks_for_keys() && !subject.keys.is_empty() && !subject.keys.iter().any(is_chosen) {
             return None;
         }
         let keys = subject.keys.into_iter();
         Some(Box::new(AuditEntry {
-            auditor: self.auditor.clone(),
+            auditor: self.clone(),
             line: Line {
                 ts: String::new(),
-                user: self.auditor.authorizer.name(caller),
+                user: self.authorizer.name(caller),
                 remote: caller.remote(),
-                method: self.method,
+                method: &path[1..],
                 keys: keys.map(KeyRange::from).collect(),
                 account: subject.account.map(str::to_owned),
                 role: subject.role.map(str::to_owned),
@@ -129,13 +119,8 @@ pub(super) struct AuditEntry {
 
 impl AuditEntry {
     pub(super) fn finish(mut self, outcome: Result<&dyn Any, &Status>) {
-        match outcome {
-            Ok(reply) => {
-                self.line.revision = revision(reply);
-                self.line.code = code_name(Code::Ok);
-            }
-            Err(status) => self.line.code = code_name(status.code()),
-        }
+        self.line.revision = outcome.ok().and_then(revision);
+        self.line.code = code_name(outcome.err().map_or(Code::Ok, Status::code));
     }
 }
 

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tonic::Status;
+use tonic::Result;
 use zeroize::Zeroizing;
 
 use super::authorizer::{Authorizer, Principal, Right};
@@ -18,9 +18,8 @@ use super::header::HeaderSource;
 use super::status;
 use crate::auth::{Passwords, ROOT, Tokens, table, token};
 use crate::consensus::{Consensus, ProposeError};
+use crate::machine::CommandError;
 use crate::machine::command::{AuthChange, AuthChangeKind, Login, Origin};
-use crate::machine::{CommandError, Published};
-use crate::mvcc::Store;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -38,9 +37,7 @@ use crate::storage::Engine;
 
 pub(super) struct AuthService {
     pub(super) consensus: Consensus,
-    pub(super) store: Store,
     pub(super) engine: Arc<Engine>,
-    pub(super) published: Arc<Published>,
     pub(super) header: HeaderSource,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) passwords: Arc<Passwords>,
@@ -50,7 +47,7 @@ pub(super) struct AuthService {
 /// Defines the methods that only propose their request as an auth change.
 macro_rules! changes {
     ($($method:ident: $request:ident => $response:ident, $kind:ident;)*) => {$(
-        pub(super) async fn $method(&self, call: Call<$request>) -> Result<$response, Status> {
+        pub(super) async fn $method(&self, call: Call<$request>) -> Result<$response> {
             let Call { caller, message } = call;
             let header = self.change(&caller, AuthChangeKind::$kind(message)).await?;
             Ok($response { header })
@@ -75,11 +72,8 @@ impl AuthService {
     pub(super) async fn user_add(
         &self,
         call: Call<AuthUserAddRequest>,
-    ) -> Result<AuthUserAddResponse, Status> {
-        let Call {
-            caller,
-            mut message,
-        } = call;
+    ) -> Result<AuthUserAddResponse> {
+        let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         let has_password = !message.options.is_some_and(|options| options.no_password);
         message.hashed_password = match has_password {
@@ -95,11 +89,8 @@ impl AuthService {
     pub(super) async fn user_change_password(
         &self,
         call: Call<AuthUserChangePasswordRequest>,
-    ) -> Result<AuthUserChangePasswordResponse, Status> {
-        let Call {
-            caller,
-            mut message,
-        } = call;
+    ) -> Result<AuthUserChangePasswordResponse> {
+        let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         message.hashed_password = match password.is_empty() {
             true => String::new(),
@@ -114,11 +105,11 @@ impl AuthService {
     pub(super) async fn auth_status(
         &self,
         call: Call<AuthStatusRequest>,
-    ) -> Result<AuthStatusResponse, Status> {
+    ) -> Result<AuthStatusResponse> {
         self.recognise(&call.caller).await?;
-        let permissions = self.published.permissions();
+        let permissions = self.authorizer.permissions();
         Ok(AuthStatusResponse {
-            header: self.present_header(),
+            header: self.header.current(),
             enabled: permissions.is_enabled(),
             auth_revision: permissions.revision(),
         })
@@ -128,9 +119,8 @@ impl AuthService {
     pub(super) async fn user_get(
         &self,
         call: Call<AuthUserGetRequest>,
-    ) -> Result<AuthUserGetResponse, Status> {
-        let Call { caller, message } = call;
-        let name = message.name;
+    ) -> Result<AuthUserGetResponse> {
+        let (caller, name) = (call.caller, call.message.name);
         let principal = self.recognise(&caller).await?;
         principal.check(|check| {
             // An unauthenticated caller has the empty name, which no user has. etcd does the same
@@ -142,7 +132,7 @@ impl AuthService {
         })?;
         let user = table::user(&self.engine, &name)?;
         Ok(AuthUserGetResponse {
-            header: self.present_header(),
+            header: self.header.current(),
             roles: user.ok_or(status::USER_NOT_FOUND)?.roles,
         })
     }
@@ -150,10 +140,10 @@ impl AuthService {
     pub(super) async fn user_list(
         &self,
         call: Call<AuthUserListRequest>,
-    ) -> Result<AuthUserListResponse, Status> {
+    ) -> Result<AuthUserListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
         Ok(AuthUserListResponse {
-            header: self.present_header(),
+            header: self.header.current(),
             users: table::user_names(&self.engine)?,
         })
     }
@@ -162,9 +152,8 @@ impl AuthService {
     pub(super) async fn role_get(
         &self,
         call: Call<AuthRoleGetRequest>,
-    ) -> Result<AuthRoleGetResponse, Status> {
-        let Call { caller, message } = call;
-        let name = message.role;
+    ) -> Result<AuthRoleGetResponse> {
+        let (caller, name) = (call.caller, call.message.role);
         let principal = self.recognise(&caller).await?;
         principal.check(|check| {
             let user = check.user.and_then(|user| check.permissions.user(user));
@@ -181,7 +170,7 @@ impl AuthService {
             range_end: Bytes::from_static(&[0]),
         };
         Ok(AuthRoleGetResponse {
-            header: self.present_header(),
+            header: self.header.current(),
             perm: match name == ROOT {
                 true => vec![everything()],
                 false => role.key_permission,
@@ -192,10 +181,10 @@ impl AuthService {
     pub(super) async fn role_list(
         &self,
         call: Call<AuthRoleListRequest>,
-    ) -> Result<AuthRoleListResponse, Status> {
+    ) -> Result<AuthRoleListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
         Ok(AuthRoleListResponse {
-            header: self.present_header(),
+            header: self.header.current(),
             roles: table::role_names(&self.engine)?,
         })
     }
@@ -205,7 +194,7 @@ impl AuthService {
     pub(super) async fn authenticate(
         &self,
         call: Call<AuthenticateRequest>,
-    ) -> Result<AuthenticateResponse, Status> {
+    ) -> Result<AuthenticateResponse> {
         let AuthenticateRequest { name, password } = call.message;
         let password = Zeroizing::new(password);
         self.consensus.read_barrier().await?;
@@ -226,15 +215,15 @@ impl AuthService {
                 verified = hash;
             }
             if let Some(token) = self.issue(&name, revision).await? {
-                let header = self.present_header();
+                let header = self.header.current();
                 return Ok(AuthenticateResponse { header, token });
             }
         }
     }
 
     /// Returns the auth revision, or an error if auth is disabled.
-    fn login_revision(&self) -> Result<u64, Status> {
-        let permissions = self.published.permissions();
+    fn login_revision(&self) -> Result<u64> {
+        let permissions = self.authorizer.permissions();
         match permissions.is_enabled() {
             true => Ok(permissions.revision()),
             false => Err(status::AUTH_NOT_ENABLED.into()),
@@ -242,11 +231,11 @@ impl AuthService {
     }
 
     /// Returns a token, or `None` if users or roles have changed since `auth_revision`.
-    async fn issue(&self, user: &str, auth_revision: u64) -> Result<Option<String>, Status> {
+    async fn issue(&self, user: &str, auth_revision: u64) -> Result<Option<String>> {
         let secret = match self.tokens.issue(user, auth_revision)? {
             token::Issued::Secret(secret) => secret,
             token::Issued::Token(token) => {
-                let is_present = self.published.permissions().revision() == auth_revision;
+                let is_present = self.authorizer.permissions().revision() == auth_revision;
                 return Ok(is_present.then_some(token));
             }
         };
@@ -263,7 +252,7 @@ impl AuthService {
     }
 
     /// Hashing is expensive, so this checks for root first instead of leaving that to the machine.
-    async fn hash(&self, caller: &Caller, password: Zeroizing<String>) -> Result<String, Status> {
+    async fn hash(&self, caller: &Caller, password: Zeroizing<String>) -> Result<String> {
         Passwords::check_length(&password)?;
         self.authorizer.require(Right::Root, caller).await?;
         let hash = self.passwords.hash(password).await?;
@@ -271,7 +260,7 @@ impl AuthService {
     }
 
     /// Identifies the caller after a read barrier, so the permissions are up to date.
-    async fn recognise(&self, caller: &Caller) -> Result<Principal, Status> {
+    async fn recognise(&self, caller: &Caller) -> Result<Principal> {
         self.consensus.read_barrier().await?;
         Ok(self.authorizer.recognise(caller).await?)
     }
@@ -280,16 +269,12 @@ impl AuthService {
         &self,
         caller: &Caller,
         change: AuthChangeKind,
-    ) -> Result<Option<ResponseHeader>, Status> {
+    ) -> Result<Option<ResponseHeader>> {
         let origin = self.authorizer.origin(caller).await?;
         let change = AuthChange {
             change: Some(change),
         };
         self.consensus.propose(origin, change).await?;
-        Ok(self.present_header())
-    }
-
-    fn present_header(&self) -> Option<ResponseHeader> {
-        self.header.header(self.store.revision())
+        Ok(self.header.current())
     }
 }

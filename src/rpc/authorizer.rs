@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::Status;
+use tonic::Result;
 
 use super::caller::Caller;
 use super::status::{self, Refusal};
@@ -126,7 +126,7 @@ impl Authorizer {
         caller: &Caller,
         kind: RequestKind,
         request: R,
-    ) -> Result<R::Reply, Status> {
+    ) -> Result<R::Reply> {
         let timer = Timer::request(kind);
         let origin = self.origin(caller).await?;
         let reply = self.consensus.propose(origin, request).await?;
@@ -221,18 +221,12 @@ impl Principal {
     /// Fails if users or roles have changed since the caller was recognised. Must pass
     /// before the result of a read is sent (GEN-25).
     pub(super) fn confirm(&self) -> Result<(), Denied> {
-        let Some(Recognised {
-            identity: Some(identity),
-            published,
-            ..
-        }) = self.0.as_deref()
-        else {
-            return Ok(());
-        };
-        if identity.auth_revision == published.permissions().revision() {
-            Ok(())
-        } else {
-            Err(Denied::OldRevision)
+        if let Some(known) = &self.0
+            && let Some(identity) = &known.identity
+            && identity.auth_revision != known.published.permissions().revision()
+        {
+            return Err(Denied::OldRevision);
         }
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::status;
 
@@ -16,8 +16,8 @@ pub fn max_readers() -> usize {
 
 /// Runs `work` in the serving runtime's pool for blocking work.
 pub(super) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     spawn_on(&Handle::current(), work).await
 }
 
@@ -25,10 +25,10 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 pub(super) fn spawn_on<T, F>(
     runtime: &Handle,
     work: F,
-) -> impl Future<Output = Result<T, Status>> + use<T, F>
+) -> impl Future<Output = Result<T>> + use<T, F>
 where
     T: Send + 'static,
-    F: FnOnce() -> Result<T, Status> + Send + 'static,
+    F: FnOnce() -> Result<T> + Send + 'static,
 {
     let task = runtime.spawn_blocking(work);
     // Fails if the work panicked or the runtime is stopping.
@@ -38,8 +38,8 @@ where
 /// Waits for a turn and keeps it until the work ends, even if the caller gives up.
 pub(super) async fn in_turn<T: Send + 'static>(
     turn: &Arc<Semaphore>,
-    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let turn = turn.clone().acquire_owned().await;
     let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
     run_blocking(move || {
@@ -53,6 +53,8 @@ pub(super) async fn in_turn<T: Send + 'static>(
 mod tests {
     use std::sync::mpsc::sync_channel;
 
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
@@ -65,19 +67,11 @@ mod tests {
             Ok(())
         });
         // The caller gives up once the work has started.
-        assert!(poll_once(long).await.is_none());
+        assert!(long.now_or_never().is_none());
         let mut next = Box::pin(in_turn(&turn, || Ok(7)));
-        assert!(poll_once(&mut next).await.is_none());
+        assert!(next.as_mut().now_or_never().is_none());
         assert_eq!(turn.available_permits(), 0);
         drop(end);
         assert_eq!(next.await.unwrap(), 7);
-    }
-
-    async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            output = future => Some(output),
-            () = std::future::ready(()) => None,
-        }
     }
 }

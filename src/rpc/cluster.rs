@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sha1::{Digest as _, Sha1};
-use tonic::Status;
+use tonic::{Result, Status};
 
+use super::Settings;
 use super::authorizer::{Authorizer, Right};
 use super::caller::Call;
 use super::header::HeaderSource;
@@ -17,7 +18,7 @@ use super::status::{self, Refusal};
 use crate::consensus::{Consensus, Peers, ProposeError};
 use crate::http::Url;
 use crate::machine::Published;
-use crate::machine::command::{MemberChange, MemberChangeKind, Origin};
+use crate::machine::command::{MemberChange, MemberChangeKind as Change, Origin};
 use crate::metrics;
 use crate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -37,59 +38,52 @@ const ACKNOWLEDGEMENT_LIMIT: Duration = Duration::from_millis(250);
 /// How long to wait before asking the leader again after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct MembershipSettings {
-    /// Whether changes that would lose the quorum are refused.
-    pub(super) checks_reconfiguration: bool,
-    pub(super) max_learners: u32,
-    /// How long a promotion waits for a leader.
-    pub(super) request_timeout: Duration,
-}
-
-/// Checks and proposes membership changes, for both clients and peers.
-pub(super) struct Membership {
+/// Serves both clients and peers.
+pub(super) struct ClusterService {
     pub(super) consensus: Consensus,
     pub(super) published: Arc<Published>,
     pub(super) peers: Peers,
-    pub(super) member_id: u64,
-    pub(super) settings: MembershipSettings,
-}
-
-pub(super) struct ClusterService {
-    pub(super) membership: Arc<Membership>,
     pub(super) header: HeaderSource,
     pub(super) authorizer: Arc<Authorizer>,
+    pub(super) settings: Settings,
 }
 
 impl ClusterService {
     pub(super) async fn member_list(
         &self,
         call: Call<MemberListRequest>,
-    ) -> Result<MemberListResponse, Status> {
+    ) -> Result<MemberListResponse> {
         let Call { caller, message } = call;
         if message.linearizable {
-            self.membership.consensus.read_barrier().await?;
+            self.consensus.read_barrier().await?;
         }
         self.authorizer.require(Right::User, &caller).await?;
         Ok(MemberListResponse {
             // The header has no revision (GEN-3).
-            header: self.header.header(0),
-            members: self.membership.published.members().to_vec(),
+            header: self.header.at(0),
+            members: self.published.members().to_vec(),
         })
     }
 
     pub(super) async fn member_add(
         &self,
         call: Call<MemberAddRequest>,
-    ) -> Result<MemberAddResponse, Status> {
+    ) -> Result<MemberAddResponse> {
         let Call { caller, message } = call;
         let peer_urls = checked_urls(&message.peer_ur_ls)?;
         self.authorizer.require(Right::Root, &caller).await?;
         let origin = self.authorizer.origin(&caller).await?;
         let member = new_member(peer_urls, message.is_learner, SystemTime::now());
-        let members = self.membership.add(origin, member.clone()).await?;
+        if self.settings.checks_reconfiguration {
+            self.check_addition(member.is_learner)?;
+        }
+        let kind = match member.is_learner {
+            true => Change::AddLearner,
+            false => Change::Add,
+        };
+        let members = self.change(origin, kind, member.clone()).await?;
         Ok(MemberAddResponse {
-            header: self.header.header(0),
+            header: self.header.at(0),
             member: Some(member),
             members,
         })
@@ -98,31 +92,29 @@ impl ClusterService {
     pub(super) async fn member_remove(
         &self,
         call: Call<MemberRemoveRequest>,
-    ) -> Result<MemberRemoveResponse, Status> {
+    ) -> Result<MemberRemoveResponse> {
         let Call { caller, message } = call;
         let origin = self.authorizer.origin(&caller).await?;
-        let members = self.membership.remove(origin, message.id).await?;
-        Ok(MemberRemoveResponse {
-            header: self.header.header(0),
-            members,
-        })
+        if self.settings.checks_reconfiguration {
+            self.check_removal(message.id)?;
+        }
+        let member = with_id(message.id);
+        let members = self.change(origin, Change::Remove, member).await?;
+        let header = self.header.at(0);
+        Ok(MemberRemoveResponse { header, members })
     }
 
     pub(super) async fn member_update(
         &self,
         call: Call<MemberUpdateRequest>,
-    ) -> Result<MemberUpdateResponse, Status> {
+    ) -> Result<MemberUpdateResponse> {
         let Call { caller, message } = call;
-        let peer_urls = checked_urls(&message.peer_ur_ls)?;
+        let mut member = with_id(message.id);
+        member.peer_ur_ls = checked_urls(&message.peer_ur_ls)?;
         let origin = self.authorizer.origin(&caller).await?;
-        let members = self
-            .membership
-            .update(origin, message.id, peer_urls)
-            .await?;
-        Ok(MemberUpdateResponse {
-            header: self.header.header(0),
-            members,
-        })
+        let members = self.change(origin, Change::Update, member).await?;
+        let header = self.header.at(0);
+        Ok(MemberUpdateResponse { header, members })
     }
 
     /// The leader proposes the promotion in its own name. This member has already checked that the
@@ -130,58 +122,15 @@ impl ClusterService {
     pub(super) async fn member_promote(
         &self,
         call: Call<MemberPromoteRequest>,
-    ) -> Result<MemberPromoteResponse, Status> {
-        let members = self.membership.promote(call.message.id).await?;
-        Ok(MemberPromoteResponse {
-            header: self.header.header(0),
-            members,
-        })
-    }
-}
-
-impl Membership {
-    async fn add(&self, origin: Origin, member: Member) -> Result<Vec<Member>, Status> {
-        if self.settings.checks_reconfiguration {
-            let voters = self.voters();
-            if !member.is_learner && !may_add_voter(&voters) {
-                return Err(status::MEMBER_NOT_ENOUGH_STARTED.into());
-            }
-            if !may_grow(self.connected(&voters), voters.len()) {
-                return Err(status::UNHEALTHY.into());
-            }
-        }
-        let kind = if member.is_learner {
-            MemberChangeKind::AddLearner
-        } else {
-            MemberChangeKind::Add
-        };
-        self.change(origin, kind, member).await
-    }
-
-    async fn remove(&self, origin: Origin, id: u64) -> Result<Vec<Member>, Status> {
-        if self.settings.checks_reconfiguration {
-            self.check_removal(id)?;
-        }
-        self.change_id(origin, MemberChangeKind::Remove, id).await
-    }
-
-    async fn update(
-        &self,
-        origin: Origin,
-        id: u64,
-        peer_urls: Vec<String>,
-    ) -> Result<Vec<Member>, Status> {
-        let member = Member {
-            id,
-            peer_ur_ls: peer_urls,
-            ..Member::default()
-        };
-        self.change(origin, MemberChangeKind::Update, member).await
+    ) -> Result<MemberPromoteResponse> {
+        let members = self.promote(call.message.id).await?;
+        let header = self.header.at(0);
+        Ok(MemberPromoteResponse { header, members })
     }
 
     /// Followers forward the request, because only the leader knows a learner's progress.
-    async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
-        let deadline = tokio::time::Instant::now() + self.settings.request_timeout;
+    async fn promote(&self, id: u64) -> Result<Vec<Member>> {
+        let deadline = tokio::time::Instant::now() + self.settings.request_timeout();
         loop {
             let consensus = self.consensus.status();
             let outcome = if consensus.is_leader {
@@ -206,8 +155,8 @@ impl Membership {
         }
     }
 
-    /// The leader's part of [`Membership::promote`]. Also serves forwarded requests.
-    pub(super) async fn promote_as_leader(&self, id: u64) -> Result<Vec<Member>, Status> {
+    /// The leader's part of [`ClusterService::promote`]. Also serves forwarded requests.
+    pub(super) async fn promote_as_leader(&self, id: u64) -> Result<Vec<Member>> {
         let outcome = self.promote_ready(id).await;
         // Losing leadership does not count as a failure: the caller retries on the new leader.
         if let Err(refusal) = &outcome
@@ -220,7 +169,7 @@ impl Membership {
         outcome
     }
 
-    async fn promote_ready(&self, id: u64) -> Result<Vec<Member>, Status> {
+    async fn promote_ready(&self, id: u64) -> Result<Vec<Member>> {
         self.consensus.read_barrier().await?;
         if !self.consensus.status().is_leader {
             return Err(status::NOT_LEADER.into());
@@ -235,7 +184,7 @@ impl Membership {
         if self.settings.checks_reconfiguration && !may_promote(&self.voters()) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED.into());
         }
-        let promoting = self.change_id(Origin::Member, MemberChangeKind::Promote, id);
+        let promoting = self.change(Origin::Member, Change::Promote, with_id(id));
         let members = promoting.await?;
         metrics::SERVER_LEARNER_PROMOTE_SUCCESSES.inc();
         Ok(members)
@@ -244,7 +193,7 @@ impl Membership {
     /// Promotes a learner automatically, which has stricter conditions. The learner must be
     /// healthy, and the healthy voters alone must be a quorum of the enlarged cluster. A cluster
     /// with one voter can never meet the second condition and is exempt from it.
-    pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>, Status> {
+    pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>> {
         let voters = self.voters();
         if !self.is_connected(id) || !may_grow(self.connected(&voters), voters.len()) {
             return Err(status::UNHEALTHY.into());
@@ -268,6 +217,17 @@ impl Membership {
         }
     }
 
+    fn check_addition(&self, is_learner: bool) -> Result<(), Refusal> {
+        let voters = self.voters();
+        if !is_learner && !may_add_voter(&voters) {
+            return Err(status::MEMBER_NOT_ENOUGH_STARTED);
+        }
+        if !may_grow(self.connected(&voters), voters.len()) {
+            return Err(status::UNHEALTHY);
+        }
+        Ok(())
+    }
+
     fn check_removal(&self, id: u64) -> Result<(), Refusal> {
         let members = self.published.members();
         if members.iter().any(|each| each.id == id && each.is_learner) {
@@ -278,7 +238,7 @@ impl Membership {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
         // Removing a member that is down cannot cost the quorum.
-        if id != self.member_id && self.peers.is_connected(id).is_none() {
+        if id != self.header.member_id && self.peers.is_connected(id).is_none() {
             return Ok(());
         }
         let rest: Vec<Member> = voters.into_iter().filter(|each| each.id != id).collect();
@@ -288,25 +248,7 @@ impl Membership {
         Ok(())
     }
 
-    async fn change_id(
-        &self,
-        origin: Origin,
-        kind: MemberChangeKind,
-        id: u64,
-    ) -> Result<Vec<Member>, Status> {
-        let member = Member {
-            id,
-            ..Member::default()
-        };
-        self.change(origin, kind, member).await
-    }
-
-    async fn change(
-        &self,
-        origin: Origin,
-        kind: MemberChangeKind,
-        member: Member,
-    ) -> Result<Vec<Member>, Status> {
+    async fn change(&self, origin: Origin, kind: Change, member: Member) -> Result<Vec<Member>> {
         let change = MemberChange {
             kind: kind as i32,
             member: Some(member),
@@ -324,7 +266,7 @@ impl Membership {
     /// Counts the healthy members among `members`, including this one.
     fn connected(&self, members: &[Member]) -> usize {
         let is_connected =
-            |member: &&Member| member.id == self.member_id || self.is_connected(member.id);
+            |member: &&Member| member.id == self.header.member_id || self.is_connected(member.id);
         members.iter().filter(is_connected).count()
     }
 
@@ -340,6 +282,13 @@ fn is_transient(error: &Status) -> bool {
     let is_ours = error.message().starts_with("etcdserver: ");
     [status::NOT_LEADER.text, status::NO_LEADER.text].contains(&error.message())
         || (error.code() == tonic::Code::Unavailable && !is_ours)
+}
+
+fn with_id(id: u64) -> Member {
+    Member {
+        id,
+        ..Member::default()
+    }
 }
 
 fn quorum(members: usize) -> usize {
@@ -408,13 +357,8 @@ mod tests {
 
     fn voters(started: usize, all: usize) -> Vec<Member> {
         let member = |number: usize| Member {
-            id: number as u64 + 1,
-            name: if number < started {
-                "m".to_owned()
-            } else {
-                String::new()
-            },
-            ..Member::default()
+            name: if number < started { "m" } else { "" }.to_owned(),
+            ..with_id(number as u64 + 1)
         };
         (0..all).map(member).collect()
     }
@@ -449,10 +393,7 @@ mod tests {
         assert!(may_remove_voter(&voters(1, 2), 2), "it has never started");
         assert!(may_remove_voter(&voters(2, 3), 3));
         assert!(!may_remove_voter(&voters(2, 3), 1));
-        assert!(
-            may_remove_voter(&voters(3, 3), 9),
-            "the machine knows better"
-        );
+        assert!(may_remove_voter(&voters(3, 3), 9), "unknown");
     }
 
     /// Covers CLU-10.

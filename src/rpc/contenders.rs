@@ -15,25 +15,25 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 
 use super::caller::{Call, Caller};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::status::{self, Refusal};
-use super::watches::{RangeWatch, Watches};
+use super::watches::Watches;
 use crate::consensus::Consensus;
 use crate::machine::command::Origin;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::response_op::Response as Reply;
+use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
-use crate::proto::mvccpb::KeyValue;
 use crate::proto::mvccpb::event::EventType;
+use crate::proto::mvccpb::{Event, KeyValue};
 
 /// TTL of the lease that we grant when the caller passes none (LCK-4).
 const LEASE_SECONDS: i64 = 60;
@@ -57,87 +57,51 @@ pub(super) struct Contenders {
 /// A caller in the queue. If it has to wait and is dropped before [`Contenders::turn`] finishes,
 /// its key is deleted.
 pub(super) struct Contender {
-    pub(super) place: Place,
+    pub(super) key: Bytes,
+    /// The key's create revision, which is its position in the queue.
+    pub(super) created: i64,
     pub(super) lease: i64,
     /// The key's value, if the key already existed.
     pub(super) previous: Option<Bytes>,
     /// Header of the transaction that created or found the key.
     pub(super) header: Option<ResponseHeader>,
-    /// Whether that transaction found no older key.
-    is_first: bool,
+    /// Proposed on drop. `None` at the head of the queue, and once the wait is over.
+    removal: Option<(Consensus, TxnRequest)>,
 }
 
-/// A key and its create revision, which determines its position in the queue.
-pub(super) struct Place {
-    pub(super) key: Bytes,
-    pub(super) created: i64,
-    /// Runs on drop. `None` if the key must be kept.
-    removal: Option<Removal>,
-}
-
-impl Place {
-    fn keep(&mut self) {
-        self.removal = None;
-    }
-}
-
-impl Drop for Place {
+impl Drop for Contender {
     fn drop(&mut self) {
         // Without a runtime the server is shutting down, and the key will end with its lease.
-        if let Some(removal) = self.removal.take()
+        if let Some((consensus, txn)) = self.removal.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(removal.run());
+            runtime.spawn(remove(consensus, txn));
         }
     }
 }
 
-/// Deletes the key of a caller that disconnected while waiting.
-struct Removal {
-    consensus: Consensus,
-    txn: TxnRequest,
+/// Proposes in the member's own name, because the caller's credentials may have expired.
+async fn remove(consensus: Consensus, txn: TxnRequest) {
+    for _ in 0..REMOVALS {
+        match consensus.propose(Origin::Member, txn.clone()).await {
+            Ok(_) => return,
+            Err(error) => tracing::debug!(%error, "a place in line is still to be given up"),
+        }
+        tokio::time::sleep(REMOVAL_RETRY).await;
+    }
 }
 
-impl Removal {
-    /// If the key `was_there`, another call with the same lease created it and may hold the lock by
-    /// now. Such a key is deleted only if an older key still exists.
-    fn new(
-        consensus: Consensus,
-        name: &Bytes,
-        key: &Bytes,
-        created: i64,
-        was_there: bool,
-    ) -> Removal {
-        let delete = DeleteRangeRequest {
-            key: key.clone(),
-            ..DeleteRangeRequest::default()
-        };
-        let delete = TxnRequest {
-            compare: vec![is_created_at(key, created)],
-            success: vec![op(Op::RequestDeleteRange(delete))],
-            failure: Vec::new(),
-        };
-        let txn = match was_there {
-            false => delete,
-            true => TxnRequest {
-                compare: vec![none_is_before(name, created)],
-                success: Vec::new(),
-                failure: vec![op(Op::RequestTxn(delete))],
-            },
-        };
-        Removal { consensus, txn }
-    }
-
-    /// Proposes in the member's own name, because the caller's credentials may have expired.
-    async fn run(self) {
-        for _ in 0..REMOVALS {
-            let removing = self.consensus.propose(Origin::Member, self.txn.clone());
-            match removing.await {
-                Ok(_) => return,
-                Err(error) => tracing::debug!(%error, "a place in line is still to be given up"),
-            }
-            tokio::time::sleep(REMOVAL_RETRY).await;
-        }
+/// If the key `was_there`, another call with the same lease created it and may hold the lock by
+/// now. Such a key is deleted only if an older key still exists.
+fn removal(name: &Bytes, key: &Bytes, created: i64, was_there: bool) -> TxnRequest {
+    let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
+    match was_there {
+        false => delete,
+        true => TxnRequest {
+            compare: vec![none_is_before(name, created)],
+            success: Vec::new(),
+            failure: vec![op(Op::RequestTxn(delete))],
+        },
     }
 }
 
@@ -153,7 +117,7 @@ impl Contenders {
         name: &Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<Contender, Status> {
+    ) -> Result<Contender> {
         let (contenders, caller, name) = (Arc::clone(self), caller.clone(), name.clone());
         let entering =
             tokio::spawn(async move { contenders.take_place(&caller, &name, lease, value).await });
@@ -168,21 +132,18 @@ impl Contenders {
         name: &Bytes,
         lease: i64,
         value: Bytes,
-    ) -> Result<Contender, Status> {
+    ) -> Result<Contender> {
         let lease = match lease {
             0 => self.grant(caller).await?,
             lease => lease,
         };
         let key = Bytes::from([&prefix(name)[..], hex(lease).as_bytes()].concat());
-        let put = PutRequest {
-            key: key.clone(),
-            value,
-            lease,
-            ..PutRequest::default()
-        };
         let txn = TxnRequest {
             compare: vec![is_created_at(&key, 0)],
-            success: vec![op(Op::RequestPut(put)), op(Op::RequestRange(first(name)))],
+            success: vec![
+                op(put(&key, value, lease)),
+                op(Op::RequestRange(first(name))),
+            ],
             failure: vec![
                 op(Op::RequestRange(one(&key))),
                 op(Op::RequestRange(first(name))),
@@ -194,19 +155,16 @@ impl Contenders {
         let created = present.as_ref().map_or(revision, |kv| kv.create_revision);
         let is_first = found(&reply, 1)?.is_some_and(|first| first.create_revision == created);
         let removal = (!is_first).then(|| {
-            let was_there = present.is_some();
-            Removal::new(self.consensus.clone(), name, &key, created, was_there)
+            let txn = removal(name, &key, created, present.is_some());
+            (self.consensus.clone(), txn)
         });
         Ok(Contender {
-            place: Place {
-                key,
-                created,
-                removal,
-            },
+            key,
+            created,
             lease,
             previous: present.map(|kv| kv.value),
             header: reply.header,
-            is_first,
+            removal,
         })
     }
 
@@ -221,20 +179,19 @@ impl Contenders {
         name: &Bytes,
         contender: &mut Contender,
         gone: Refusal,
-    ) -> Result<Option<ResponseHeader>, Status> {
-        if contender.is_first {
+    ) -> Result<Option<ResponseHeader>> {
+        if contender.removal.is_none() {
             return Ok(contender.header);
         }
-        let place = &mut contender.place;
         tokio::select! {
-            waited = self.wait(caller, name, place) => {
+            waited = self.wait(caller, name, contender) => {
                 let header = waited?;
-                place.keep();
+                contender.removal = None;
                 header.ok_or_else(|| gone.into()).map(Some)
             }
             () = self.shutdown.cancelled() => {
                 // Keep the position, so the caller can retry on another member with the same lease.
-                place.keep();
+                contender.removal = None;
                 Err(status::STOPPED.into())
             }
         }
@@ -245,15 +202,12 @@ impl Contenders {
         &self,
         caller: &Caller,
         name: &Bytes,
-        place: &Place,
-    ) -> Result<Option<ResponseHeader>, Status> {
+        own: &Contender,
+    ) -> Result<Option<ResponseHeader>> {
         loop {
             // Check our key and find its predecessor in one transaction, at the same revision.
-            let read = TxnRequest {
-                compare: vec![is_created_at(&place.key, place.created)],
-                success: vec![op(Op::RequestRange(last_before(name, place.created)))],
-                failure: Vec::new(),
-            };
+            let predecessor = Op::RequestRange(last_before(name, own.created));
+            let read = if_created_at(&own.key, own.created, predecessor);
             let reply = self.read(caller, read).await?;
             if !reply.succeeded {
                 return Ok(None);
@@ -264,50 +218,21 @@ impl Contenders {
             let from = reply.header.map_or(0, |header| header.revision) + 1;
             tokio::select! {
                 ended = self.deleted(caller, before.key, from) => ended?,
-                ended = self.deleted(caller, place.key.clone(), from) => ended?,
+                ended = self.deleted(caller, own.key.clone(), from) => ended?,
             }
         }
     }
 
     /// Waits until the key is deleted at revision `from` or later. Also returns if the watch is
     /// compacted, so the caller must read the key again.
-    async fn deleted(&self, caller: &Caller, key: Bytes, from: i64) -> Result<(), Status> {
-        let mut watch = self.watch(caller, key, Bytes::new(), from).await;
-        loop {
-            match watch.next().await {
-                Ok((_, events)) => {
-                    if events
-                        .iter()
-                        .any(|event| event.r#type() == EventType::Delete)
-                    {
-                        return Ok(());
-                    }
-                }
-                // The watch was compacted.
-                Err(error) if error.code() == Code::OutOfRange => return Ok(()),
-                Err(error) => return Err(error),
+    async fn deleted(&self, caller: &Caller, key: Bytes, from: i64) -> Result<()> {
+        let mut watch = self.watches.range(caller, (key, Bytes::new()), from).await;
+        while let Some((_, events)) = watch.next().await? {
+            if events.iter().any(is_deletion) {
+                break;
             }
         }
-    }
-
-    pub(super) async fn watch(
-        &self,
-        caller: &Caller,
-        key: Bytes,
-        range_end: Bytes,
-        from: i64,
-    ) -> RangeWatch {
-        let request = WatchCreateRequest {
-            key,
-            range_end,
-            start_revision: from,
-            ..WatchCreateRequest::default()
-        };
-        let call = Call {
-            caller: caller.clone(),
-            message: request,
-        };
-        self.watches.watch_range(call).await
+        Ok(())
     }
 
     /// The oldest key under `name`, and the header of the read.
@@ -315,7 +240,7 @@ impl Contenders {
         &self,
         caller: &Caller,
         name: &Bytes,
-    ) -> Result<(Option<KeyValue>, Option<ResponseHeader>), Status> {
+    ) -> Result<(Option<KeyValue>, Option<ResponseHeader>)> {
         let call = Call {
             caller: caller.clone(),
             message: first(name),
@@ -325,30 +250,14 @@ impl Contenders {
         Ok((kv, reply.header))
     }
 
-    /// Runs `then` only if the key still has the create revision `created`.
-    pub(super) async fn as_holder(
-        &self,
-        caller: &Caller,
-        key: &Bytes,
-        created: i64,
-        then: Op,
-    ) -> Result<TxnResponse, Status> {
-        let txn = TxnRequest {
-            compare: vec![is_created_at(key, created)],
-            success: vec![op(then)],
-            failure: Vec::new(),
-        };
-        self.txn(caller, txn).await
-    }
-
-    async fn txn(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(super) async fn txn(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
         let caller = caller.clone();
         let reply = self.kv.txn(Call { caller, message }).await?;
         Ok(reply.message)
     }
 
     /// Retries while there is no leader, so a raft election does not cost the caller its position.
-    async fn read(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse, Status> {
+    async fn read(&self, caller: &Caller, message: TxnRequest) -> Result<TxnResponse> {
         loop {
             match self.txn(caller, message.clone()).await {
                 Err(error) if error.code() == Code::Unavailable && !self.consensus.has_failed() => {
@@ -359,7 +268,7 @@ impl Contenders {
         }
     }
 
-    async fn grant(&self, caller: &Caller) -> Result<i64, Status> {
+    async fn grant(&self, caller: &Caller) -> Result<i64> {
         let message = LeaseGrantRequest {
             ttl: LEASE_SECONDS,
             id: 0,
@@ -393,6 +302,35 @@ pub(super) fn range(name: &Bytes) -> (Bytes, Bytes) {
 fn hex(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
+}
+
+pub(super) fn is_deletion(event: &Event) -> bool {
+    event.r#type() == EventType::Delete
+}
+
+/// Runs `then` only if the key still has the create revision `created`.
+pub(super) fn if_created_at(key: &Bytes, created: i64, then: Op) -> TxnRequest {
+    TxnRequest {
+        compare: vec![is_created_at(key, created)],
+        success: vec![op(then)],
+        failure: Vec::new(),
+    }
+}
+
+pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> Op {
+    Op::RequestPut(PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..PutRequest::default()
+    })
+}
+
+pub(super) fn delete(key: &Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: key.clone(),
+        ..DeleteRangeRequest::default()
+    }
 }
 
 fn one(key: &Bytes) -> RangeRequest {
@@ -452,16 +390,16 @@ fn op(request: Op) -> RequestOp {
 }
 
 /// The first key that the given operation returned, if that operation is a range.
-fn found(reply: &TxnResponse, operation: usize) -> Result<Option<KeyValue>, Status> {
+fn found(reply: &TxnResponse, operation: usize) -> Result<Option<KeyValue>> {
     let response = reply.responses.get(operation);
     let response = response.and_then(|op| op.response.as_ref());
-    let Some(Reply::ResponseRange(range)) = response else {
+    let Some(OpResponse::ResponseRange(range)) = response else {
         return Ok(None);
     };
     range.kvs.first().cloned().map(decode).transpose()
 }
 
-fn decode(record: Bytes) -> Result<KeyValue, Status> {
+fn decode(record: Bytes) -> Result<KeyValue> {
     KeyValue::decode(record).map_err(|_| status::RECORD_DAMAGED.into())
 }
 

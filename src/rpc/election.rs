@@ -4,100 +4,76 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tonic::{Code, Status};
+use tonic::{Code, Result};
 
 use super::caller::{Call, Caller};
-use super::contenders::{Contenders, RETRY, outer, range};
+use super::contenders::{Contenders, RETRY, delete, if_created_at, is_deletion, outer, put, range};
 use super::grpc::{Pipe, Streaming};
 use super::status;
+use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, ResponseHeader};
 use crate::proto::mvccpb::KeyValue;
-use crate::proto::mvccpb::event::EventType;
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-pub(super) struct ElectionService {
-    pub(super) contenders: Arc<Contenders>,
-}
-
-impl ElectionService {
+impl Contenders {
     /// Returns once the caller is elected. A caller that is already queued updates its value
     /// (ELE-2).
     pub(super) async fn campaign(
-        &self,
+        self: &Arc<Self>,
         call: Call<CampaignRequest>,
-    ) -> Result<CampaignResponse, Status> {
+    ) -> Result<CampaignResponse> {
         let Call { caller, message } = call;
         let CampaignRequest { name, lease, value } = message;
-        let contenders = &self.contenders;
-        let contender = contenders.enter(&caller, &name, lease, value.clone());
+        let contender = self.enter(&caller, &name, lease, value.clone());
         let mut contender = contender.await.map_err(outer)?;
-        if contender
-            .previous
-            .as_ref()
-            .is_some_and(|before| *before != value)
-        {
-            let (key, created) = (&contender.place.key, contender.place.created);
-            let put = self.put_value(&caller, key, created, contender.lease, value);
-            put.await?;
+        let leader = LeaderKey {
+            name: name.clone(),
+            key: contender.key.clone(),
+            rev: contender.created,
+            lease: contender.lease,
+        };
+        if contender.previous.as_ref().is_some_and(|old| *old != value) {
+            self.put_value(&caller, &leader, value).await?;
         }
         // Unlike etcd, we fail if the caller's key is deleted while it waits.
-        let turn = contenders.turn(&caller, &name, &mut contender, status::NOT_ELECTED);
+        let turn = self.turn(&caller, &name, &mut contender, status::NOT_ELECTED);
         turn.await.map_err(outer)?;
         Ok(CampaignResponse {
             header: contender.header,
-            leader: Some(LeaderKey {
-                name,
-                key: contender.place.key.clone(),
-                rev: contender.place.created,
-                lease: contender.lease,
-            }),
+            leader: Some(leader),
         })
     }
 
     /// Changes the leader's value (ELE-4).
-    pub(super) async fn proclaim(
-        &self,
-        call: Call<ProclaimRequest>,
-    ) -> Result<ProclaimResponse, Status> {
+    pub(super) async fn proclaim(&self, call: Call<ProclaimRequest>) -> Result<ProclaimResponse> {
         let Call { caller, message } = call;
         let leader = message.leader.ok_or(status::NO_LEADER_KEY)?;
-        let (key, created, lease) = (&leader.key, leader.rev, leader.lease);
-        let put = self.put_value(&caller, key, created, lease, message.value);
-        Ok(ProclaimResponse { header: put.await? })
+        let header = self.put_value(&caller, &leader, message.value).await?;
+        Ok(ProclaimResponse { header })
     }
 
     async fn put_value(
         &self,
         caller: &Caller,
-        key: &Bytes,
-        created: i64,
-        lease: i64,
+        leader: &LeaderKey,
         value: Bytes,
-    ) -> Result<Option<ResponseHeader>, Status> {
-        let put = Op::RequestPut(PutRequest {
-            key: key.clone(),
-            value,
-            lease,
-            ..PutRequest::default()
-        });
-        let put = self.contenders.as_holder(caller, key, created, put);
-        let reply = put.await.map_err(outer)?;
-        if reply.succeeded {
-            Ok(reply.header)
-        } else {
-            Err(status::NOT_ELECTED.into())
+    ) -> Result<Option<ResponseHeader>> {
+        let put = put(&leader.key, value, leader.lease);
+        let txn = if_created_at(&leader.key, leader.rev, put);
+        let reply = self.txn(caller, txn).await.map_err(outer)?;
+        match reply.succeeded {
+            true => Ok(reply.header),
+            false => Err(status::NOT_ELECTED.into()),
         }
     }
 
     /// Returns the leader's key and value (ELE-5).
-    pub(super) async fn leader(&self, call: Call<LeaderRequest>) -> Result<LeaderResponse, Status> {
+    pub(super) async fn leader(&self, call: Call<LeaderRequest>) -> Result<LeaderResponse> {
         let Call { caller, message } = call;
-        let first = self.contenders.first(&caller, &message.name).await;
-        let (kv, header) = first.map_err(outer)?;
+        let (kv, header) = self.first(&caller, &message.name).await.map_err(outer)?;
         if kv.is_none() {
             return Err(status::NOBODY_ELECTED.into());
         }
@@ -105,124 +81,74 @@ impl ElectionService {
     }
 
     /// Deletes the leader's key if its create revision matches (ELE-7).
-    pub(super) async fn resign(&self, call: Call<ResignRequest>) -> Result<ResignResponse, Status> {
+    pub(super) async fn resign(&self, call: Call<ResignRequest>) -> Result<ResignResponse> {
         let Call { caller, message } = call;
         let leader = message.leader.ok_or(status::NO_LEADER_KEY)?;
-        let delete = Op::RequestDeleteRange(DeleteRangeRequest {
-            key: leader.key.clone(),
-            ..DeleteRangeRequest::default()
-        });
-        let resigned = self
-            .contenders
-            .as_holder(&caller, &leader.key, leader.rev, delete);
-        Ok(ResignResponse {
-            header: resigned.await.map_err(outer)?.header,
-        })
+        let delete = Op::RequestDeleteRange(delete(&leader.key));
+        let txn = if_created_at(&leader.key, leader.rev, delete);
+        let header = self.txn(&caller, txn).await.map_err(outer)?.header;
+        Ok(ResignResponse { header })
     }
 
     /// Streams the current leader's value, then every change of value or leader (ELE-6).
-    pub(super) async fn observe(&self, call: Call<LeaderRequest>) -> Result<Streaming, Status> {
-        let observer = |pipe| Observer {
-            contenders: Arc::clone(&self.contenders),
-            caller: call.caller,
-            name: call.message.name,
-            pipe,
-        };
-        Ok(Streaming::new(|pipe| observer(pipe).run()))
-    }
-}
-
-/// One Observe stream.
-struct Observer {
-    contenders: Arc<Contenders>,
-    caller: Caller,
-    name: Bytes,
-    pipe: Pipe,
-}
-
-impl Observer {
-    async fn run(self) -> Result<(), Status> {
-        tokio::select! {
-            ended = self.follow() => ended.map_err(outer),
-            () = self.contenders.shutdown.cancelled() => Err(status::STOPPED.into()),
-        }
-    }
-
-    /// Follows each leader in turn.
-    async fn follow(&self) -> Result<(), Status> {
-        loop {
-            let found = match self.contenders.first(&self.caller, &self.name).await {
-                // A raft election is in progress.
-                Err(error) if error.code() == Code::Unavailable => {
-                    tokio::time::sleep(RETRY).await;
-                    continue;
+    pub(super) async fn observe(self: &Arc<Self>, call: Call<LeaderRequest>) -> Result<Streaming> {
+        let service = Arc::clone(self);
+        Ok(Streaming::new(|pipe| async move {
+            loop {
+                let term = service.follow_leader(&call.caller, &call.message.name, &pipe);
+                tokio::select! {
+                    ended = term => ended.map_err(outer)?,
+                    () = service.shutdown.cancelled() => return Err(status::STOPPED.into()),
                 }
-                found => found?,
-            };
-            let (leader, header) = match found {
-                (Some(leader), header) => (leader, header),
-                (None, header) => match self.next_candidate(header).await? {
-                    Some(found) => found,
-                    None => continue,
-                },
-            };
-            let key = leader.key.clone();
-            let revision = header.as_ref().map_or(0, |header| header.revision);
-            self.send(leader, header).await?;
-            match self.follow_leader(key, revision + 1).await {
-                Ok(()) => {}
-                // The watch was compacted. Read the leader again.
-                Err(error) if error.code() == Code::OutOfRange => {}
-                Err(error) => return Err(error),
+            }
+        }))
+    }
+
+    /// Sends each value of one leader. Returns when the leader must be read again, because its key
+    /// was deleted, a watch was compacted, or a raft election is in progress.
+    async fn follow_leader(&self, caller: &Caller, name: &Bytes, pipe: &Pipe) -> Result<()> {
+        let (mut kv, mut header) = match self.first(caller, name).await {
+            Err(error) if error.code() == Code::Unavailable => {
+                tokio::time::sleep(RETRY).await;
+                return Ok(());
+            }
+            found => found?,
+        };
+        let after = |header: Option<ResponseHeader>| header.unwrap_or_default().revision + 1;
+        let headers = &self.kv.reader.header;
+        if kv.is_none() {
+            kv = self.next_candidate(caller, name, after(header)).await?;
+            header = kv.as_ref().and_then(|kv| headers.at(kv.mod_revision));
+        }
+        let Some(leader) = &kv else { return Ok(()) };
+        let key = (leader.key.clone(), Bytes::new());
+        pipe.send(&LeaderResponse { header, kv }).await?;
+        let mut watch = self.watches.range(caller, key, after(header)).await;
+        while let Some((revision, events)) = watch.next().await? {
+            for event in events {
+                if is_deletion(&event) {
+                    return Ok(());
+                }
+                let (header, kv) = (headers.at(revision), event.kv);
+                pipe.send(&LeaderResponse { header, kv }).await?;
             }
         }
+        Ok(())
     }
 
     /// Waits for the first key in an empty queue. Returns `None` if the watch was compacted.
     async fn next_candidate(
         &self,
-        header: Option<ResponseHeader>,
-    ) -> Result<Option<(KeyValue, Option<ResponseHeader>)>, Status> {
-        let (key, range_end) = range(&self.name);
-        let from = header.as_ref().map_or(0, |header| header.revision) + 1;
-        let watch = self.contenders.watch(&self.caller, key, range_end, from);
-        let mut watch = watch.await;
-        loop {
-            let events = match watch.next().await {
-                Ok((_, events)) => events,
-                Err(error) if error.code() == Code::OutOfRange => return Ok(None),
-                Err(error) => return Err(error),
-            };
-            let mut puts = events
-                .into_iter()
-                .filter(|event| event.r#type() == EventType::Put);
-            if let Some(kv) = puts.next().and_then(|event| event.kv) {
-                let header = self.contenders.kv.reader.header.header(kv.mod_revision);
-                return Ok(Some((kv, header)));
+        caller: &Caller,
+        name: &Bytes,
+        from: i64,
+    ) -> Result<Option<KeyValue>> {
+        let mut watch = self.watches.range(caller, range(name), from).await;
+        while let Some((_, events)) = watch.next().await? {
+            if let Some(put) = events.into_iter().find(|event| !is_deletion(event)) {
+                return Ok(put.kv);
             }
         }
-    }
-
-    /// Sends each new value of the leader until its key is deleted.
-    async fn follow_leader(&self, key: Bytes, from: i64) -> Result<(), Status> {
-        let watch = self.contenders.watch(&self.caller, key, Bytes::new(), from);
-        let mut watch = watch.await;
-        loop {
-            let (revision, events) = watch.next().await?;
-            for event in events {
-                if event.r#type() == EventType::Delete {
-                    return Ok(());
-                }
-                let header = self.contenders.kv.reader.header.header(revision);
-                if let Some(kv) = event.kv {
-                    self.send(kv, header).await?;
-                }
-            }
-        }
-    }
-
-    async fn send(&self, kv: KeyValue, header: Option<ResponseHeader>) -> Result<(), Status> {
-        let kv = Some(kv);
-        self.pipe.send(&LeaderResponse { header, kv }).await
+        Ok(None)
     }
 }

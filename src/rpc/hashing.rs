@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::Result;
 
 use super::blocking::in_turn;
 use super::header::HeaderSource;
@@ -17,50 +17,35 @@ use crate::proto::etcdserverpb::HashKvResponse;
 /// Serves both clients and peers. All clones share one permit.
 #[derive(Clone)]
 pub(super) struct Hashing {
-    store: Store,
-    header: HeaderSource,
-    turn: Arc<Semaphore>,
+    pub(super) store: Store,
+    pub(super) header: HeaderSource,
+    pub(super) turn: Arc<Semaphore>,
 }
 
 impl Hashing {
-    pub(super) fn new(store: Store, header: HeaderSource) -> Hashing {
-        Hashing {
-            store,
-            header,
-            turn: Arc::new(Semaphore::new(1)),
-        }
-    }
-
     /// The Hash call (MNT-18).
-    pub(super) async fn hash(&self) -> Result<u32, Status> {
-        self.in_turn(|store| {
+    pub(super) async fn hash(&self) -> Result<u32> {
+        let store = self.store.clone();
+        let hash = move || {
             let _timer = metrics::MVCC_HASH_DURATION_SECONDS.start_timer();
             Ok(store.hash()?)
-        })
-        .await
+        };
+        in_turn(&self.turn, hash).await
     }
 
     /// The HashKV call (MNT-19).
-    pub(super) async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status> {
-        let found = self
-            .in_turn(move |store| {
-                let _timer = metrics::MVCC_HASH_REV_DURATION_SECONDS.start_timer();
-                Ok(store.hash_kv(revision)?)
-            })
-            .await?;
+    pub(super) async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
+        let store = self.store.clone();
+        let hash = move || {
+            let _timer = metrics::MVCC_HASH_REV_DURATION_SECONDS.start_timer();
+            Ok(store.hash_kv(revision)?)
+        };
+        let found = in_turn(&self.turn, hash).await?;
         Ok(HashKvResponse {
-            header: self.header.header(found.revision),
+            header: self.header.at(found.revision),
             hash: found.hash,
             compact_revision: found.compact_revision,
             hash_revision: found.hash_revision,
         })
-    }
-
-    async fn in_turn<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Store) -> Result<T, Status> + Send + 'static,
-    ) -> Result<T, Status> {
-        let store = self.store.clone();
-        in_turn(&self.turn, move || work(&store)).await
     }
 }

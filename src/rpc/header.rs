@@ -4,33 +4,37 @@
 //! and only to the outermost response.
 
 use crate::consensus::Consensus;
+use crate::mvcc::Store;
 use crate::proto::etcdserverpb::ResponseHeader;
 
 /// Provides the header fields that describe this member.
 #[derive(Clone)]
-pub struct HeaderSource {
-    pub cluster_id: u64,
-    pub member_id: u64,
-    pub consensus: Consensus,
+pub(super) struct HeaderSource {
+    pub(super) cluster_id: u64,
+    pub(super) member_id: u64,
+    pub(super) consensus: Consensus,
+    pub(super) store: Store,
 }
 
 impl HeaderSource {
-    /// Adds ids and term to `header`, and `revision` if the operation has not
-    /// set one (GEN-1, GEN-2).
-    pub fn fill(&self, header: &mut Option<ResponseHeader>, revision: i64) {
-        let header = header.get_or_insert_default();
-        header.cluster_id = self.cluster_id;
-        header.member_id = self.member_id;
-        header.raft_term = self.consensus.status().term;
-        if header.revision == 0 {
-            header.revision = revision;
-        }
+    /// Completes the header of a reply. A revision that the operation has set stays (GEN-1, GEN-2).
+    pub(super) fn fill(&self, header: &mut Option<ResponseHeader>) {
+        *header = match header.map_or(0, |header| header.revision) {
+            0 => self.current(),
+            revision => self.at(revision),
+        };
     }
 
-    /// A whole header at `revision`.
-    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
-        let mut header = None;
-        self.fill(&mut header, revision);
-        header
+    pub(super) fn current(&self) -> Option<ResponseHeader> {
+        self.at(self.store.revision())
+    }
+
+    pub(super) fn at(&self, revision: i64) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            revision,
+            raft_term: self.consensus.status().term,
+        })
     }
 }

@@ -2,7 +2,7 @@
 //! single services have no status.
 
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::caller::Call;
 use super::grpc::Streaming;
@@ -23,23 +23,20 @@ impl HealthService {
     pub(super) async fn check(
         &self,
         call: Call<HealthCheckRequest>,
-    ) -> Result<HealthCheckResponse, Status> {
+    ) -> Result<HealthCheckResponse> {
         match call.message.service.as_str() {
             SERVER => Ok(health_of(SERVER)),
             _ => Err(Status::not_found("unknown service")),
         }
     }
 
-    pub(super) async fn list(
-        &self,
-        _: Call<HealthListRequest>,
-    ) -> Result<HealthListResponse, Status> {
+    pub(super) async fn list(&self, _: Call<HealthListRequest>) -> Result<HealthListResponse> {
         let statuses = [(SERVER.to_owned(), health_of(SERVER))].into();
         Ok(HealthListResponse { statuses })
     }
 
     /// The status does not change until the server stops.
-    pub(super) async fn watch(&self, call: Call<HealthCheckRequest>) -> Result<Streaming, Status> {
+    pub(super) async fn watch(&self, call: Call<HealthCheckRequest>) -> Result<Streaming> {
         let shutdown = self.shutdown.clone();
         Ok(Streaming::new(|pipe| async move {
             pipe.send(&health_of(&call.message.service)).await?;

@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::Status;
+use tonic::Result;
 
 use super::authorizer::Authorizer;
 use super::blocking::run_blocking;
@@ -41,7 +41,7 @@ impl KvService {
     pub(super) async fn range(
         &self,
         call: Call<RangeRequest>,
-    ) -> Result<ListResponse<RangeResponse>, Status> {
+    ) -> Result<ListResponse<RangeResponse>> {
         let Call { caller, message } = call;
         if !message.serializable && self.consensus.status().is_learner {
             return Err(status::NOT_SUPPORTED_FOR_LEARNER.into());
@@ -54,7 +54,7 @@ impl KvService {
         outcome.inspect(|_| timer.succeed())
     }
 
-    pub(super) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming, Status> {
+    pub(super) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
         // The stream reads later, and confirms the principal for each chunk.
@@ -63,29 +63,26 @@ impl KvService {
         range_stream::start(self.reader.clone(), message, principal, self.chunk_bytes).await
     }
 
-    pub(super) async fn put(
-        &self,
-        call: Call<PutRequest>,
-    ) -> Result<ListResponse<PutResponse>, Status> {
+    pub(super) async fn put(&self, call: Call<PutRequest>) -> Result<ListResponse<PutResponse>> {
         let Call { caller, message } = call;
         self.quota.admit(quota::put_cost(&message)).await?;
         validate::put(&message)?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
         let mut reply = proposal.await?;
-        self.reader.fill(&mut reply.header);
+        self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
     }
 
     pub(super) async fn delete_range(
         &self,
         call: Call<DeleteRangeRequest>,
-    ) -> Result<ListResponse<DeleteRangeResponse>, Status> {
+    ) -> Result<ListResponse<DeleteRangeResponse>> {
         let Call { caller, message } = call;
         validate::delete_range(&message)?;
         let kind = RequestKind::DeleteRange;
         let deletion = self.authorizer.propose(&caller, kind, message).await?;
         let mut reply = deletion.response;
-        self.reader.fill(&mut reply.header);
+        self.reader.header.fill(&mut reply.header);
         let response = match deletion.previous {
             None => ListResponse::new(reply),
             Some(unread) => {
@@ -99,10 +96,7 @@ impl KvService {
         Ok(self.reader.memory.hold_anyway(response))
     }
 
-    pub(super) async fn txn(
-        &self,
-        call: Call<TxnRequest>,
-    ) -> Result<ListResponse<TxnResponse>, Status> {
+    pub(super) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
             // The quota's error comes first (GEN-24). An invalid transaction may have a
@@ -121,14 +115,14 @@ impl KvService {
         self.quota.admit(quota::txn_cost(&message)).await?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
-        self.reader.fill(&mut reply.header);
+        self.reader.header.fill(&mut reply.header);
         Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
     }
 
     pub(super) async fn compact(
         &self,
         call: Call<CompactionRequest>,
-    ) -> Result<CompactionResponse, Status> {
+    ) -> Result<CompactionResponse> {
         let Call { caller, message } = call;
         let kind = RequestKind::Compaction;
         let mut reply = self.authorizer.propose(&caller, kind, message).await?;
@@ -142,7 +136,7 @@ impl KvService {
             }
             Step::Removed.done();
         }
-        self.reader.fill(&mut reply.header);
+        self.reader.header.fill(&mut reply.header);
         Ok(reply)
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::authorizer::{Authorizer, Principal, Right};
 use super::blocking::{in_turn, run_blocking};
@@ -19,17 +19,15 @@ use super::timing::RequestKind;
 use crate::auth::Access;
 use crate::consensus::Consensus;
 use crate::lease::{Lessor, table};
-use crate::mvcc::Store;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::storage::Engine;
 
 pub(super) struct LeaseService {
     pub(super) consensus: Consensus,
-    pub(super) store: Store,
     pub(super) engine: Arc<Engine>,
     pub(super) lessor: Arc<Lessor>,
     pub(super) times: Arc<LeaseTimes>,
@@ -46,9 +44,8 @@ impl LeaseService {
     pub(super) async fn lease_grant(
         &self,
         call: Call<LeaseGrantRequest>,
-    ) -> Result<LeaseGrantResponse, Status> {
-        let Call { caller, message } = call;
-        let mut request = message;
+    ) -> Result<LeaseGrantResponse> {
+        let (caller, mut request) = (call.caller, call.message);
         self.quota.admit(quota::LEASE_BYTES).await?;
         self.authorizer.require(Right::User, &caller).await?;
         while request.id == 0 {
@@ -58,27 +55,24 @@ impl LeaseService {
         request.ttl = request.ttl.max(self.lessor.min_ttl_seconds());
         let kind = RequestKind::LeaseGrant;
         let mut reply = self.authorizer.propose(&caller, kind, request).await?;
-        self.fill(&mut reply.header);
+        self.header.fill(&mut reply.header);
         Ok(reply)
     }
 
     pub(super) async fn lease_revoke(
         &self,
         call: Call<LeaseRevokeRequest>,
-    ) -> Result<LeaseRevokeResponse, Status> {
+    ) -> Result<LeaseRevokeResponse> {
         let Call { caller, message } = call;
         let kind = RequestKind::LeaseRevoke;
         let mut reply = self.authorizer.propose(&caller, kind, message).await?;
-        self.fill(&mut reply.header);
+        self.header.fill(&mut reply.header);
         Ok(reply)
     }
 
     /// Answers in order. Ends after the client's last request (LEA-17, LEA-21), or with the
     /// first error (AUT-43).
-    pub(super) async fn lease_keep_alive(
-        self: &Arc<Self>,
-        call: Call<()>,
-    ) -> Result<Streaming, Status> {
+    pub(super) async fn lease_keep_alive(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
             while let Some(LeaseKeepAliveRequest { id }) = pipe.receive().await? {
@@ -89,9 +83,9 @@ impl LeaseService {
         }))
     }
 
-    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse> {
         // Before the renewal (LEA-20).
-        let header = self.header.header(self.store.revision());
+        let header = self.header.current();
         self.check_lease(caller, Access::Write, id).await?;
         let ttl = self.times.renew(id).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl })
@@ -100,7 +94,7 @@ impl LeaseService {
     pub(super) async fn lease_time_to_live(
         &self,
         call: Call<LeaseTimeToLiveRequest>,
-    ) -> Result<ListResponse<LeaseTimeToLiveResponse>, Status> {
+    ) -> Result<ListResponse<LeaseTimeToLiveResponse>> {
         let Call { caller, message } = call;
         let principal = match message.keys {
             true => Some(self.check_lease(&caller, Access::Read, message.id).await?),
@@ -108,7 +102,7 @@ impl LeaseService {
         };
         let ask = || async {
             let mut response = self.times.time_to_live(message).await?;
-            self.fill(&mut response.header);
+            self.header.fill(&mut response.header);
             Ok(ListResponse::new(response))
         };
         let answer = self.memory.hold_or_repeat(ask).await;
@@ -121,7 +115,7 @@ impl LeaseService {
     pub(super) async fn lease_leases(
         self: &Arc<Self>,
         call: Call<LeaseLeasesRequest>,
-    ) -> Result<ListResponse<LeaseLeasesResponse>, Status> {
+    ) -> Result<ListResponse<LeaseLeasesResponse>> {
         let list = || async {
             let (service, principal) = (self.clone(), self.recognise(&call.caller).await?);
             in_turn(&self.list_turns, move || service.list(&principal)).await
@@ -129,24 +123,19 @@ impl LeaseService {
         self.memory.hold_or_repeat(list).await
     }
 
-    fn list(&self, principal: &Principal) -> Result<ListResponse<LeaseLeasesResponse>, Status> {
+    fn list(&self, principal: &Principal) -> Result<ListResponse<LeaseLeasesResponse>> {
         let ids = self.lessor.list();
         if !principal.is_unrestricted() {
             check_keys(&self.engine, principal, Access::Read, &ids)?;
         }
         Ok(ListResponse::new(LeaseLeasesResponse {
-            header: self.header.header(self.store.revision()),
+            header: self.header.current(),
             leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
         }))
     }
 
     /// Requires access to every key attached to a lease.
-    async fn check_lease(
-        &self,
-        caller: &Caller,
-        access: Access,
-        id: i64,
-    ) -> Result<Principal, Status> {
+    async fn check_lease(&self, caller: &Caller, access: Access, id: i64) -> Result<Principal> {
         let principal = self.recognise(caller).await?;
         if principal.is_unrestricted() {
             return Ok(principal);
@@ -158,7 +147,7 @@ impl LeaseService {
 
     /// Requires a login. If keys must be checked for this user, passes a read barrier:
     /// a key may just have been attached through another member.
-    async fn recognise(&self, caller: &Caller) -> Result<Principal, Status> {
+    async fn recognise(&self, caller: &Caller) -> Result<Principal> {
         let principal = self.authorizer.recognise(caller).await?;
         principal.require(Right::User)?;
         if principal.is_unrestricted() {
@@ -170,10 +159,6 @@ impl LeaseService {
         }
         Ok(principal)
     }
-
-    fn fill(&self, header: &mut Option<ResponseHeader>) {
-        self.header.fill(header, self.store.revision());
-    }
 }
 
 /// Requires access to every key attached to these leases (AUT-41, AUT-42).
@@ -182,7 +167,7 @@ fn check_keys(
     principal: &Principal,
     access: Access,
     leases: &[i64],
-) -> Result<(), Status> {
+) -> Result<()> {
     for &id in leases {
         let seek = |from: &[u8]| table::next_attached_key(engine, id, from).map_err(Status::from);
         principal.check(|check| check.key_set(access, seek))?;

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 
-use super::blocking::{in_turn, max_readers};
+use super::blocking::in_turn;
 use super::status;
 use crate::consensus::{Consensus, Peers, ProposeError, timeout_at};
 use crate::lease::lessor::Renewal;
@@ -38,47 +38,20 @@ use crate::storage::Engine;
 const RETRY: Duration = Duration::from_millis(50);
 
 pub(super) struct LeaseTimes {
-    consensus: Consensus,
-    lessor: Arc<Lessor>,
-    engine: Arc<Engine>,
-    peers: Peers,
-    request_timeout: Duration,
+    pub(super) consensus: Consensus,
+    pub(super) lessor: Arc<Lessor>,
+    pub(super) engine: Arc<Engine>,
+    pub(super) peers: Peers,
+    pub(super) request_timeout: Duration,
     /// Limits how many calls read all keys of a lease at the same time.
-    key_turns: Arc<Semaphore>,
-}
-
-/// This member is not the leader, or has lost leadership during the call.
-struct NotLeading;
-
-impl From<ProposeError> for NotLeading {
-    fn from(_: ProposeError) -> NotLeading {
-        NotLeading
-    }
+    pub(super) key_turns: Arc<Semaphore>,
 }
 
 impl LeaseTimes {
-    /// Requests wait up to `request_timeout` for the leader's response.
-    pub(super) fn new(
-        consensus: Consensus,
-        lessor: Arc<Lessor>,
-        engine: Arc<Engine>,
-        peers: Peers,
-        request_timeout: Duration,
-    ) -> LeaseTimes {
-        LeaseTimes {
-            consensus,
-            lessor,
-            engine,
-            peers,
-            request_timeout,
-            key_turns: Arc::new(Semaphore::new(max_readers())),
-        }
-    }
-
     /// Renews a lease. Returns its TTL, or 0 if it does not exist (LEA-18).
-    pub(super) async fn renew(&self, id: i64) -> Result<i64, Status> {
+    pub(super) async fn renew(&self, id: i64) -> Result<i64> {
         self.ask_leader(
-            || self.renew_here(id),
+            || self.renew_as_leader(id),
             |leader| self.peers.lease_keep_alive(leader, id),
         )
         .await
@@ -88,26 +61,12 @@ impl LeaseTimes {
     pub(super) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, Status> {
+    ) -> Result<LeaseTimeToLiveResponse> {
         self.ask_leader(
-            || self.time_to_live_here(request),
+            || self.time_to_live_as_leader(request),
             |leader| self.peers.lease_time_to_live(leader, request),
         )
         .await
-    }
-
-    /// Serves a [`LeaseTimes::renew`] that another member has forwarded.
-    pub(super) async fn renew_for_peer(&self, id: i64) -> Result<i64, Status> {
-        let answer = self.renew_as_leader(id).await;
-        answer.map_err(|NotLeading| status::NOT_LEADER.into())
-    }
-
-    pub(super) async fn time_to_live_for_peer(
-        &self,
-        request: LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let answer = self.time_to_live_here(request).await?;
-        answer.map_err(|NotLeading| status::NOT_LEADER.into())
     }
 
     /// Retries until the current leader responds or the request times out (LEA-23, LEA-24a).
@@ -115,17 +74,20 @@ impl LeaseTimes {
         &self,
         here: impl Fn() -> Here,
         there: impl Fn(u64) -> There,
-    ) -> Result<T, Status>
+    ) -> Result<T>
     where
-        Here: Future<Output = Result<Result<T, NotLeading>, Status>>,
-        There: Future<Output = Result<T, Status>>,
+        Here: Future<Output = Result<T>>,
+        There: Future<Output = Result<T>>,
     {
         let deadline = Instant::now() + self.request_timeout;
         loop {
             let consensus = self.consensus.status();
             let attempt = async {
                 if consensus.is_leader {
-                    return here().await.map(Result::ok);
+                    return match here().await {
+                        Err(error) if error.message() == status::NOT_LEADER.text => Ok(None),
+                        outcome => outcome.map(Some),
+                    };
                 }
                 if consensus.leader == 0 {
                     return Ok(None);
@@ -154,23 +116,17 @@ impl LeaseTimes {
                 () = self.consensus.stopped() => return Err(status::STOPPED.into()),
             }
             if Instant::now() + RETRY >= deadline {
-                let has_leader = self.consensus.status().leader != 0;
-                let refusal = if has_leader {
-                    status::TIMEOUT
-                } else {
-                    status::NO_LEADER
-                };
-                return Err(refusal.into());
+                return Err(match self.consensus.status().leader {
+                    0 => status::NO_LEADER.into(),
+                    _ => status::TIMEOUT.into(),
+                });
             }
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    async fn renew_here(&self, id: i64) -> Result<Result<i64, NotLeading>, Status> {
-        Ok(self.renew_as_leader(id).await)
-    }
-
-    async fn renew_as_leader(&self, id: i64) -> Result<i64, NotLeading> {
+    /// Also serves forwarded requests. Fails with `NOT_LEADER` unless this member leads throughout.
+    pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64> {
         let mut is_applied = false;
         loop {
             let term = self.lead()?;
@@ -180,9 +136,9 @@ impl LeaseTimes {
                     has_checkpoint,
                 } => {
                     if has_checkpoint {
-                        self.clear_checkpoint(id, term).await?;
+                        self.clear_checkpoint(id, term).await.map_err(not_leader)?;
                     } else {
-                        self.consensus.read_barrier().await?;
+                        self.consensus.read_barrier().await.map_err(not_leader)?;
                     }
                     self.confirm(term)?;
                     if self.lessor.remaining(id).is_some() {
@@ -193,7 +149,7 @@ impl LeaseTimes {
                 }
                 Renewal::NotFound if is_applied => return Ok(0),
                 Renewal::NotFound => {
-                    self.consensus.read_barrier().await?;
+                    self.consensus.read_barrier().await.map_err(not_leader)?;
                     is_applied = true;
                 }
                 // An expired lease cannot be renewed, but exists until it is revoked (LEA-19).
@@ -216,17 +172,14 @@ impl LeaseTimes {
         self.consensus.propose_first(clearing).await
     }
 
-    async fn time_to_live_here(
+    pub(super) async fn time_to_live_as_leader(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Result<Result<LeaseTimeToLiveResponse, NotLeading>, Status> {
+    ) -> Result<LeaseTimeToLiveResponse> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let Ok(term) = self.lead() else {
-            return Ok(Err(NotLeading));
-        };
-        if self.consensus.read_barrier().await.is_err() || self.confirm(term).is_err() {
-            return Ok(Err(NotLeading));
-        }
+        let term = self.lead()?;
+        self.consensus.read_barrier().await.map_err(not_leader)?;
+        self.confirm(term)?;
         let mut response = LeaseTimeToLiveResponse {
             id,
             ttl: -1,
@@ -243,15 +196,15 @@ impl LeaseTimes {
                 response.keys = keys.await?;
             }
         }
-        Ok(Ok(response))
+        Ok(response)
     }
 
     /// Returns the current term if this member leads, and tells the lessor about its role.
-    fn lead(&self) -> Result<u64, NotLeading> {
+    fn lead(&self) -> Result<u64> {
         let consensus = self.consensus.status();
         if !consensus.is_leader {
             self.lessor.follow();
-            return Err(NotLeading);
+            return Err(status::NOT_LEADER.into());
         }
         self.lessor.lead(consensus.term, std::time::Instant::now());
         Ok(consensus.term)
@@ -259,14 +212,19 @@ impl LeaseTimes {
 
     /// Checks that this member still leads in `term`. Leadership cannot be lost and regained within
     /// a term, so it has led without interruption.
-    fn confirm(&self, term: u64) -> Result<(), NotLeading> {
+    fn confirm(&self, term: u64) -> Result<()> {
         let consensus = self.consensus.status();
         if consensus.is_leader && consensus.term == term {
             Ok(())
         } else {
-            Err(NotLeading)
+            Err(status::NOT_LEADER.into())
         }
     }
+}
+
+/// After a failed round, this member cannot prove that it leads.
+fn not_leader(_: ProposeError) -> Status {
+    status::NOT_LEADER.into()
 }
 
 /// Whether the response exceeds the receiver's or the sender's limit. A retry would

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::runtime::Handle;
-use tonic::Status;
+use tonic::Result;
 
 use super::blocking::spawn_on;
 use super::grpc::{self, IntoReply, Pipe, Reply, Streaming};
@@ -67,7 +67,7 @@ impl<M: Message> ListResponse<M> {
         list: fn(&mut M) -> &mut Vec<Bytes>,
         unread: Unread,
         long_reads: Handle,
-    ) -> Result<ListResponse<M>, Status> {
+    ) -> Result<ListResponse<M>> {
         let list_bytes: usize = unread.lens().map(field_bytes).sum();
         if list_bytes < LARGE_BYTES || !unread.has_large() {
             *list(&mut message) = unread.read_all()?;
@@ -82,7 +82,7 @@ impl<M: Message> ListResponse<M> {
 
 impl ListResponse<RangeResponse> {
     /// Reads the deferred records into the message.
-    pub(super) async fn whole(mut self) -> Result<Self, Status> {
+    pub(super) async fn whole(mut self) -> Result<Self> {
         if let Some(deferred) = self.deferred.take() {
             let Deferred { unread, long_reads } = *deferred;
             self.message.kvs = spawn_on(&long_reads, || Ok(unread.read_all()?)).await?;
@@ -93,7 +93,7 @@ impl ListResponse<RangeResponse> {
 
 impl<M: Split> ListResponse<M> {
     /// Sends the message, and keeps its memory until the connection has taken it.
-    pub(super) async fn send(self, pipe: &Pipe) -> Result<(), Status> {
+    pub(super) async fn send(self, pipe: &Pipe) -> Result<()> {
         if self.bytes < LARGE_BYTES {
             pipe.write_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
         } else {
@@ -111,7 +111,7 @@ impl<M: Split> ListResponse<M> {
 }
 
 impl<M: Split> IntoReply for ListResponse<M> {
-    fn into_reply(mut self) -> Result<Reply, Status> {
+    fn into_reply(mut self) -> Result<Reply> {
         if self.bytes < LARGE_BYTES {
             let mut encoded = Vec::new();
             grpc::encode(&self.message, self.bytes, &mut encoded)?;
@@ -160,7 +160,7 @@ impl Parts {
         message.split(self);
     }
 
-    async fn send(self, mut deferred: Option<Box<Deferred>>, pipe: &Pipe) -> Result<(), Status> {
+    async fn send(self, mut deferred: Option<Box<Deferred>>, pipe: &Pipe) -> Result<()> {
         let mut slice = Vec::new();
         for list in self.lists {
             slice.extend(list.fields_before);
@@ -193,7 +193,7 @@ impl Parts {
 impl Deferred {
     /// Reads ahead by one block. For a slow client it reads all the rest, to release the
     /// view. The response has reserved the memory for that.
-    async fn send(self, field: u32, pipe: &Pipe) -> Result<(), Status> {
+    async fn send(self, field: u32, pipe: &Pipe) -> Result<()> {
         let read = |unread| spawn_on(&self.long_reads, move || read_block(unread, field));
         let mut next = Some(read(self.unread));
         let mut is_slow = false;
@@ -210,7 +210,7 @@ impl Deferred {
     }
 }
 
-fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread), Status> {
+fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread)> {
     let (mut count, mut bytes) = (0, 0);
     for len in unread.lens() {
         (count, bytes) = (count + 1, bytes + field_bytes(len));

@@ -3,9 +3,9 @@
 mod downgrade;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use tonic::Status;
+use tokio::sync::Mutex;
+use tonic::Result;
 
 use super::authorizer::{Authorizer, Right};
 use super::caller::Call;
@@ -35,34 +35,30 @@ pub(super) struct MaintenanceService {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) hashing: Hashing,
     pub(super) snapshots: Snapshots,
-    pub(super) defragmentation: Defragmentation,
+    pub(super) engine: Arc<Engine>,
+    /// Held while a defragmentation runs.
+    pub(super) defragmenting: Arc<Mutex<()>>,
     /// The quota that Status reports. Negative means unlimited.
     pub(super) quota_bytes: i64,
 }
 
 impl MaintenanceService {
     /// GET goes through the raft log like the other actions, so its result is linearizable.
-    pub(super) async fn alarm(&self, call: Call<AlarmRequest>) -> Result<AlarmResponse, Status> {
+    pub(super) async fn alarm(&self, call: Call<AlarmRequest>) -> Result<AlarmResponse> {
         let Call { caller, message } = call;
-        let right = if message.action == AlarmAction::Get as i32 {
-            Right::User
-        } else {
-            Right::Root
-        };
+        let is_get = message.action == AlarmAction::Get as i32;
+        let right = if is_get { Right::User } else { Right::Root };
         self.authorizer.require(right, &caller).await?;
         let kind = RequestKind::Alarm;
         let mut reply = self.authorizer.propose(&caller, kind, message).await?;
-        self.header.fill(&mut reply.header, self.store.revision());
+        self.header.fill(&mut reply.header);
         Ok(reply)
     }
 
-    pub(super) async fn status(
-        &self,
-        _call: Call<StatusRequest>,
-    ) -> Result<StatusResponse, Status> {
+    pub(super) async fn status(&self, _: Call<StatusRequest>) -> Result<StatusResponse> {
         let consensus = self.consensus.status();
         Ok(StatusResponse {
-            header: self.header.header(self.store.revision()),
+            header: self.header.current(),
             version: SERVER_VERSION.to_owned(),
             db_size: saturating(self.store.total_bytes()),
             leader: consensus.leader,
@@ -81,28 +77,32 @@ impl MaintenanceService {
     /// Starts the work in the background and responds at once, without a header (GEN-4).
     pub(super) async fn defragment(
         &self,
-        _call: Call<DefragmentRequest>,
-    ) -> Result<DefragmentResponse, Status> {
-        self.defragmentation.start();
+        _: Call<DefragmentRequest>,
+    ) -> Result<DefragmentResponse> {
+        if let Ok(guard) = self.defragmenting.clone().try_lock_owned() {
+            let engine = self.engine.clone();
+            // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
+            std::thread::spawn(move || {
+                defragment(&engine);
+                drop(guard);
+            });
+        }
         Ok(DefragmentResponse { header: None })
     }
 
-    pub(super) async fn hash(&self, _call: Call<HashRequest>) -> Result<HashResponse, Status> {
+    pub(super) async fn hash(&self, _: Call<HashRequest>) -> Result<HashResponse> {
         let hash = self.hashing.hash().await?;
         Ok(HashResponse {
-            header: self.header.header(self.store.revision()),
+            header: self.header.current(),
             hash,
         })
     }
 
-    pub(super) async fn hash_kv(
-        &self,
-        call: Call<HashKvRequest>,
-    ) -> Result<HashKvResponse, Status> {
+    pub(super) async fn hash_kv(&self, call: Call<HashKvRequest>) -> Result<HashKvResponse> {
         self.hashing.hash_kv(call.message.revision).await
     }
 
-    pub(super) async fn snapshot(&self, _call: Call<SnapshotRequest>) -> Result<Streaming, Status> {
+    pub(super) async fn snapshot(&self, _: Call<SnapshotRequest>) -> Result<Streaming> {
         self.snapshots.begin().await.map(Streaming::forward)
     }
 
@@ -111,7 +111,7 @@ impl MaintenanceService {
     pub(super) async fn move_leader(
         &self,
         call: Call<MoveLeaderRequest>,
-    ) -> Result<MoveLeaderResponse, Status> {
+    ) -> Result<MoveLeaderResponse> {
         let target = call.message.target_id;
         if !self.consensus.status().is_leader {
             return Err(status::NOT_LEADER.into());
@@ -148,42 +148,18 @@ fn saturating(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Rewrites the store's files to free the space of obsolete data. Only one runs at a time.
+/// Rewrites the store's files to free the space of obsolete data.
 ///
 /// etcd blocks the member during defragmentation (MNT-17), so callers use long timeouts. Here it is
 /// an ordinary RocksDB compaction, and the member keeps serving.
-pub(super) struct Defragmentation {
-    engine: Arc<Engine>,
-    is_running: Arc<AtomicBool>,
-}
-
-impl Defragmentation {
-    pub(super) fn new(engine: Arc<Engine>) -> Defragmentation {
-        Defragmentation {
-            engine,
-            is_running: Arc::default(),
-        }
-    }
-
-    /// Does nothing if a defragmentation is already running.
-    fn start(&self) {
-        if self.is_running.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let engine = self.engine.clone();
-        let is_running = self.is_running.clone();
-        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
-        std::thread::spawn(move || {
-            let timer = metrics::DISK_BACKEND_DEFRAG_DURATION_SECONDS.start_timer();
-            metrics::DISK_DEFRAG_INFLIGHT.set(1);
-            tracing::info!("defragmentation started");
-            engine.compact_all();
-            metrics::DISK_DEFRAG_INFLIGHT.set(0);
-            let seconds = timer.stop_and_record();
-            tracing::info!(seconds, "defragmentation finished");
-            is_running.store(false, Ordering::Release);
-        });
-    }
+fn defragment(engine: &Engine) {
+    let timer = metrics::DISK_BACKEND_DEFRAG_DURATION_SECONDS.start_timer();
+    metrics::DISK_DEFRAG_INFLIGHT.set(1);
+    tracing::info!("defragmentation started");
+    engine.compact_all();
+    metrics::DISK_DEFRAG_INFLIGHT.set(0);
+    let seconds = timer.stop_and_record();
+    tracing::info!(seconds, "defragmentation finished");
 }
 
 #[cfg(test)]

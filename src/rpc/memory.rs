@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
-use tonic::Status;
+use tonic::Result;
 
 use super::blocking::max_readers;
 use super::list::ListResponse;
@@ -90,8 +90,8 @@ impl MemoryBudget {
     pub(super) async fn hold<M>(
         &self,
         expected_bytes: usize,
-        reading: impl Future<Output = Result<ListResponse<M>, Status>>,
-    ) -> Result<ListResponse<M>, Status> {
+        reading: impl Future<Output = Result<ListResponse<M>>>,
+    ) -> Result<ListResponse<M>> {
         let (portion, _) = self.portion(expected_bytes);
         let _turn = self.in_time(portion.turns.acquire()).await?;
         let memory = self.reserve(expected_bytes).await?;
@@ -108,9 +108,9 @@ impl MemoryBudget {
     pub(super) async fn hold_or_repeat<M, Reading>(
         &self,
         read: impl Fn() -> Reading,
-    ) -> Result<ListResponse<M>, Status>
+    ) -> Result<ListResponse<M>>
     where
-        Reading: Future<Output = Result<ListResponse<M>, Status>>,
+        Reading: Future<Output = Result<ListResponse<M>>>,
     {
         match self.try_hold(read().await?) {
             Ok(response) => Ok(response),
@@ -140,7 +140,7 @@ impl MemoryBudget {
         response.memory.0.is_some()
     }
 
-    async fn reserve(&self, bytes: usize) -> Result<Reservation, Status> {
+    async fn reserve(&self, bytes: usize) -> Result<Reservation> {
         let (portion, permits) = self.portion(bytes);
         let waiting = portion.free.clone().acquire_many_owned(permits as u32);
         Ok(Reservation(Some(self.in_time(waiting).await?)))
@@ -161,7 +161,7 @@ impl MemoryBudget {
     async fn in_time<T>(
         &self,
         waiting: impl Future<Output = Result<T, AcquireError>>,
-    ) -> Result<T, Status> {
+    ) -> Result<T> {
         match tokio::time::timeout(self.max_wait, waiting).await {
             Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
             Err(_) => Err(status::TOO_MANY_REQUESTS.into()),
@@ -202,7 +202,8 @@ mod tests {
             Ok(response(mib))
         };
         let outcome = budget.hold(expected_mib * MIB, reading).await;
-        let check = |error: Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
+        let check =
+            |error: tonic::Status| assert_eq!(error.message(), status::TOO_MANY_REQUESTS.text);
         Some(outcome.map_err(check).ok()?.memory)
     }
 

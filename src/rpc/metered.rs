@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use tonic::Status;
+use tonic::Result;
 
 use crate::machine::txn;
 use crate::mvcc::{RangeResult, ReadError, Reads, Store, View};
@@ -40,7 +40,7 @@ pub(super) fn read_txn(
     store: &Store,
     request: &TxnRequest,
     is_too_much: impl Fn(Usage) -> bool,
-) -> Result<Result<TxnResponse, Usage>, Status> {
+) -> Result<Result<TxnResponse, Usage>> {
     let view = MeteredView {
         view: store.view()?,
         is_too_much,

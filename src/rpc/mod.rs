@@ -25,7 +25,7 @@ mod election;
 mod grpc;
 mod guarded_read;
 mod hashing;
-pub mod header;
+mod header;
 mod health;
 mod kv;
 mod lease;
@@ -72,9 +72,8 @@ use auth::AuthService;
 pub use authorizer::{Authorizer, Principal};
 pub use blocking::max_readers;
 pub use caller::{Call, Caller};
-use cluster::{ClusterService, Membership, MembershipSettings};
+use cluster::ClusterService;
 use contenders::Contenders;
-use election::ElectionService;
 use grpc::Leadership;
 pub use grpc::{GrpcConnection, Services};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
@@ -84,8 +83,7 @@ use health::HealthService;
 use kv::KvService;
 use lease::LeaseService;
 use lease_time::LeaseTimes;
-use lock::LockService;
-use maintenance::{Defragmentation, MaintenanceService};
+use maintenance::MaintenanceService;
 use memory::MemoryBudget;
 pub use peer_calls::PeerService;
 use quota::Quota;
@@ -169,7 +167,12 @@ pub fn services(handles: Handles) -> (Services, Arc<PeerService>) {
     tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
     let shared = Shared::new(handles);
     let api = Arc::new(shared.api());
-    (Services { api }, shared.peer_service())
+    let for_peers = PeerService {
+        times: shared.times,
+        cluster: shared.cluster,
+        hashing: shared.hashing,
+    };
+    (Services { api }, Arc::new(for_peers))
 }
 
 /// The parts that several services use.
@@ -180,7 +183,7 @@ struct Shared {
     memory: Arc<MemoryBudget>,
     quota: Arc<Quota>,
     times: Arc<LeaseTimes>,
-    membership: Arc<Membership>,
+    cluster: Arc<ClusterService>,
     hashing: Hashing,
 }
 
@@ -191,43 +194,44 @@ impl Shared {
             cluster_id: handles.cluster_id,
             member_id: handles.member_id,
             consensus: handles.consensus.clone(),
+            store: handles.store.clone(),
         };
-        let quota = Quota::new(
-            settings.quota_bytes,
-            handles.member_id,
-            handles.store.clone(),
-            handles.consensus.clone(),
+        let authorizer = Arc::new(Authorizer::new(
             handles.published.clone(),
-        );
-        let times = LeaseTimes::new(
+            handles.tokens.clone(),
             handles.consensus.clone(),
-            handles.lessor.clone(),
-            handles.engine.clone(),
-            handles.peers.clone(),
-            settings.request_timeout(),
-        );
-        let membership = Membership {
-            consensus: handles.consensus.clone(),
-            published: handles.published.clone(),
-            peers: handles.peers.clone(),
-            member_id: handles.member_id,
-            settings: MembershipSettings {
-                checks_reconfiguration: settings.checks_reconfiguration,
-                max_learners: settings.max_learners,
-                request_timeout: settings.request_timeout(),
-            },
-        };
+        ));
         Shared {
-            hashing: Hashing::new(handles.store.clone(), header.clone()),
-            quota: Arc::new(quota),
-            times: Arc::new(times),
-            membership: Arc::new(membership),
+            hashing: Hashing {
+                store: handles.store.clone(),
+                header: header.clone(),
+                turn: Arc::new(Semaphore::new(1)),
+            },
+            quota: Arc::new(Quota {
+                limit_bytes: settings.quota_bytes,
+                member_id: handles.member_id,
+                store: handles.store.clone(),
+                consensus: handles.consensus.clone(),
+                published: handles.published.clone(),
+            }),
+            times: Arc::new(LeaseTimes {
+                consensus: handles.consensus.clone(),
+                lessor: handles.lessor.clone(),
+                engine: handles.engine.clone(),
+                peers: handles.peers.clone(),
+                request_timeout: settings.request_timeout(),
+                key_turns: Arc::new(Semaphore::new(max_readers())),
+            }),
+            cluster: Arc::new(ClusterService {
+                consensus: handles.consensus.clone(),
+                published: handles.published.clone(),
+                peers: handles.peers.clone(),
+                header: header.clone(),
+                authorizer: authorizer.clone(),
+                settings: settings.clone(),
+            }),
             header,
-            authorizer: Arc::new(Authorizer::new(
-                handles.published.clone(),
-                handles.tokens.clone(),
-                handles.consensus.clone(),
-            )),
+            authorizer,
             memory: Arc::new(MemoryBudget::new(
                 settings.max_inflight_bytes,
                 settings.request_timeout(),
@@ -266,26 +270,17 @@ impl Shared {
                 progress_interval: settings.progress_notify_interval,
             }),
             lease: contenders.lease.clone(),
-            cluster: ClusterService {
-                membership: self.membership.clone(),
-                header: self.header.clone(),
-                authorizer: self.authorizer.clone(),
-            },
+            cluster: self.cluster.clone(),
             maintenance: self.maintenance(),
             auth: AuthService {
                 consensus: handles.consensus.clone(),
-                store: handles.store.clone(),
                 engine: handles.engine.clone(),
-                published: handles.published.clone(),
                 header: self.header.clone(),
                 authorizer: self.authorizer.clone(),
                 passwords: handles.passwords.clone(),
                 tokens: handles.tokens.clone(),
             },
-            lock: LockService {
-                contenders: contenders.clone(),
-            },
-            election: ElectionService { contenders },
+            contenders,
             health: HealthService {
                 shutdown: handles.shutdown.clone(),
             },
@@ -322,7 +317,6 @@ impl Shared {
         let handles = &self.handles;
         LeaseService {
             consensus: handles.consensus.clone(),
-            store: handles.store.clone(),
             engine: handles.engine.clone(),
             lessor: handles.lessor.clone(),
             times: self.times.clone(),
@@ -346,18 +340,9 @@ impl Shared {
             authorizer: self.authorizer.clone(),
             hashing: self.hashing.clone(),
             snapshots: Snapshots::new(handles.store.clone(), handles.shutdown.clone()),
-            defragmentation: Defragmentation::new(handles.engine.clone()),
+            engine: handles.engine.clone(),
+            defragmenting: Arc::default(),
             quota_bytes,
         }
-    }
-
-    fn peer_service(self) -> Arc<PeerService> {
-        Arc::new(PeerService {
-            times: self.times,
-            membership: self.membership,
-            hashing: self.hashing,
-            published: self.handles.published,
-            header: self.header,
-        })
     }
 }

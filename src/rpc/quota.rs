@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tonic::Status;
+use tonic::Result;
 
 use super::status;
 use crate::consensus::Consensus;
@@ -27,32 +27,16 @@ pub(super) const LEASE_BYTES: u64 = 64;
 
 pub(super) struct Quota {
     /// `None`: unlimited.
-    limit_bytes: Option<u64>,
-    member_id: u64,
-    store: Store,
-    consensus: Consensus,
-    published: Arc<Published>,
+    pub(super) limit_bytes: Option<u64>,
+    pub(super) member_id: u64,
+    pub(super) store: Store,
+    pub(super) consensus: Consensus,
+    pub(super) published: Arc<Published>,
 }
 
 impl Quota {
-    pub(super) fn new(
-        limit_bytes: Option<u64>,
-        member_id: u64,
-        store: Store,
-        consensus: Consensus,
-        published: Arc<Published>,
-    ) -> Quota {
-        Quota {
-            limit_bytes,
-            member_id,
-            store,
-            consensus,
-            published,
-        }
-    }
-
     /// Admits a request if `cost_bytes` more fit in the quota. Otherwise raises the alarm.
-    pub(super) async fn admit(&self, cost_bytes: u64) -> Result<(), Status> {
+    pub(super) async fn admit(&self, cost_bytes: u64) -> Result<()> {
         let Some(limit) = self.limit_bytes else {
             return Ok(());
         };
@@ -110,43 +94,4 @@ fn branch_cost(ops: &[RequestOp]) -> u64 {
         _ => 0,
     };
     ops.iter().map(cost).sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn put(value_bytes: usize) -> RequestOp {
-        RequestOp {
-            request: Some(Op::RequestPut(PutRequest {
-                key: "abc".into(),
-                value: vec![b'v'; value_bytes].into(),
-                ..PutRequest::default()
-            })),
-        }
-    }
-
-    /// Covers MNT-13.
-    #[test]
-    fn a_txn_costs_its_dearer_branch() {
-        let nested = TxnRequest {
-            success: vec![put(1)],
-            failure: vec![put(5), put(5)],
-            ..TxnRequest::default()
-        };
-        assert_eq!(txn_cost(&nested), 2 * (256 + 3 + 5));
-        let outer = TxnRequest {
-            success: vec![
-                put(0),
-                RequestOp {
-                    request: Some(Op::RequestTxn(nested)),
-                },
-                RequestOp { request: None },
-            ],
-            failure: vec![put(7)],
-            ..TxnRequest::default()
-        };
-        assert_eq!(txn_cost(&outer), 256 + 3 + 2 * (256 + 3 + 5));
-        assert_eq!(txn_cost(&TxnRequest::default()), 0);
-    }
 }

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use prost::Message as _;
-use tonic::Status;
+use tonic::Result;
 
 use super::authorizer::Principal;
 use super::blocking::{run_blocking, spawn_on};
@@ -34,7 +34,7 @@ pub(super) async fn start(
     request: RangeRequest,
     principal: Principal,
     target_bytes: usize,
-) -> Result<Streaming, Status> {
+) -> Result<Streaming> {
     if request.sort_target() != SortTarget::Key {
         let whole = reader.range(request).await?.whole().await?;
         let send = |pipe| send_sorted(whole.message, principal, target_bytes, pipe);
@@ -75,12 +75,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    async fn send_all(
-        mut self,
-        mut chunk: Chunk,
-        principal: Principal,
-        pipe: Pipe,
-    ) -> Result<(), Status> {
+    async fn send_all(mut self, mut chunk: Chunk, principal: Principal, pipe: Pipe) -> Result<()> {
         loop {
             // etcd checks only at the end, but the permission may be gone already.
             principal.confirm()?;
@@ -114,7 +109,7 @@ impl Cursor {
     }
 
     /// A stream that has begun is not refused. It waits for memory until its client leaves.
-    async fn resume(&mut self) -> Result<Chunk, Status> {
+    async fn resume(&mut self) -> Result<Chunk> {
         loop {
             match self.wait_and_read().await {
                 Err(error) if error.message() == status::TOO_MANY_REQUESTS.text => self.view = None,
@@ -123,7 +118,7 @@ impl Cursor {
         }
     }
 
-    async fn wait_and_read(&self) -> Result<Chunk, Status> {
+    async fn wait_and_read(&self) -> Result<Chunk> {
         let read = || async {
             let cursor = self.clone();
             match self.sent_keys {
@@ -135,7 +130,7 @@ impl Cursor {
         self.reader.memory.hold_or_repeat(read).await
     }
 
-    fn advance(&mut self, sent: &RangeResponse) -> Result<(), Status> {
+    fn advance(&mut self, sent: &RangeResponse) -> Result<()> {
         let last = sent
             .kvs
             .last()
@@ -157,7 +152,7 @@ impl Cursor {
         }
     }
 
-    fn read(&self) -> Result<Chunk, Status> {
+    fn read(&self) -> Result<Chunk> {
         let found = self.read_bounded()?;
         let is_last =
             !found.more || found.kvs.len() as i64 == self.rest.limit || self.rest.count_only;
@@ -166,7 +161,7 @@ impl Cursor {
             ..RangeResponse::default()
         };
         if is_last {
-            range.header = self.reader.header.header(self.store_revision);
+            range.header = self.reader.header.at(self.store_revision);
             range.more = found.more;
             range.count = self.sent_keys + found.count;
         }
@@ -207,7 +202,7 @@ async fn send_sorted(
     principal: Principal,
     target_bytes: usize,
     pipe: Pipe,
-) -> Result<(), Status> {
+) -> Result<()> {
     let mut records = std::mem::take(&mut whole.kvs).into_iter();
     let mut keys = FIRST_CHUNK_KEYS;
     loop {

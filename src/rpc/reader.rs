@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::Result;
 
 use super::blocking::{run_blocking, spawn_on};
 use super::header::HeaderSource;
@@ -25,9 +25,7 @@ use super::timing::{Timer, read_clock};
 use crate::mvcc::{Progress, RangeResult, ReadError, Store};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-};
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 
 /// This many cached keys are read in a millisecond at worst.
 const SHORT_RANGE_KEYS: i64 = 1000;
@@ -70,10 +68,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) async fn range(
-        &self,
-        request: RangeRequest,
-    ) -> Result<ListResponse<RangeResponse>, Status> {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<ListResponse<RangeResponse>> {
         let timer = Timer::range();
         let attempt = match is_short(&request, || self.store.revision()) {
             true => self.try_range(&request, IN_PLACE)?,
@@ -90,10 +85,7 @@ impl Reader {
     }
 
     /// Answers a transaction that writes nothing.
-    pub(super) async fn txn(
-        &self,
-        request: TxnRequest,
-    ) -> Result<ListResponse<TxnResponse>, Status> {
+    pub(super) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let attempt = if is_short_txn(&request) {
             self.try_txn(&request)?
         } else {
@@ -112,18 +104,11 @@ impl Reader {
         Box::pin(self.long_txn(request, expected_bytes)).await
     }
 
-    /// Completes the header of a reply.
-    pub(super) fn fill(&self, header: &mut Option<ResponseHeader>) {
-        let own = header.map(|header| header.revision).filter(|own| *own != 0);
-        self.header
-            .fill(header, own.unwrap_or_else(|| self.store.revision()));
-    }
-
     fn try_range(
         &self,
         request: &RangeRequest,
         limits: ReadLimits,
-    ) -> Result<Attempt<RangeResponse>, Status> {
+    ) -> Result<Attempt<RangeResponse>> {
         let (mut expected, mut memory) = (None, None);
         let result = self.store.range_while(request, &mut |so_far| {
             if so_far.bytes < limits.free_bytes {
@@ -150,7 +135,7 @@ impl Reader {
         &self,
         request: RangeRequest,
         mut expected_bytes: usize,
-    ) -> Result<ListResponse<RangeResponse>, Status> {
+    ) -> Result<ListResponse<RangeResponse>> {
         if expected_bytes <= IN_POOL.bytes {
             let (reader, request) = (self.clone(), request.clone());
             match run_blocking(move || reader.try_range(&request, IN_POOL)).await? {
@@ -167,7 +152,7 @@ impl Reader {
         &self,
         request: RangeRequest,
         max_bytes: usize,
-    ) -> Result<ListResponse<RangeResponse>, Status> {
+    ) -> Result<ListResponse<RangeResponse>> {
         let (reader, given_up) = (self.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
         let read = move || {
@@ -186,7 +171,7 @@ impl Reader {
     }
 
     /// `None`: it gave up before the size was known.
-    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>, Status> {
+    fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>> {
         let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
         let reply = read_txn(&self.store, request, is_too_much)?.ok();
         Ok(reply.map(|reply| self.memory.try_hold(self.respond_txn(reply))))
@@ -196,7 +181,7 @@ impl Reader {
         &self,
         request: TxnRequest,
         expected_bytes: usize,
-    ) -> Result<ListResponse<TxnResponse>, Status> {
+    ) -> Result<ListResponse<TxnResponse>> {
         let (reader, given_up) = (self.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
         let read = move || {
@@ -218,7 +203,7 @@ impl Reader {
 
     fn respond(&self, result: RangeResult) -> RangeResponse {
         RangeResponse {
-            header: self.header.header(result.revision),
+            header: self.header.at(result.revision),
             kvs: result.kvs,
             more: result.more,
             count: result.count,
@@ -226,7 +211,7 @@ impl Reader {
     }
 
     fn respond_txn(&self, mut reply: TxnResponse) -> ListResponse<TxnResponse> {
-        self.fill(&mut reply.header);
+        self.header.fill(&mut reply.header);
         ListResponse::new(reply)
     }
 }

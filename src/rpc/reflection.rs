@@ -7,7 +7,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use tonic::body::Body;
 use tonic::server::NamedService;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 use tonic_reflection::server::Builder;
 use tower::util::BoxCloneSyncService;
 use tower::{Service, ServiceExt as _};
@@ -42,11 +42,11 @@ impl ReflectionService {
         }
     }
 
-    pub(super) async fn info(&self, _: Call<()>) -> Result<Streaming, Status> {
+    pub(super) async fn info(&self, _: Call<()>) -> Result<Streaming> {
         Ok(Streaming::new(|pipe| self.clone().serve(pipe)))
     }
 
-    async fn serve(self, pipe: Pipe) -> Result<(), Status> {
+    async fn serve(self, pipe: Pipe) -> Result<()> {
         while let Some(message) = pipe.receive_raw().await? {
             let message = run_blocking(|| message.into_plain()).await?;
             let body = [&grpc::prefix(message.len())?[..], &message].concat();

@@ -2,7 +2,7 @@
 //!
 //! A few snapshots run at a time, and further callers wait. Each shows one revision while
 //! writes continue. A snapshot is aborted if the client leaves or is too slow (see
-//! [`Patience`]), or if the server stops.
+//! [`next_patience`]), or if the server stops.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Result, Status};
 use tracing::{info, warn};
 
 use super::status;
@@ -42,10 +42,6 @@ pub(super) struct Snapshots {
     shutdown: CancellationToken,
 }
 
-type Answer = Result<SnapshotResponse, Status>;
-
-pub(super) type Answers = mpsc::Receiver<Answer>;
-
 impl Snapshots {
     pub(super) fn new(store: Store, shutdown: CancellationToken) -> Snapshots {
         Snapshots {
@@ -56,20 +52,20 @@ impl Snapshots {
     }
 
     /// Waits for a turn, then starts a snapshot of the current revision.
-    pub(super) async fn begin(&self) -> Result<Answers, Status> {
+    pub(super) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
         let turn = tokio::select! {
             turn = Arc::clone(&self.turn).acquire_owned() => turn,
             () = self.shutdown.cancelled() => return Err(status::STOPPED.into()),
         };
         let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
-        let (answers, stream) = mpsc::channel(PIECES_AHEAD + 1);
+        let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
         // Reserve a slot for the error. Otherwise a failure with a full queue would end with
         // OK.
-        let failure = answers.clone().try_reserve_owned();
+        let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
         let client = Client {
-            answers,
-            patience: Patience::new(),
+            responses,
+            patience: Cell::new(STALL_LIMIT),
             turn: Arc::clone(&self.turn),
             shutdown: self.shutdown.clone(),
             runtime: Handle::current(),
@@ -93,7 +89,7 @@ impl Snapshots {
     }
 }
 
-fn send(store: &Store, client: &Client) -> Result<(), Status> {
+fn send(store: &Store, client: &Client) -> Result<()> {
     let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
     let mut pace = Pace::new();
     let go_on = || {
@@ -129,8 +125,8 @@ fn send(store: &Store, client: &Client) -> Result<(), Status> {
 
 /// The snapshot thread's handle to the client.
 struct Client {
-    answers: mpsc::Sender<Answer>,
-    patience: Patience,
+    responses: mpsc::Sender<Result<SnapshotResponse>>,
+    patience: Cell<Duration>,
     turn: Arc<Semaphore>,
     shutdown: CancellationToken,
     runtime: Handle,
@@ -138,53 +134,41 @@ struct Client {
 
 impl Client {
     fn is_gone(&self) -> bool {
-        self.answers.is_closed() || self.shutdown.is_cancelled()
+        self.responses.is_closed() || self.shutdown.is_cancelled()
     }
 
     /// Blocks until the piece is queued. Returns false if the snapshot must stop.
     fn send(&self, piece: Piece) -> bool {
-        let answer = SnapshotResponse {
+        let response = SnapshotResponse {
             header: None,
             remaining_bytes: piece.remaining_bytes,
             blob: piece.bytes,
             version: STORAGE_VERSION.to_owned(),
         };
-        let (began, limit) = (Instant::now(), self.patience.left.get());
-        let is_sent = match self.answers.try_send(Ok(answer)) {
+        let (began, limit) = (Instant::now(), self.patience.get());
+        let is_sent = match self.responses.try_send(Ok(response)) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => false,
-            Err(mpsc::error::TrySendError::Full(answer)) => self.runtime.block_on(async {
+            Err(mpsc::error::TrySendError::Full(response)) => self.runtime.block_on(async {
                 tokio::select! {
-                    sent = self.answers.send_timeout(answer, limit) => sent.is_ok(),
+                    sent = self.responses.send_timeout(response, limit) => sent.is_ok(),
                     () = self.shutdown.cancelled() => false,
                 }
             }),
         };
         let has_free_turn = self.turn.available_permits() > 0;
-        self.patience.count_piece(began.elapsed(), has_free_turn);
+        let left = next_patience(limit, began.elapsed(), has_free_turn);
+        self.patience.set(left);
         is_sent
     }
 }
 
 /// How long a client may take for the next piece. While a turn is free, that is
 /// [`STALL_LIMIT`]. Otherwise it shrinks as the client falls behind the lowest pace.
-struct Patience {
-    left: Cell<Duration>,
-}
-
-impl Patience {
-    fn new() -> Patience {
-        Patience {
-            left: Cell::new(STALL_LIMIT),
-        }
-    }
-
-    fn count_piece(&self, waited: Duration, has_free_turn: bool) {
-        let left = self.left.get().saturating_sub(waited) + TIME_PER_PIECE;
-        self.left.set(match has_free_turn {
-            true => STALL_LIMIT,
-            false => left.min(STALL_LIMIT),
-        });
+fn next_patience(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
+    match has_free_turn {
+        true => STALL_LIMIT,
+        false => (left.saturating_sub(waited) + TIME_PER_PIECE).min(STALL_LIMIT),
     }
 }
 
@@ -236,10 +220,10 @@ mod tests {
     #[test]
     fn a_slow_client_runs_out_of_time_only_while_all_turns_are_taken() {
         let lasts = |waited: Duration, has_free_turn| {
-            let patience = Patience::new();
+            let mut left = STALL_LIMIT;
             (0..10_000).all(|_| {
-                patience.count_piece(waited, has_free_turn);
-                patience.left.get() >= waited
+                left = next_patience(left, waited, has_free_turn);
+                left >= waited
             })
         };
         assert!(lasts(STALL_LIMIT / 2, true));
@@ -252,15 +236,15 @@ mod tests {
         let (_dir, store) = filled_store(10, 100_000);
         let shutdown = CancellationToken::new();
         let snapshots = Snapshots::new(store, shutdown.clone());
-        let answers = snapshots.begin().await.unwrap();
-        while !answers.is_closed() {
-            if answers.capacity() == 0 {
+        let responses = snapshots.begin().await.unwrap();
+        while !responses.is_closed() {
+            if responses.capacity() == 0 {
                 shutdown.cancel();
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let mut answers: Vec<Answer> = ReceiverStream::new(answers).collect().await;
-        let failure = answers.pop().unwrap().unwrap_err();
+        let mut responses: Vec<_> = ReceiverStream::new(responses).collect().await;
+        let failure = responses.pop().unwrap().unwrap_err();
         assert_eq!(failure.message(), status::STOPPED.text);
     }
 }

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Result, Status};
 
 use super::status::Refusal;
 use super::*;
 use crate::auth::Passwords;
 use crate::consensus::{self, Links, NoSnapshots, PeerTransport, transport};
+use crate::lease::lessor::Renewal;
 use crate::logging::{AuditClass, AuditSettings, Rotation};
 use crate::machine::command::{self, Origin};
 use crate::machine::members::{Identity, Start};
@@ -29,12 +30,11 @@ use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::client::etcdserverpb::watch_client::WatchClient;
 use crate::proto::client::etcdserverpb::{
-    AlarmRequest, AuthEnableRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
-    AuthenticateRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest,
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
-    StatusRequest, TxnRequest, WatchRequest,
+    AuthEnableRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthenticateRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
+    WatchRequest,
 };
 use crate::proto::client::v3lockpb::LockRequest;
 use crate::proto::client::v3lockpb::lock_client::LockClient;
@@ -211,7 +211,7 @@ impl Fixture {
     }
 
     /// Sends one keep-alive and returns the TTL.
-    async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
+    async fn keep_alive(&self, id: i64) -> Result<i64> {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
         let answers = self.lease().lease_keep_alive(requests).await?;
         let answer = answers.into_inner().message().await?;
@@ -240,12 +240,10 @@ fn put() -> PutRequest {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(outcome: Result<Response<T>, Status>, refusal: Refusal) {
+fn assert_refused<T: std::fmt::Debug>(outcome: Result<T>, refusal: Refusal) {
     let status = outcome.expect_err("refused");
-    assert_eq!(
-        (status.code(), status.message()),
-        (refusal.code, refusal.text)
-    );
+    assert_eq!(status.message(), refusal.text);
+    assert_eq!(status.code(), refusal.code);
 }
 
 #[test]
@@ -285,35 +283,15 @@ async fn a_learner_answers_only_what_needs_no_vote() {
         ..serializable()
     };
     assert_refused(kv.range(linearizable).await, no);
-    assert_refused(kv.range_stream(serializable()).await, no);
-    assert_refused(kv.put(put()).await, no);
-    assert_refused(kv.delete_range(DeleteRangeRequest::default()).await, no);
-    assert_refused(kv.txn(TxnRequest::default()).await, no);
-    assert_refused(kv.compact(CompactionRequest::default()).await, no);
-    let mut lease = fixture.lease();
-    assert_refused(lease.lease_grant(LeaseGrantRequest::default()).await, no);
-    assert_refused(lease.lease_revoke(LeaseRevokeRequest::default()).await, no);
-    assert_refused(lease.lease_leases(LeaseLeasesRequest {}).await, no);
-    let time = LeaseTimeToLiveRequest::default();
-    assert_refused(lease.lease_time_to_live(time).await, no);
-    let nothing = tokio_stream::empty::<LeaseKeepAliveRequest>();
-    assert_refused(lease.lease_keep_alive(nothing).await, no);
-    let mut cluster = fixture.cluster();
-    let list = MemberListRequest::default();
-    assert_refused(cluster.member_list(list).await, no);
-    assert_refused(
-        cluster.member_promote(MemberPromoteRequest { id: 1 }).await,
-        no,
-    );
-    let mut maintenance = fixture.maintenance();
-    assert_refused(maintenance.alarm(AlarmRequest::default()).await, no);
-    assert_refused(maintenance.hash_kv(HashKvRequest::default()).await, no);
-    assert_refused(maintenance.defragment(DefragmentRequest {}).await, no);
-    let target = MoveLeaderRequest { target_id: 2 };
-    assert_refused(maintenance.move_leader(target).await, no);
-    let mut watch = WatchClient::new(fixture.services.clone());
-    let nothing = tokio_stream::empty::<WatchRequest>();
-    assert_refused(watch.watch(nothing).await, no);
+    let served = ["Range", "Status", "Snapshot", "ServerReflectionInfo"];
+    for method in api::METHODS.iter() {
+        let name = method.path.rsplit('/').next().unwrap();
+        // A test in `record` counts the calls of Unlock.
+        if !served.contains(&name) && name != "Unlock" {
+            let refusal = fixture.status_of(method.path, &[], &[]).await;
+            assert_eq!(refusal, (no.code, no.text.into()), "{name}");
+        }
+    }
 }
 
 /// GEN-11, GEN-18, GEN-19, MNT-2.
@@ -321,16 +299,11 @@ async fn a_learner_answers_only_what_needs_no_vote() {
 async fn without_a_leader_calls_that_need_one_fail_at_once_if_they_say_so() {
     let fixture = Fixture::new(&[member(1, false), member(2, false)]);
     fixture.kv().range(serializable()).await.unwrap();
-    let mut demanding = Request::new(serializable());
-    let yes = "true".parse().unwrap();
-    demanding.metadata_mut().insert("hasleader", yes);
-    assert_refused(fixture.kv().range(demanding).await, status::NO_LEADER);
-
+    for path in [raw::RANGE, raw::WATCH] {
+        let refusal = fixture.status_of(path, &[("hasleader", "true")], &[]).await;
+        assert_eq!(refusal, (Code::Unavailable, status::NO_LEADER.text.into()));
+    }
     let mut watch = WatchClient::new(fixture.services.clone());
-    let mut demanding = Request::new(tokio_stream::pending());
-    let yes = "true".parse().unwrap();
-    demanding.metadata_mut().insert("hasleader", yes);
-    assert_refused(watch.watch(demanding).await, status::NO_LEADER);
     watch.watch(tokio_stream::pending()).await.unwrap();
 
     let target = MoveLeaderRequest { target_id: 2 };
@@ -348,11 +321,7 @@ async fn without_a_leader_calls_that_need_one_fail_at_once_if_they_say_so() {
 async fn a_keep_alive_waits_for_a_leader_and_then_ends_the_stream() {
     let fixture = Fixture::new(&[member(1, false), member(2, false)]);
     let began = Instant::now();
-    let status = fixture.keep_alive(7).await.unwrap_err();
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Unavailable, status::NO_LEADER.text)
-    );
+    assert_refused(fixture.keep_alive(7).await, status::NO_LEADER);
     assert!(began.elapsed() >= Duration::from_secs(5));
 }
 
@@ -367,37 +336,26 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
     let due = fixture.lessor.due_checkpoints(later, 10);
     assert_eq!(due.remaining.len(), 1);
     let (id, remaining_seconds) = due.remaining[0];
-    let checkpoint = |sequence| command::LeaseCheckpoints {
+    let checkpoint = command::LeaseCheckpoints {
         checkpoints: vec![command::LeaseCheckpoint {
             id,
             remaining_seconds,
         }],
         term: fixture.consensus.status().term,
-        sequence,
+        sequence: due.sequence,
     };
-    fixture
-        .consensus
-        .propose(Origin::Member, checkpoint(due.sequence))
-        .await
-        .unwrap();
-    let has_checkpoint = || {
-        matches!(
-            fixture.lessor.renew(7),
-            crate::lease::lessor::Renewal::Renewed {
-                has_checkpoint: true,
-                ..
-            }
-        )
+    let consensus = &fixture.consensus;
+    let propose = || consensus.propose(Origin::Member, checkpoint.clone());
+    let has_checkpoint = || match fixture.lessor.renew(7) {
+        Renewal::Renewed { has_checkpoint, .. } => has_checkpoint,
+        _ => panic!("the lease is gone"),
     };
+    propose().await.unwrap();
     assert!(has_checkpoint());
     assert_eq!(fixture.keep_alive(7).await.unwrap(), 3600);
     assert!(!has_checkpoint());
     // A checkpoint that was measured before the renewal has no effect.
-    fixture
-        .consensus
-        .propose(Origin::Member, checkpoint(due.sequence))
-        .await
-        .unwrap();
+    propose().await.unwrap();
     assert!(!has_checkpoint());
 }
 
@@ -414,24 +372,12 @@ async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
     let term = fixture.consensus.status().term;
     let revoke = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let stale = command::LeaseExpiry {
-            id: 7,
-            term: term - 1,
-        };
         // A revocation from an earlier leader has no effect.
-        assert!(
-            fixture
-                .consensus
-                .propose(Origin::Member, stale)
-                .await
-                .is_err()
-        );
-        let expiry = command::LeaseExpiry { id: 7, term };
-        fixture
-            .consensus
-            .propose(Origin::Member, expiry)
-            .await
-            .unwrap();
+        for (term, is_applied) in [(term - 1, false), (term, true)] {
+            let expiry = command::LeaseExpiry { id: 7, term };
+            let outcome = fixture.consensus.propose(Origin::Member, expiry).await;
+            assert_eq!(outcome.is_ok(), is_applied);
+        }
     };
     let (ttl, ()) = tokio::join!(keep_alive, revoke);
     assert_eq!(ttl.unwrap(), 0);
@@ -441,91 +387,60 @@ async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_grows_only_as_far_as_is_safe() {
     let fixture = Fixture::alone();
-    let mut cluster = fixture.cluster();
-    let add = |url: &str, is_learner| MemberAddRequest {
-        peer_ur_ls: vec![url.to_owned()],
-        is_learner,
+    let cluster = || fixture.cluster();
+    let urls = |port| member(port, false).peer_ur_ls;
+    let add = async |peer_ur_ls, is_learner| {
+        let request = MemberAddRequest {
+            peer_ur_ls,
+            is_learner,
+        };
+        cluster().member_add(request).await
     };
     for bad in ["", "nonsense", "http://a", "http://a:1/path"] {
-        let outcome = cluster.member_add(add(bad, false)).await;
-        assert_refused(outcome, status::MEMBER_BAD_URLS);
+        assert_refused(add(vec![bad.into()], false).await, status::MEMBER_BAD_URLS);
     }
-    let outcome = cluster.member_add(add("http://127.0.0.1:1", true)).await;
-    assert_refused(outcome, status::PEER_URL_EXISTS);
-    let added = cluster.member_add(add("http://127.0.0.1:2", true)).await;
-    let added = added.unwrap().into_inner();
+    assert_refused(add(urls(1), true).await, status::PEER_URL_EXISTS);
+    let added = add(urls(2), true).await.unwrap().into_inner();
     let learner = added.member.unwrap();
     assert!(learner.is_learner && learner.name.is_empty());
     assert_eq!(added.members.len(), 2);
     assert!(added.members.contains(&learner));
-    let outcome = cluster.member_add(add("http://127.0.0.1:3", true)).await;
-    assert_refused(outcome, status::TOO_MANY_LEARNERS);
+    assert_refused(add(urls(3), true).await, status::TOO_MANY_LEARNERS);
 
-    let promote = |id| MemberPromoteRequest { id };
-    assert_refused(
-        cluster.member_promote(promote(99)).await,
-        status::MEMBER_NOT_FOUND,
-    );
-    assert_refused(
-        cluster.member_promote(promote(1)).await,
-        status::MEMBER_NOT_LEARNER,
-    );
-    let outcome = cluster.member_promote(promote(learner.id)).await;
-    assert_refused(outcome, status::LEARNER_NOT_READY);
+    let promote = async |id| cluster().member_promote(MemberPromoteRequest { id }).await;
+    assert_refused(promote(99).await, status::MEMBER_NOT_FOUND);
+    assert_refused(promote(1).await, status::MEMBER_NOT_LEARNER);
+    assert_refused(promote(learner.id).await, status::LEARNER_NOT_READY);
 
-    let mut maintenance = fixture.maintenance();
-    for target_id in [learner.id, 99] {
-        let outcome = maintenance
-            .move_leader(MoveLeaderRequest { target_id })
-            .await;
-        assert_refused(outcome, status::BAD_LEADER_TRANSFEREE);
-    }
-    let itself = MoveLeaderRequest { target_id: 1 };
-    maintenance.move_leader(itself).await.unwrap();
-
-    let update = |id, url: &str| MemberUpdateRequest {
-        id,
-        peer_ur_ls: vec![url.to_owned()],
+    let move_to = async |target_id| {
+        let request = MoveLeaderRequest { target_id };
+        fixture.maintenance().move_leader(request).await
     };
-    let outcome = cluster
-        .member_update(update(99, "http://127.0.0.1:4"))
-        .await;
-    assert_refused(outcome, status::MEMBER_NOT_FOUND);
-    let outcome = cluster
-        .member_update(update(learner.id, "http://127.0.0.1:1"))
-        .await;
-    assert_refused(outcome, status::PEER_URL_EXISTS);
-    let updated = cluster
-        .member_update(update(learner.id, "http://127.0.0.1:4"))
-        .await;
-    let members = updated.unwrap().into_inner().members;
-    assert!(
-        members
-            .iter()
-            .any(|each| each.peer_ur_ls == ["http://127.0.0.1:4"])
-    );
+    assert_refused(move_to(learner.id).await, status::BAD_LEADER_TRANSFEREE);
+    assert_refused(move_to(99).await, status::BAD_LEADER_TRANSFEREE);
+    move_to(1).await.unwrap();
 
-    let remove = |id| MemberRemoveRequest { id };
-    assert_refused(
-        cluster.member_remove(remove(99)).await,
-        status::MEMBER_NOT_FOUND,
-    );
-    let outcome = cluster.member_remove(remove(1)).await;
-    assert_refused(outcome, status::MEMBER_NOT_ENOUGH_STARTED);
-    cluster.member_remove(remove(learner.id)).await.unwrap();
-    let outcome = cluster.member_remove(remove(learner.id)).await;
-    assert_refused(outcome, status::MEMBER_NOT_FOUND);
+    let update = async |id, peer_ur_ls| {
+        let request = MemberUpdateRequest { id, peer_ur_ls };
+        cluster().member_update(request).await
+    };
+    assert_refused(update(99, urls(4)).await, status::MEMBER_NOT_FOUND);
+    assert_refused(update(learner.id, urls(1)).await, status::PEER_URL_EXISTS);
+    let updated = update(learner.id, urls(4)).await.unwrap().into_inner();
+    assert!(updated.members.iter().any(|one| one.peer_ur_ls == urls(4)));
+
+    let remove = async |id| cluster().member_remove(MemberRemoveRequest { id }).await;
+    assert_refused(remove(99).await, status::MEMBER_NOT_FOUND);
+    assert_refused(remove(1).await, status::MEMBER_NOT_ENOUGH_STARTED);
+    remove(learner.id).await.unwrap();
+    assert_refused(remove(learner.id).await, status::MEMBER_NOT_FOUND);
     assert!(fixture.published.is_removed(learner.id));
     // A second voter is accepted. A third is refused until the second has started.
-    cluster
-        .member_add(add("http://127.0.0.1:5", false))
-        .await
-        .unwrap();
-    let outcome = cluster.member_add(add("http://127.0.0.1:6", false)).await;
-    assert_refused(outcome, status::MEMBER_NOT_ENOUGH_STARTED);
+    add(urls(5), false).await.unwrap();
+    assert_refused(add(urls(6), false).await, status::MEMBER_NOT_ENOUGH_STARTED);
 }
 
-async fn lock(services: Services, lease: i64) -> Result<Vec<u8>, Status> {
+async fn lock(services: Services, lease: i64) -> Result<Vec<u8>> {
     let name = b"a".to_vec().into();
     let mut client = LockClient::new(services);
     let locked = client.lock(LockRequest { name, lease }).await?;
@@ -562,8 +477,7 @@ async fn cancelling_a_second_waiting_call_deletes_the_key() {
         let again = lock(fixture.services.clone(), 2);
         let _ = tokio::time::timeout(Duration::from_millis(20), again).await;
     }
-    let ended = waiting.await.unwrap().unwrap_err();
-    assert_eq!(ended.message(), status::SESSION_EXPIRED.text);
+    assert_refused(waiting.await.unwrap(), status::SESSION_EXPIRED);
 }
 
 #[tokio::test(flavor = "multi_thread")]

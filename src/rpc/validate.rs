@@ -175,12 +175,7 @@ impl<'a> Footprint<'a> {
     }
 
     fn collides(&self, puts: &BTreeSet<&[u8]>) -> bool {
-        let (few, many) = if puts.len() < self.puts.len() {
-            (puts, &self.puts)
-        } else {
-            (&self.puts, puts)
-        };
-        few.iter().any(|key| many.contains(key)) || self.deletes.contain_any(puts)
+        !self.puts.is_disjoint(puts) || self.deletes.contain_any(puts)
     }
 }
 
@@ -210,18 +205,9 @@ struct End<'a> {
 
 impl<'a> Ranges<'a> {
     fn insert_request(&mut self, key: &'a Bytes, range_end: &'a Bytes) {
-        let end = if range_end.is_empty() {
-            End {
-                prefix: key,
-                is_after: true,
-            }
-        } else {
-            End {
-                prefix: range_end,
-                is_after: false,
-            }
-        };
-        self.insert(key, end);
+        let is_after = range_end.is_empty();
+        let prefix = if is_after { key } else { range_end };
+        self.insert(key, End { prefix, is_after });
     }
 
     fn insert(&mut self, mut start: &'a [u8], mut end: End<'a>) {

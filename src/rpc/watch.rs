@@ -4,12 +4,11 @@
 //! asks for regular progress, and one sends the hub's responses. Watchers live on after the
 //! client closes its sending side (WAT-16). `watches` checks the permissions.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::audit::Auditor;
 use super::caller::{Call, Caller};
@@ -43,9 +42,8 @@ pub(super) struct WatchService {
 }
 
 impl WatchService {
-    pub(super) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming, Status> {
-        let (handle, responses) = self.watches.hub.open_stream();
-        let watching = self.watches.begin(handle, call.caller.clone());
+    pub(super) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
+        let (watching, responses) = self.watches.open(call.caller.clone());
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
             let receiving = async {
@@ -67,21 +65,14 @@ impl WatchService {
         }))
     }
 
-    async fn receive_all(
-        &self,
-        watching: &Watching,
-        caller: &Caller,
-        pipe: &Pipe,
-    ) -> Result<(), Status> {
-        let auditor = self.auditor.as_ref().and_then(|all| all.of_method(PATH));
+    async fn receive_all(&self, watching: &Watching, caller: &Caller, pipe: &Pipe) -> Result<()> {
+        let auditor = self.auditor.as_ref();
         let handle = &watching.handle;
         while let Some(WatchRequest { request_union }) = pipe.receive().await? {
             handle.room().await;
             match request_union {
                 Some(RequestUnion::CreateRequest(request)) => {
-                    let entry = auditor
-                        .as_ref()
-                        .and_then(|auditor| auditor.begin(caller, &request));
+                    let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
                     let outcome = watching.create(request).await.map_err(Status::from);
                     if let Some(entry) = entry {
                         entry.finish(outcome.as_ref().map(IntoReply::message));
@@ -109,7 +100,7 @@ impl WatchService {
         }
     }
 
-    async fn send_all(&self, mut responses: Responses, pipe: &Pipe) -> Result<(), Status> {
+    async fn send_all(&self, mut responses: Responses, pipe: &Pipe) -> Result<()> {
         let mut counts = [0; 3];
         loop {
             let response = responses.recv().await.map_err(end_status)?;
@@ -123,7 +114,7 @@ impl WatchService {
             let count = &mut counts[kind as usize];
             let began = (*count == 0).then(Instant::now);
             *count = (*count + 1) % MEASURED_EACH;
-            let header = self.header.header(response.revision);
+            let header = self.header.at(response.revision);
             let whole = ListResponse::new(to_wire(response, header));
             if let Some(began) = began {
                 kind.observe(began.elapsed().as_secs_f64(), whole.message.events.len());
@@ -199,9 +190,9 @@ fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchRe
 
 /// Cuts a response into fragments below `limit_bytes`, each with at least one event
 /// (WAT-31, WAT-32).
-fn cut(response: WatchResponse, limit_bytes: usize) -> VecDeque<WatchResponse> {
+fn cut(response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
     if response.events.len() < 2 || response.encoded_len() < limit_bytes {
-        return VecDeque::from([response]);
+        return vec![response];
     }
     let events = response.events;
     let empty = WatchResponse {
@@ -210,20 +201,20 @@ fn cut(response: WatchResponse, limit_bytes: usize) -> VecDeque<WatchResponse> {
         ..response
     };
     let empty_bytes = empty.encoded_len();
-    let mut parts = VecDeque::new();
+    let mut parts = Vec::new();
     let mut part = empty.clone();
     let mut part_bytes = empty_bytes;
     for event in events {
         let event_bytes = field_bytes(event.len());
         if !part.events.is_empty() && part_bytes + event_bytes >= limit_bytes {
-            parts.push_back(std::mem::replace(&mut part, empty.clone()));
+            parts.push(std::mem::replace(&mut part, empty.clone()));
             part_bytes = empty_bytes;
         }
         part_bytes += event_bytes;
         part.events.push(event);
     }
     part.fragment = false;
-    parts.push_back(part);
+    parts.push(part);
     parts
 }
 
@@ -232,7 +223,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::watch::CreateError;
 
     fn response(sizes: &[usize]) -> WatchResponse {
         WatchResponse {
@@ -251,7 +241,7 @@ mod tests {
         }
     }
 
-    fn counts(parts: &VecDeque<WatchResponse>) -> Vec<usize> {
+    fn counts(parts: &[WatchResponse]) -> Vec<usize> {
         parts.iter().map(|part| part.events.len()).collect()
     }
 
@@ -279,66 +269,5 @@ mod tests {
         }
         assert_eq!(events, response(&sizes).events);
         assert_eq!(counts(&parts), [2, 1, 1, 3, 2]);
-    }
-
-    #[test]
-    fn each_kind_of_response_has_its_form() {
-        let of = |watch_id, body| {
-            to_wire(
-                watch::Response {
-                    watch_id,
-                    revision: 9,
-                    body,
-                },
-                None,
-            )
-        };
-        assert_eq!(
-            of(3, Body::Created),
-            WatchResponse {
-                watch_id: 3,
-                created: true,
-                ..WatchResponse::default()
-            }
-        );
-        assert_eq!(
-            of(-1, Body::Refused(CreateError::DuplicateId)),
-            WatchResponse {
-                watch_id: -1,
-                created: true,
-                canceled: true,
-                cancel_reason: "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
-                ..WatchResponse::default()
-            }
-        );
-        assert_eq!(
-            of(
-                3,
-                Body::Compacted {
-                    compact_revision: 5
-                }
-            ),
-            WatchResponse {
-                watch_id: 3,
-                canceled: true,
-                compact_revision: 5,
-                ..WatchResponse::default()
-            }
-        );
-        assert_eq!(
-            of(3, Body::Canceled),
-            WatchResponse {
-                watch_id: 3,
-                canceled: true,
-                ..WatchResponse::default()
-            }
-        );
-        assert_eq!(
-            of(-1, Body::Progress),
-            WatchResponse {
-                watch_id: -1,
-                ..WatchResponse::default()
-            }
-        );
     }
 }

@@ -8,11 +8,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 
 use super::authorizer::Authorizer;
-use super::caller::{Call, Caller};
+use super::caller::Caller;
 use super::status::{self, Refusal};
 use crate::auth::{Access, Check, Permissions, no_leases};
 use crate::proto::etcdserverpb::WatchCreateRequest;
@@ -39,27 +40,38 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// Watches a single range. Used by Lock and Election.
-    pub(super) async fn watch_range(&self, call: Call<WatchCreateRequest>) -> RangeWatch {
-        let Call { caller, message } = call;
-        let (handle, responses) = self.hub.open_stream();
-        let watching = self.begin(handle, caller);
+    /// Watches a single range from `start_revision` on. Used by Lock and Election.
+    pub(super) async fn range(
+        &self,
+        caller: &Caller,
+        (key, range_end): (Bytes, Bytes),
+        start_revision: i64,
+    ) -> RangeWatch {
+        let (watching, responses) = self.open(caller.clone());
+        let request = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..WatchCreateRequest::default()
+        };
         // An error also arrives as a response, where `next` reports it.
-        let _ = watching.create(message).await;
+        let _ = watching.create(request).await;
         RangeWatch {
             _watching: watching,
             responses,
         }
     }
 
-    /// Binds the request side of a hub stream to its caller.
-    pub(super) fn begin(&self, handle: StreamHandle, caller: Caller) -> Watching {
-        Watching {
+    /// Opens a stream of the hub for `caller`.
+    pub(super) fn open(&self, caller: Caller) -> (Watching, Responses) {
+        let (handle, responses) = self.hub.open_stream();
+        let watching = Watching {
             handle,
             caller,
             authorizer: self.authorizer.clone(),
             hub: self.hub.clone(),
-        }
+        };
+        (watching, responses)
     }
 }
 
@@ -76,10 +88,7 @@ impl Watching {
     /// the stream.
     pub(super) async fn create(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
         let outcome = self.create_if_permitted(request).await;
-        if let Err(refusal) = outcome {
-            self.handle.refuse(reason(refusal));
-        }
-        outcome
+        outcome.inspect_err(|&refusal| self.handle.refuse(reason(refusal)))
     }
 
     async fn create_if_permitted(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
@@ -158,11 +167,12 @@ pub(super) struct RangeWatch {
 }
 
 impl RangeWatch {
-    /// The next events, of whole revisions, and the last of these revisions.
+    /// The next events, of whole revisions, and the last of these revisions. `None`: the history
+    /// is compacted.
     ///
     /// # Errors
-    /// Fails if the caller may not read the range, the history is compacted, or the server stops.
-    pub(super) async fn next(&mut self) -> Result<(i64, Vec<Event>), Status> {
+    /// Fails if the caller may not read the range, or the server stops.
+    pub(super) async fn next(&mut self) -> Result<Option<(i64, Vec<Event>)>> {
         loop {
             let response = self.responses.recv().await.map_err(|end| match end {
                 // Clients resume watches, but not Lock or Campaign calls.
@@ -174,10 +184,10 @@ impl RangeWatch {
                     let events = events.into_iter().map(Event::decode);
                     let events = events.collect::<Result<Vec<_>, _>>();
                     let events = events.map_err(|_| status::RECORD_DAMAGED)?;
-                    return Ok((response.revision, events));
+                    return Ok(Some((response.revision, events)));
                 }
                 Body::Created | Body::Progress => {}
-                Body::Compacted { .. } => return Err(status::COMPACTED.into()),
+                Body::Compacted { .. } => return Ok(None),
                 Body::Denied(_) => return Err(status::PERMISSION_DENIED.into()),
                 Body::Refused(error) => return Err(Status::unknown(error.to_string())),
                 Body::Canceled => return Err(status::WATCH_CANCELED.into()),
@@ -210,36 +220,5 @@ pub(super) fn end_status(end: End) -> Status {
         End::Stopped => status::STOPPED.into(),
         End::HistoryFailed => status::HISTORY_FAILED.into(),
         End::LoginRequired => LOGIN_REQUIRED.into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn filters_are_read_by_number() {
-        let filters = |filters: &[i32]| {
-            create_request(WatchCreateRequest {
-                filters: filters.to_vec(),
-                ..WatchCreateRequest::default()
-            })
-            .filters
-        };
-        assert_eq!(filters(&[]), Filters::default());
-        assert_eq!(
-            filters(&[1, 5]),
-            Filters {
-                no_put: false,
-                no_delete: true
-            }
-        );
-        assert_eq!(
-            filters(&[0, 1, 0]),
-            Filters {
-                no_put: true,
-                no_delete: true
-            }
-        );
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use prost::Message;
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::{Code, Result, Status};
 
 use super::message::{self, MessageReader};
 use super::metadata::Metadata;
@@ -55,7 +55,7 @@ pub(in crate::rpc) enum Reply {
 
 /// The types that a method may return.
 pub(in crate::rpc) trait IntoReply: Any + Sized {
-    fn into_reply(self) -> Result<Reply, Status>;
+    fn into_reply(self) -> Result<Reply>;
 
     /// The response message, for the audit log.
     fn message(&self) -> &dyn Any {
@@ -64,7 +64,7 @@ pub(in crate::rpc) trait IntoReply: Any + Sized {
 }
 
 impl<M: Message + 'static> IntoReply for M {
-    fn into_reply(self) -> Result<Reply, Status> {
+    fn into_reply(self) -> Result<Reply> {
         let mut encoded = Vec::new();
         message::encode(&self, self.encoded_len(), &mut encoded)?;
         Ok(Reply::Encoded(encoded))
@@ -86,7 +86,7 @@ pub struct ActiveCall {
 
 enum Stage {
     Receiving(Caller),
-    Running(BoxFuture<Result<Reply, Status>>),
+    Running(BoxFuture<Result<Reply>>),
     Sending(Streaming),
     Finished,
 }
@@ -187,7 +187,7 @@ impl ActiveCall {
         transport: &mut impl Transport,
         tally: &mut Tally,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Status>> {
+    ) -> Poll<Result<()>> {
         let method = self.record.method;
         loop {
             self.stage = match &mut self.stage {

@@ -12,7 +12,7 @@ use flate2::Compression;
 use flate2::bufread::{GzDecoder, GzEncoder};
 use prost::{Message, Name};
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::call::Transport;
 use super::record::Tally;
@@ -47,7 +47,7 @@ impl MessageReader {
         self,
         transport: &mut impl Transport,
         tally: &mut Tally,
-    ) -> Poll<Result<RawMessage, Status>> {
+    ) -> Poll<Result<RawMessage>> {
         let message = ready!(self.next(transport, tally))?;
         Poll::Ready(message.ok_or_else(|| self.ended_early("EOF")))
     }
@@ -57,7 +57,7 @@ impl MessageReader {
         self,
         transport: &mut impl Transport,
         tally: &mut Tally,
-    ) -> Poll<Result<Option<RawMessage>, Status>> {
+    ) -> Poll<Result<Option<RawMessage>>> {
         let (received, is_complete) = (transport.received().len(), transport.is_request_complete());
         let Some(&[flag, ref length @ ..]) = transport.received().first_chunk::<PREFIX_BYTES>()
         else {
@@ -132,7 +132,7 @@ impl RawMessage {
 
     pub(in crate::rpc) async fn decode<M: Message + Name + Default + 'static>(
         mut self,
-    ) -> Result<M, Status> {
+    ) -> Result<M> {
         if self.is_compressed && self.bytes.len() <= QUICK_GZIP_BYTES {
             self.decompress(QUICK_GZIP_BYTES)?;
         }
@@ -144,7 +144,7 @@ impl RawMessage {
     }
 
     /// Decompresses the message if necessary.
-    pub(in crate::rpc) fn into_plain(mut self) -> Result<Bytes, Status> {
+    pub(in crate::rpc) fn into_plain(mut self) -> Result<Bytes> {
         let limit = self.reader.max_bytes;
         if self.is_compressed && !self.decompress(limit)? {
             let text =
@@ -154,7 +154,7 @@ impl RawMessage {
         Ok(self.bytes)
     }
 
-    fn decode_here<M: Message + Name + Default>(self) -> Result<M, Status> {
+    fn decode_here<M: Message + Name + Default>(self) -> Result<M> {
         let is_unary = self.reader.method.is_unary();
         let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
             Ok(message) => return Ok(message),
@@ -170,7 +170,7 @@ impl RawMessage {
     }
 
     /// Returns false, and changes nothing, if the result would exceed `max_bytes`.
-    fn decompress(&mut self, max_bytes: usize) -> Result<bool, Status> {
+    fn decompress(&mut self, max_bytes: usize) -> Result<bool> {
         let mut plain = Vec::new();
         let mut decoder = GzDecoder::new(&*self.bytes).take((max_bytes as u64).saturating_add(1));
         let failed =
@@ -187,7 +187,7 @@ pub(in crate::rpc) fn encode(
     message: &impl Message,
     len: usize,
     buffer: &mut Vec<u8>,
-) -> Result<(), Status> {
+) -> Result<()> {
     debug_assert_eq!(len, message.encoded_len());
     let prefix = prefix(len)?;
     buffer.reserve(PREFIX_BYTES + len);
@@ -197,7 +197,7 @@ pub(in crate::rpc) fn encode(
 }
 
 /// The prefix of an uncompressed message. Fails if no message can be that long (LIM-4).
-pub(in crate::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+pub(in crate::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES]> {
     if len > MAX_MESSAGE_BYTES {
         return Err(status::too_large(len));
     }

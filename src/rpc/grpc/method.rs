@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use prometheus::{Histogram, IntCounter};
-use tonic::{Code, Status};
+use tonic::{Code, Result};
 
 use super::{BoxFuture, RawMessage, Reply};
 use crate::metrics;
@@ -18,7 +18,7 @@ use crate::rpc::status;
 const CODES: usize = 17;
 
 /// Decodes a request and answers it.
-type Run = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply, Status>>;
+type Run = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply>>;
 
 /// Which sides send more than one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,7 +24,6 @@ mod method;
 mod record;
 mod streaming;
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use super::api::Api;
@@ -37,7 +36,7 @@ pub(super) use method::{Cardinality, Method};
 pub(super) use streaming::capture;
 pub(super) use streaming::{Pipe, Streaming};
 
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type BoxFuture<T> = futures_util::future::BoxFuture<'static, T>;
 
 /// All gRPC services. Cheap to clone.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::{Message, Name};
 use tokio::sync::mpsc;
-use tonic::Status;
+use tonic::{Result, Status};
 
 use super::call::Transport;
 use super::message::{MessageReader, encode, prefix};
@@ -28,7 +28,7 @@ const GATHER_BYTES: usize = 32 << 10;
 const ROUNDS_PER_POLL: usize = 32;
 
 pub(in crate::rpc) struct Streaming {
-    task: BoxFuture<Result<(), Status>>,
+    task: BoxFuture<Result<()>>,
     state: Arc<Mutex<PipeState>>,
     pub(super) memory: Option<Reservation>,
 }
@@ -51,14 +51,14 @@ struct PipeState {
     is_transport_writable: bool,
     wants_to_write: bool,
     wants_request: bool,
-    request: Option<Result<Option<RawMessage>, Status>>,
+    request: Option<Result<Option<RawMessage>>>,
 }
 
 impl Streaming {
     /// The call ends with the result of `task`.
     pub(in crate::rpc) fn new<F>(task: impl FnOnce(Pipe) -> F) -> Streaming
     where
-        F: Future<Output = Result<(), Status>> + Send + 'static,
+        F: Future<Output = Result<()>> + Send + 'static,
     {
         let state = Arc::<Mutex<PipeState>>::default();
         let task = Box::pin(task(Pipe {
@@ -73,7 +73,7 @@ impl Streaming {
 
     /// Sends the messages that another thread produces.
     pub(in crate::rpc) fn forward<M: Message + 'static>(
-        mut messages: mpsc::Receiver<Result<M, Status>>,
+        mut messages: mpsc::Receiver<Result<M>>,
     ) -> Streaming {
         Streaming::new(|pipe| async move {
             while let Some(message) = messages.recv().await {
@@ -104,7 +104,7 @@ impl Streaming {
         transport: &mut impl Transport,
         tally: &mut Tally,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Status>> {
+    ) -> Poll<Result<()>> {
         for _ in 0..ROUNDS_PER_POLL {
             self.state.lock().is_transport_writable = transport.is_writable();
             let polled = self.task.as_mut().poll(cx);
@@ -134,7 +134,7 @@ impl Streaming {
 }
 
 impl IntoReply for Streaming {
-    fn into_reply(self) -> Result<Reply, Status> {
+    fn into_reply(self) -> Result<Reply> {
         Ok(Reply::Streaming(self))
     }
 }
@@ -143,16 +143,14 @@ impl Pipe {
     /// The next request, or `None` when the client has closed its side.
     pub(in crate::rpc) async fn receive<M: Message + Name + Default + 'static>(
         &self,
-    ) -> Result<Option<M>, Status> {
+    ) -> Result<Option<M>> {
         match self.receive_raw().await? {
             Some(request) => request.decode().await.map(Some),
             None => Ok(None),
         }
     }
 
-    pub(in crate::rpc) fn receive_raw(
-        &self,
-    ) -> impl Future<Output = Result<Option<RawMessage>, Status>> {
+    pub(in crate::rpc) fn receive_raw(&self) -> impl Future<Output = Result<Option<RawMessage>>> {
         poll_fn(|_| {
             let mut state = self.state.lock();
             state.wants_request = state.request.is_none();
@@ -161,7 +159,7 @@ impl Pipe {
     }
 
     /// Sends a small message, then waits until there is room for more.
-    pub(in crate::rpc) async fn send(&self, message: &impl Message) -> Result<(), Status> {
+    pub(in crate::rpc) async fn send(&self, message: &impl Message) -> Result<()> {
         self.write_message(|buffer| encode(message, message.encoded_len(), buffer))?;
         self.writable().await;
         Ok(())
@@ -175,7 +173,7 @@ impl Pipe {
     }
 
     /// Begins a message of `len` bytes. Returns its prefix, which the caller writes first.
-    pub(in crate::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>, Status> {
+    pub(in crate::rpc) fn begin_long_message(&self, len: usize) -> Result<Vec<u8>> {
         let prefix = prefix(len)?;
         let mut state = self.state.lock();
         state.messages += 1;
@@ -224,7 +222,7 @@ impl PipeState {
 #[cfg(test)]
 pub(in crate::rpc) async fn capture(
     is_writable: bool,
-    task: impl AsyncFnOnce(&Pipe) -> Result<(), Status>,
+    task: impl AsyncFnOnce(&Pipe) -> Result<()>,
 ) -> Vec<u8> {
     let state = Arc::default();
     let (pipe, mut sent) = (Pipe { state }, Vec::new());

@@ -4,7 +4,7 @@
 //! cluster version and the storage version stay as they are: in etcd a lower storage
 //! version tells the operator that the older binary can open the data directory.
 
-use tonic::Status;
+use tonic::Result;
 
 use super::MaintenanceService;
 use crate::machine::command::{Downgrade, Version};
@@ -17,7 +17,7 @@ impl MaintenanceService {
     pub(in crate::rpc) async fn downgrade(
         &self,
         call: Call<DowngradeRequest>,
-    ) -> Result<DowngradeResponse, Status> {
+    ) -> Result<DowngradeResponse> {
         let Call { caller, message } = call;
         let action = Action::try_from(message.action).map_err(|_| status::UNKNOWN_METHOD)?;
         let wanted = match action {
@@ -47,7 +47,7 @@ impl MaintenanceService {
             }
         }
         Ok(DowngradeResponse {
-            header: self.header.header(self.store.revision()),
+            header: self.header.current(),
             version: format!("{}.{}", cluster.major, cluster.minor),
         })
     }
@@ -61,7 +61,7 @@ impl MaintenanceService {
     }
 
     /// The only valid target is one minor version below the cluster's.
-    fn validate(&self, cluster: Version, wanted: (i64, i64)) -> Result<Version, Status> {
+    fn validate(&self, cluster: Version, wanted: (i64, i64)) -> Result<Version> {
         if wanted != (cluster.major.into(), i64::from(cluster.minor) - 1) {
             return Err(status::INVALID_DOWNGRADE_TARGET.into());
         }

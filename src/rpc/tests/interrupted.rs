@@ -1,12 +1,10 @@
 //! Calls that end while a long message is half sent.
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::BodyExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
-use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
-use tower::Service as _;
 
 use super::raw::{GARBAGE, WATCH, message};
 use super::*;
@@ -31,11 +29,8 @@ impl HalfRead {
         let create = WatchRequest { request_union }.encode_to_vec();
         let (requests, sent) = mpsc::channel(1);
         requests.send(message(0, &create)).await.unwrap();
-        let frame = |data| Ok::<_, Status>(http_body::Frame::data(Bytes::from(data)));
-        let body = Body::new(StreamBody::new(ReceiverStream::new(sent).map(frame)));
-        let request = http::Request::post(WATCH).header("content-type", "application/grpc");
-        let request = request.header(name, value).body(body).unwrap();
-        let response = fixture.services.clone().call(request).await.unwrap();
+        let sent = ReceiverStream::new(sent);
+        let response = fixture.open(WATCH, &[(name, value)], sent).await;
         let (mut body, mut received) = (response.into_body(), Vec::new());
         while received.len() < 1000 {
             received.extend(body.frame().await?.ok()?.into_data().ok()?);

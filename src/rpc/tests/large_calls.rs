@@ -3,6 +3,7 @@
 
 use std::sync::mpsc::sync_channel;
 
+use futures_util::FutureExt as _;
 use prost::Message as _;
 
 use super::*;
@@ -46,11 +47,10 @@ async fn answer_in_place<T>(call: impl Future<Output = Result<Response<T>, Statu
     let (release, released) = sync_channel::<()>(1);
     tokio::task::spawn_blocking(move || released.recv());
     let mut call = Box::pin(tokio::task::unconstrained(call));
-    tokio::select! {
-        biased;
-        answer = &mut call => return (answer.unwrap().into_inner(), true),
-        () = std::future::ready(()) => drop(release),
+    if let Some(answer) = call.as_mut().now_or_never() {
+        return (answer.unwrap().into_inner(), true);
     }
+    drop(release);
     (call.await.unwrap().into_inner(), false)
 }
 

@@ -13,7 +13,7 @@ use super::*;
 use crate::proto::health::health_client::HealthClient;
 use crate::proto::health::{HealthCheckRequest, HealthListRequest};
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
@@ -32,6 +32,8 @@ pub(super) fn message(flag: u8, content: &[u8]) -> Vec<u8> {
     [&[flag][..], &length, content].concat()
 }
 
+type Headers<'a> = [(&'a str, &'a str)];
+
 struct Outcome {
     http: u16,
     head: http::HeaderMap,
@@ -39,19 +41,32 @@ struct Outcome {
     status: Status,
 }
 
+impl Outcome {
+    async fn of(response: http::Response<Body>) -> Outcome {
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.unwrap();
+        Outcome {
+            http: head.status.as_u16(),
+            status: Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap(),
+            body: body.to_bytes(),
+            head: head.headers,
+        }
+    }
+}
+
 impl Fixture {
-    async fn send(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Outcome {
+    async fn send(&self, path: &str, headers: &Headers<'_>, body: &[u8]) -> Outcome {
         // Two bytes at a time, so that prefixes and messages arrive in pieces.
-        let pieces: Vec<_> = body.chunks(2).map(Bytes::copy_from_slice).collect();
-        self.stream(path, headers, tokio_stream::iter(pieces)).await
+        let pieces: Vec<_> = body.chunks(2).map(<[u8]>::to_vec).collect();
+        Outcome::of(self.open(path, headers, tokio_stream::iter(pieces)).await).await
     }
 
-    async fn stream(
+    pub(super) async fn open(
         &self,
         path: &str,
-        headers: &[(&str, &str)],
-        body: impl tokio_stream::Stream<Item = Bytes> + Send + 'static,
-    ) -> Outcome {
+        headers: &Headers<'_>,
+        body: impl tokio_stream::Stream<Item = Vec<u8>> + Send + 'static,
+    ) -> http::Response<Body> {
         let mut request = http::Request::post(format!("http://a{path}"));
         for &header in headers
             .iter()
@@ -62,27 +77,20 @@ impl Fixture {
                 (name, value) => request.header(name, value),
             };
         }
-        let frames = body.map(|data| Ok::<_, Status>(http_body::Frame::data(data)));
+        let frames = body.map(|data| Ok::<_, Status>(http_body::Frame::data(Bytes::from(data))));
         let request = request.body(Body::new(StreamBody::new(frames))).unwrap();
-        let response = self.services.clone().call(request).await.unwrap();
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.unwrap();
-        Outcome {
-            http: head.status.as_u16(),
-            status: Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap(),
-            body: body.to_bytes(),
-            head: head.headers,
-        }
+        self.services.clone().call(request).await.unwrap()
     }
 
-    async fn check(&self, path: &str, headers: &[(&str, &str)], body: &[u8], says: (Code, &str)) {
-        let outcome = self.send(path, headers, body).await;
-        let status = &outcome.status;
-        assert_eq!(
-            (outcome.http, status.code(), status.message()),
-            (200, says.0, says.1),
-            "{path} {headers:?} {body:?}"
-        );
+    pub(super) async fn status_of(
+        &self,
+        path: &str,
+        headers: &Headers<'_>,
+        body: &[u8],
+    ) -> (Code, String) {
+        let Outcome { http, status, .. } = self.send(path, headers, body).await;
+        assert_eq!(http, 200, "{path}");
+        (status.code(), status.message().to_owned())
     }
 }
 
@@ -123,74 +131,51 @@ async fn calls_are_refused_by_their_head() {
     assert_eq!(refused.status.message(), "unknown service a.B");
     let query = format!("{RANGE}?x=1");
     let text = "unknown method Range?x=1 for service etcdserverpb.KV";
-    fixture
-        .check(&query, &[], &body, (Code::Unimplemented, text))
-        .await;
+    let status = fixture.status_of(&query, &[], &body).await;
+    assert_eq!(status, (Code::Unimplemented, text.into()));
     let snappy = [("grpc-encoding", "snappy")];
     let text = "grpc: Decompressor is not installed for grpc-encoding \"snappy\"";
     for path in [RANGE, WATCH] {
-        fixture
-            .check(path, &snappy, &body, (Code::Unimplemented, text))
-            .await;
+        let status = fixture.status_of(path, &snappy, &body).await;
+        assert_eq!(status, (Code::Unimplemented, text.into()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undecodable_messages_are_refused() {
+async fn undecodable_messages_are_refused_and_wrong_wire_types_skipped() {
     let fixture = Fixture::alone();
-    let garbage = message(0, GARBAGE);
-    let unary = "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
-    let stream = "grpc: failed to unmarshal the received message: proto: cannot parse invalid \
-                  wire-format data";
-    let health = "/grpc.health.v1.Health/Check";
-    for (path, text) in [
-        (RANGE, unary),
-        (PUT, unary),
-        (health, unary),
-        (RANGE_STREAM, stream),
-        (WATCH, stream),
-        (KEEP_ALIVE, stream),
-    ] {
-        fixture
-            .check(path, &[], &garbage, (Code::Internal, text))
-            .await;
-    }
-    for bad in [&[0x0e, 1][..], &[0xa4, 6], &[0x0a, 100, 1], &[0x18, 0xff]] {
-        let bad = message(0, bad);
-        fixture.check(PUT, &[], &bad, (Code::Internal, unary)).await;
-    }
+    let reason = "proto: cannot parse invalid wire-format data";
+    let unary = format!("grpc: error unmarshalling request: {reason}");
+    let stream = format!("grpc: failed to unmarshal the received message: {reason}");
+    let utf8 = "grpc: error unmarshalling request: string field contains invalid UTF-8";
+    let [unary, stream, utf8] = [&*unary, &*stream, utf8].map(|text| (Code::Internal, text));
+    let invalid = |error: Refusal| (Code::InvalidArgument, error.text);
+    let (health, ok) = ("/grpc.health.v1.Health/Check", (Code::Ok, ""));
     let mut nested = Vec::new();
     for field in [4, 2].repeat(200) {
         prost::encoding::bytes::encode(field, &std::mem::take(&mut nested), &mut nested);
     }
-    let too_deep = (Code::InvalidArgument, status::TOO_MANY_OPS.text);
-    let nested = message(0, &nested);
-    fixture.check(TXN, &[], &nested, too_deep).await;
-    let name = message(0, &[0x0a, 1, 0xff]);
-    let text = "grpc: error unmarshalling request: string field contains invalid UTF-8";
-    for path in [USER_ADD, health] {
-        fixture
-            .check(path, &[], &name, (Code::Internal, text))
-            .await;
+    for (paths, content, expected) in [
+        (&[RANGE, PUT, health][..], GARBAGE, unary),
+        (&[RANGE_STREAM, WATCH, KEEP_ALIVE], GARBAGE, stream),
+        (&[PUT], &[0x0e, 1], unary),
+        (&[PUT], &[0xa4, 6], unary),
+        (&[PUT], &[0x0a, 100, 1], unary),
+        (&[PUT], &[0x18, 0xff], unary),
+        (&[TXN], &nested, invalid(status::TOO_MANY_OPS)),
+        (&[USER_ADD, health], &[0x0a, 1, 0xff], utf8),
+        // Each of these has a field of the wrong wire type.
+        (&[PUT], &[0x08, 5, 0x12, 1, 1], invalid(status::EMPTY_KEY)),
+        (&[PUT], &[0x08, 5, 0x0a, 1, b'w', 0x1a, 1, b'x'], ok),
+        (&[TXN], &[0x12, 7, 0x12, 5, 0x08, 5, 0x0a, 1, b'w'], ok),
+        (&[TXN], &[0x12, 2, 0x10, 5], invalid(status::KEY_NOT_FOUND)),
+        (&[KEEP_ALIVE], &[0x0a, 1, b'x'], ok),
+    ] {
+        for path in paths {
+            let (code, text) = fixture.status_of(path, &[], &message(0, content)).await;
+            assert_eq!((code, &*text), expected, "{path} {content:?}");
+        }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fields_of_the_wrong_wire_type_are_skipped() {
-    let fixture = Fixture::alone();
-    let no_key = (Code::InvalidArgument, "etcdserver: key is not provided");
-    let put = message(0, &[0x08, 5, 0x12, 1, b'v']);
-    fixture.check(PUT, &[], &put, no_key).await;
-    let ok = (Code::Ok, "");
-    let put = message(0, &[0x08, 5, 0x0a, 1, b'w', 0x1a, 1, b'x']);
-    fixture.check(PUT, &[], &put, ok).await;
-    let txn = message(0, &[0x12, 7, 0x12, 5, 0x08, 5, 0x0a, 1, b'w']);
-    fixture.check(TXN, &[], &txn, ok).await;
-    let empty = message(0, &[0x12, 2, 0x10, 5]);
-    let no_op = (Code::InvalidArgument, "etcdserver: key not found");
-    fixture.check(TXN, &[], &empty, no_op).await;
-    let keep_alive = message(0, &[0x0a, 1, b'x']);
-    fixture.check(KEEP_ALIVE, &[], &keep_alive, ok).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,21 +202,20 @@ async fn framing_errors_have_the_codes_of_grpc_go() {
     let large = [0, 0, 0x40, 0, 0];
     let text = "grpc: received message larger than max (4194304 vs. 1572864)";
     for path in [RANGE, WATCH] {
-        fixture
-            .check(path, &[], &large, (Code::ResourceExhausted, text))
-            .await;
+        let status = fixture.status_of(path, &[], &large).await;
+        assert_eq!(status, (Code::ResourceExhausted, text.into()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_request_ends_with_its_unary_response_or_its_deadline() {
     let fixture = Fixture::alone();
-    let open = || tokio_stream::once(message(0, KEY).into()).chain(tokio_stream::pending());
+    let open = || tokio_stream::once(message(0, KEY)).chain(tokio_stream::pending());
     let timeout = [("grpc-timeout", "20m")];
-    let outcome = fixture.stream(RANGE, &[], open()).await;
+    let outcome = Outcome::of(fixture.open(RANGE, &[], open()).await).await;
     assert_eq!(outcome.status.code(), Code::Ok);
     for path in [RANGE_STREAM, KEEP_ALIVE] {
-        let outcome = fixture.stream(path, &timeout, open()).await;
+        let outcome = Outcome::of(fixture.open(path, &timeout, open()).await).await;
         assert_eq!(outcome.status.code(), Code::DeadlineExceeded);
     }
 }
@@ -258,9 +242,8 @@ async fn gzip_is_answered_with_gzip_and_has_limits() {
     }
     let bomb = message(1, &gzip(&vec![0; 5 << 20]));
     let text = "grpc: received message after decompression larger than max 1572864";
-    fixture
-        .check(RANGE, &gzipped, &bomb, (Code::ResourceExhausted, text))
-        .await;
+    let status = fixture.status_of(RANGE, &gzipped, &bomb).await;
+    assert_eq!(status, (Code::ResourceExhausted, text.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
