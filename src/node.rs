@@ -45,9 +45,9 @@ use crate::auth::JwtError;
 use crate::config::{Config, ConfigError, SelfMades};
 use crate::consensus::transfer::OutgoingStates;
 use crate::consensus::{self, Consensus, Peers, ProposeError};
-use crate::http::listener::{BindError, Services};
+use crate::http::listener::{BindError, PortServices};
 use crate::http::tls::{SelfMadeError, TlsError};
-use crate::http::{self, Versions};
+use crate::http::{self, OwnVersions};
 use crate::import::ImportError;
 use crate::logging::AuditLog;
 use crate::machine::Published;
@@ -165,7 +165,7 @@ impl Node {
         let ports = Ports::bind(&config)?;
         let client_addrs = ports.client_addrs();
         let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
-        let probes = http::State::new(versions());
+        let probes = http::RouteState::new(versions());
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         let opened = founding::open(&config, data_dir).await?;
@@ -191,7 +191,8 @@ impl Node {
         let routes = member
             .peers
             .routes(peer_service.clone(), Some(member.incoming.clone()));
-        let for_peers = Services::new(routes.into_axum_router(), http::peer_router(probes.clone()));
+        let for_peers =
+            PortServices::new(routes.into_axum_router(), http::peer_router(probes.clone()));
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
 
         let chores = Chores::start(&config, &member, peer_service);
@@ -367,8 +368,8 @@ const REMOVED_STAY: Duration = Duration::from_secs(1);
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// The response of `/version`.
-fn versions() -> Versions {
-    Versions {
+fn versions() -> OwnVersions {
+    OwnVersions {
         server: SERVER_VERSION.to_owned(),
         storage: STORAGE_VERSION.to_owned(),
     }

@@ -3,7 +3,7 @@
 use super::flags::{self, Key};
 use super::source::Values;
 use super::{ConfigError, invalid};
-use crate::http::{Access, Url, listener};
+use crate::http::{AllowLists, Url, listener};
 
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,9 +69,9 @@ pub(super) fn advertised(values: &Values, key: Key<Vec<Url>>) -> Result<Vec<Url>
     }
 }
 
-pub(super) fn connections(values: &Values) -> listener::Settings {
+pub(super) fn connections(values: &Values) -> listener::PortSettings {
     let ping_interval = values.get(flags::GRPC_KEEPALIVE_INTERVAL);
-    listener::Settings {
+    listener::PortSettings {
         from: "client",
         max_concurrent_streams: values.get(flags::MAX_CONCURRENT_STREAMS),
         ping_interval: Some(ping_interval).filter(|interval| !interval.is_zero()),
@@ -81,7 +81,7 @@ pub(super) fn connections(values: &Values) -> listener::Settings {
 }
 
 /// Each CORS origin must be `*` or a URL without a path.
-pub(super) fn access(values: &Values) -> Result<Access, ConfigError> {
+pub(super) fn access(values: &Values) -> Result<AllowLists, ConfigError> {
     let origins = values.get(flags::CORS);
     for origin in &origins {
         if origin != "*"
@@ -90,7 +90,7 @@ pub(super) fn access(values: &Values) -> Result<Access, ConfigError> {
             return invalid(format!("--cors: {error}"));
         }
     }
-    Ok(Access {
+    Ok(AllowLists {
         origins,
         hosts: values.get(flags::HOST_WHITELIST),
     })

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::http::{Access, Url, listener};
+use crate::http::{AllowLists, Url, listener};
 use crate::logging;
 use crate::traces::TraceSettings;
 pub use auth::{Auth, AuthToken, Password};
@@ -80,9 +80,9 @@ pub struct Config {
     /// The URLs that the member list shows to clients.
     pub advertise_client_urls: Vec<Url>,
     /// Settings of connections to all listeners.
-    pub connections: listener::Settings,
+    pub connections: listener::PortSettings,
     /// TLS of all `https` and `unixs` listeners. There if there is one.
-    pub tls: Option<crate::http::tls::Settings>,
+    pub tls: Option<crate::http::tls::ServerTls>,
     /// TLS between members.
     pub peer_tls: PeerTls,
     /// Those of the certificates above that are to be made if they are missing.
@@ -90,7 +90,7 @@ pub struct Config {
     /// Where connections to other members come from; none: the system chooses.
     pub peer_local_address: Option<IpAddr>,
     /// Access rules of the plain HTTP paths.
-    pub access: Access,
+    pub access: AllowLists,
     /// How users prove who they are.
     pub auth: Auth,
     /// Whether `/v3/` is to be served.

@@ -68,7 +68,7 @@ fn without_options_everything_has_its_default() {
     );
     assert_eq!(
         config.connections,
-        listener::Settings {
+        listener::PortSettings {
             from: "client",
             max_concurrent_streams: u32::MAX,
             ping_interval: Some(Duration::from_secs(7200)),
@@ -79,7 +79,7 @@ fn without_options_everything_has_its_default() {
     assert_eq!(config.tls, None);
     assert_eq!(
         config.access,
-        Access {
+        AllowLists {
             origins: vec!["*".into()],
             hosts: vec!["*".into()]
         }

@@ -11,7 +11,7 @@ use super::source::Values;
 use super::{ConfigError, Listen, flags, invalid, path};
 use crate::http::Url;
 use crate::http::tls::{
-    ClientAuth, ClientTls, KeyPair, SelfMade, Settings, Trust, Version, is_cipher_suite,
+    ClientAuth, ClientTls, KeyPair, SelfMade, ServerTls, Trust, Version, is_cipher_suite,
 };
 
 /// Generated certificates go into this subdirectory of the data directory, as in etcd.
@@ -24,7 +24,7 @@ pub(super) fn settings(
     listen: &Listen,
     self_made: &SelfMades,
     notices: &mut Vec<String>,
-) -> Result<Option<Settings>, ConfigError> {
+) -> Result<Option<ServerTls>, ConfigError> {
     let (min_version, max_version) = versions(values)?;
     let cipher_suites = values.get(flags::CIPHER_SUITES);
     if let Some(name) = cipher_suites.iter().find(|name| !is_cipher_suite(name)) {
@@ -58,7 +58,7 @@ pub(super) fn settings(
     };
     if let Some(made) = &self_made.client {
         note_unasked(values, "auto-tls", &TLS_FLAGS[3..], notices);
-        return Ok(Some(Settings {
+        return Ok(Some(ServerTls {
             cert_file: made.cert_file(),
             key_file: made.key_file(),
             client_auth: None,
@@ -82,7 +82,7 @@ pub(super) fn settings(
             )
         });
     };
-    Ok(Some(Settings {
+    Ok(Some(ServerTls {
         cert_file,
         key_file,
         client_auth: client_auth(values)?,
@@ -190,7 +190,7 @@ fn validity_years(values: &Values) -> Result<u32, ConfigError> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerTls {
     /// For the peer port, if any of its URLs uses TLS.
-    pub listen: Option<Settings>,
+    pub listen: Option<ServerTls>,
     /// For dialing peers.
     pub dial: Option<ClientTls>,
 }
@@ -206,7 +206,7 @@ pub(super) fn peer_settings(
     let (min_version, max_version) = versions(values)?;
     let cipher_suites = values.get(flags::CIPHER_SUITES);
     let url = listen.peer.iter().find(|url| url.scheme().is_tls());
-    let port = |pair: &KeyPair, client_auth| Settings {
+    let port = |pair: &KeyPair, client_auth| ServerTls {
         cert_file: pair.cert_file.clone(),
         key_file: pair.key_file.clone(),
         client_auth,

@@ -37,7 +37,7 @@ const WEB_EXPOSED: HeaderValue =
 
 /// The allowed origins and hosts. An empty list or the entry `*` allows all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct AllowLists {
     /// Origins as browsers send them, such as `https://example.com`.
     pub origins: Vec<String>,
     /// Host names, without ports.
@@ -45,7 +45,7 @@ pub struct Access {
 }
 
 /// Puts both checks in front of `router`.
-pub(super) fn guard(access: Arc<Access>, router: Router) -> Router {
+pub(super) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
     router.layer(middleware::from_fn_with_state(access, check))
 }
 
@@ -64,7 +64,7 @@ pub(super) fn is_preflight(request: &Request) -> bool {
     request.method() == Method::OPTIONS && method.is_some()
 }
 
-async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Next) -> Response {
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let is_tls = client.is_some_and(|client| client.is_tls);
     if !is_tls && !allows(&access.hosts, host_name(&request)) {
@@ -102,7 +102,7 @@ fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
-/// The value of `Access-Control-Allow-Origin` for a request.
+/// The value of `AllowLists-Control-Allow-Origin` for a request.
 fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
     if allows(origins, "*") {
         return Some(HeaderValue::from_static("*"));

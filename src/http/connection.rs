@@ -15,7 +15,7 @@ use tracing::{debug, info, warn};
 
 use super::drain::ConnectionGuard;
 use super::http2::Dispatcher;
-use super::services::{GrpcServer, Services};
+use super::services::{GrpcServer, PortServices};
 use super::socket::Accepted;
 use super::{ClientInfo, Url, http1, tls};
 use crate::h2;
@@ -41,11 +41,11 @@ pub(super) struct Port<G> {
     pub(super) url: Url,
     /// "client" or "peer", for the log.
     pub(super) kind: &'static str,
-    pub(super) tls: Option<Arc<tls::Settings>>,
+    pub(super) tls: Option<Arc<tls::ServerTls>>,
     /// A TCP port may accept connections both with and without TLS.
     pub(super) allows_plaintext: bool,
     pub(super) limits: h2::Limits,
-    pub(super) services: Services<G>,
+    pub(super) services: PortServices<G>,
 }
 
 impl<G: GrpcServer> Port<G> {
@@ -114,7 +114,7 @@ impl<G: GrpcServer> Port<G> {
 pub(super) async fn serve_http<G: GrpcServer>(
     mut stream: Box<dyn ByteStream>,
     client: ClientInfo,
-    services: &Services<G>,
+    services: &PortServices<G>,
     limits: h2::Limits,
     guard: ConnectionGuard,
 ) -> Result<(), BoxError> {

@@ -31,7 +31,7 @@ use super::tls::{ClientTls, TlsError};
 const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct DialSettings {
     /// For `https` and `unixs`.
     pub tls: Option<ClientTls>,
     /// The source address of connections. `None` lets the system choose.
@@ -61,7 +61,7 @@ pub enum DialError {
 /// Opens connections. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Dialer {
-    settings: Arc<Settings>,
+    settings: Arc<DialSettings>,
 }
 
 /// Sends requests over one connection. Cheap to clone; a request on a broken
@@ -75,7 +75,7 @@ pub struct Link<B> {
 }
 
 /// Drives a connection until it closes. Dropping the future closes the connection.
-pub type Connection = BoxFuture<'static, Result<(), hyper::Error>>;
+pub type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
 
 /// The bounds that hyper puts on a request body.
 pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
@@ -83,7 +83,7 @@ pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin +
 impl<B> SendableBody for B where B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
 impl Dialer {
-    pub fn new(settings: Settings) -> Dialer {
+    pub fn new(settings: DialSettings) -> Dialer {
         Dialer {
             settings: Arc::new(settings),
         }
@@ -94,7 +94,7 @@ impl Dialer {
         &self,
         url: &Url,
         headers: HeaderMap,
-    ) -> Result<(Link<B>, Connection), DialError> {
+    ) -> Result<(Link<B>, LinkDriver), DialError> {
         let connecting = async { self.handshake(url, self.connect(url).await?, headers).await };
         let outcome = tokio::time::timeout(self.settings.connect_limit, connecting).await;
         outcome.map_err(|_| DialError::TimedOut(url.clone()))?
@@ -133,7 +133,7 @@ impl Dialer {
         url: &Url,
         stream: Box<dyn ByteStream>,
         headers: HeaderMap,
-    ) -> Result<(Link<B>, Connection), DialError> {
+    ) -> Result<(Link<B>, LinkDriver), DialError> {
         let handshake = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(WINDOW_BYTES)

@@ -21,7 +21,7 @@ const DNS_PORT: u16 = 53;
 /// The receive buffer for UDP. Without extensions a response has at most 512 bytes.
 const DATAGRAM_BYTES: usize = 4096;
 
-type Record = RData<'static>;
+type DnsRecord = RData<'static>;
 
 /// One host of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,7 +130,7 @@ impl Resolver {
     }
 
     /// Returns the records from the first server that responds. An unknown name has no records.
-    async fn ask(&self, name: &str, kind: TYPE) -> Result<Vec<Record>, DnsError> {
+    async fn ask(&self, name: &str, kind: TYPE) -> Result<Vec<DnsRecord>, DnsError> {
         let id = rand::random();
         let bad_name = |_| DnsError::BadName(name.to_owned());
         let mut packet = Packet::new_query(id);
@@ -170,7 +170,7 @@ fn read_file(path: &'static str) -> Result<Vec<u8>, DnsError> {
     }
 }
 
-async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<Record>, String> {
+async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<DnsRecord>, String> {
     let text = |error: io::Error| error.to_string();
     let answer = by_datagram(server, id, query).await.map_err(text)?;
     match read(&answer, id)? {
@@ -215,7 +215,7 @@ async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the records of a response, or `None` if it is truncated.
-fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Record>>, String> {
+fn read(answer: &[u8], id: u16) -> Result<Option<Vec<DnsRecord>>, String> {
     let packet = Packet::parse(answer).map_err(|error| error.to_string())?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
         return Err("the answer is to another question".to_owned());
@@ -234,7 +234,7 @@ fn read(answer: &[u8], id: u16) -> Result<Option<Vec<Record>>, String> {
     ))
 }
 
-fn offer(record: &Record) -> Option<SrvRecord> {
+fn offer(record: &DnsRecord) -> Option<SrvRecord> {
     match record {
         RData::SRV(record) => Some(SrvRecord {
             priority: record.priority,

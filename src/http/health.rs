@@ -6,23 +6,23 @@
 //! `etcdhttp/health.go`.
 
 use axum::Router;
-use axum::extract::{Path, Query, State as Extract};
+use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, header};
 use tracing::{debug, warn};
 
 use super::response::{NOSNIFF, error, method_not_allowed, not_found};
-use super::{Alarm, Member, State};
+use super::{Alarm, MemberProbe, RouteState};
 use crate::metrics;
 
 /// The pairs of a query string, in order, repeated names included.
-type Pairs = Query<Vec<(String, String)>>;
+type QueryPairs = Query<Vec<(String, String)>>;
 
 const STARTING: &str = "the member is starting";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Check {
+enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -30,53 +30,53 @@ enum Check {
 }
 
 /// A path with its checks.
-struct Probe {
+struct ProbePath {
     name: &'static str,
-    checks: &'static [Check],
+    checks: &'static [HealthCheck],
 }
 
-const LIVEZ: Probe = Probe {
+const LIVEZ: ProbePath = ProbePath {
     name: "livez",
-    checks: &[Check::SerializableRead],
+    checks: &[HealthCheck::SerializableRead],
 };
 
-const READYZ: Probe = Probe {
+const READYZ: ProbePath = ProbePath {
     name: "readyz",
     checks: &[
-        Check::DataCorruption,
-        Check::SerializableRead,
-        Check::LinearizableRead,
-        Check::NonLearner,
+        HealthCheck::DataCorruption,
+        HealthCheck::SerializableRead,
+        HealthCheck::LinearizableRead,
+        HealthCheck::NonLearner,
     ],
 };
 
-impl Check {
+impl HealthCheck {
     fn name(self) -> &'static str {
         match self {
-            Check::DataCorruption => "data_corruption",
-            Check::SerializableRead => "serializable_read",
-            Check::LinearizableRead => "linearizable_read",
-            Check::NonLearner => "non_learner",
+            HealthCheck::DataCorruption => "data_corruption",
+            HealthCheck::SerializableRead => "serializable_read",
+            HealthCheck::LinearizableRead => "linearizable_read",
+            HealthCheck::NonLearner => "non_learner",
         }
     }
 
-    async fn run(self, member: Option<&dyn Member>) -> Result<(), String> {
+    async fn run(self, member: Option<&dyn MemberProbe>) -> Result<(), String> {
         let member = member.ok_or(STARTING)?;
         match self {
-            Check::DataCorruption if member.alarms().contains(&Alarm::Corrupt) => {
+            HealthCheck::DataCorruption if member.alarms().contains(&Alarm::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Check::NonLearner if member.status().is_learner => {
+            HealthCheck::NonLearner if member.status().is_learner => {
                 Err("not supported for learner".to_owned())
             }
-            Check::DataCorruption | Check::NonLearner => Ok(()),
-            Check::SerializableRead => member.read_local(),
-            Check::LinearizableRead => member.read_linearizable().await,
+            HealthCheck::DataCorruption | HealthCheck::NonLearner => Ok(()),
+            HealthCheck::SerializableRead => member.read_local(),
+            HealthCheck::LinearizableRead => member.read_linearizable().await,
         }
     }
 }
 
-pub(super) fn routes() -> Router<State> {
+pub(super) fn routes() -> Router<RouteState> {
     let mut router = Router::new().route("/health", any(health));
     for probe in [&LIVEZ, &READYZ] {
         let respond =
@@ -90,11 +90,11 @@ pub(super) fn routes() -> Router<State> {
 
 /// Runs the check named in the path, or else all checks except those named by `exclude=`.
 async fn run_probe(
-    probe: &'static Probe,
-    Extract(state): Extract<State>,
+    probe: &'static ProbePath,
+    State(state): State<RouteState>,
     method: Method,
     name: Option<Path<String>>,
-    Query(query): Pairs,
+    Query(query): QueryPairs,
 ) -> Response {
     let mut checks = probe.checks.to_vec();
     checks.retain(|check| match &name {
@@ -150,7 +150,11 @@ fn count(kind: &str, check: &str, is_good: bool) {
 }
 
 /// The older probe: 200 or 503 with a JSON object whose values are strings.
-async fn health(Extract(state): Extract<State>, method: Method, Query(query): Pairs) -> Response {
+async fn health(
+    State(state): State<RouteState>,
+    method: Method,
+    Query(query): QueryPairs,
+) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -177,7 +181,10 @@ fn health_body(is_healthy: bool, reason: &str) -> String {
 }
 
 /// Checks the alarms, the leader and a read, and returns the first failure.
-async fn examine(member: Option<&dyn Member>, query: &[(String, String)]) -> Result<(), String> {
+async fn examine(
+    member: Option<&dyn MemberProbe>,
+    query: &[(String, String)],
+) -> Result<(), String> {
     let member = member.ok_or(STARTING)?;
     for alarm in member.alarms() {
         let name = match alarm {

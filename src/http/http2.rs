@@ -16,7 +16,7 @@ use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Request, StatusCode, header};
 
 use super::access::GRPC_WEB;
-use super::services::{GrpcServer, HttpServices, Services};
+use super::services::{GrpcServer, HttpServices, PortServices};
 use super::{ClientInfo, ResponseMemory, response};
 use crate::h2::{self, End, Exchange, Head, ResponseTimers, Stream};
 
@@ -34,7 +34,7 @@ pub(super) enum RoutedCall<C> {
 
 impl<S> Dispatcher<S> {
     pub(super) fn new(
-        services: &Services<impl GrpcServer<Service = S>>,
+        services: &PortServices<impl GrpcServer<Service = S>>,
         client: Arc<ClientInfo>,
     ) -> Dispatcher<S> {
         Dispatcher {

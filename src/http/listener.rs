@@ -13,7 +13,7 @@ use tracing::{debug, error, warn};
 
 use super::connection::Port;
 use super::drain::{DRAIN_LIMIT, OpenConnections};
-pub use super::services::Services;
+pub use super::services::PortServices;
 pub use super::socket::{BindError, Listener, SocketOptions};
 use super::{GrpcServer, Url, tls};
 use crate::h2;
@@ -36,7 +36,7 @@ const PEER: &str = "peer";
 
 /// The settings of a port's connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct PortSettings {
     /// The kind of port: "client" or "peer".
     pub from: &'static str,
     pub max_concurrent_streams: u32,
@@ -48,10 +48,10 @@ pub struct Settings {
     pub min_ping_interval: Duration,
 }
 
-impl Settings {
+impl PortSettings {
     /// The settings of the peer port, where pings are not limited.
-    pub fn for_peers(election_timeout: Duration) -> Settings {
-        Settings {
+    pub fn for_peers(election_timeout: Duration) -> PortSettings {
+        PortSettings {
             from: PEER,
             max_concurrent_streams: PEER_STREAMS,
             ping_interval: Some(election_timeout),
@@ -81,9 +81,9 @@ impl Settings {
 /// If a listener's URL asks for TLS and `tls` is `None`.
 pub async fn serve<G: GrpcServer>(
     listeners: Vec<Listener>,
-    services: Services<G>,
-    tls: Option<tls::Settings>,
-    settings: Settings,
+    services: PortServices<G>,
+    tls: Option<tls::ServerTls>,
+    settings: PortSettings,
     shutdown: CancellationToken,
 ) {
     let tls = tls.map(Arc::new);

@@ -6,8 +6,8 @@ pub use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 /// The node implements this, so that `http` needs neither the store nor the machine.
-pub trait Member: Send + Sync + 'static {
-    fn status(&self) -> Status;
+pub trait MemberProbe: Send + Sync + 'static {
+    fn status(&self) -> MemberStatus;
 
     /// The active alarms, in any order.
     fn alarms(&self) -> Vec<Alarm>;
@@ -20,7 +20,7 @@ pub trait Member: Send + Sync + 'static {
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// The cluster, as this member knows it. Only the peer port reports it.
-    fn cluster(&self) -> Cluster;
+    fn cluster(&self) -> ClusterInfo;
 
     fn is_auth_enabled(&self) -> bool;
 
@@ -34,7 +34,7 @@ pub trait Member: Send + Sync + 'static {
 
 /// The member's raft status, for health checks and `/debug/vars`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct MemberStatus {
     pub member_id: u64,
     /// 0 when no leader is known.
     pub leader: u64,
@@ -46,7 +46,7 @@ pub struct Status {
 
 /// A cluster, as `/members` of the peer port shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterInfo {
     pub id: u64,
     /// Sorted by id.
     pub members: Vec<ClusterMember>,
@@ -76,7 +76,7 @@ pub enum Alarm {
 
 /// This member's own versions, for `/version`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Versions {
+pub struct OwnVersions {
     /// Version of the API that is served, such as `3.7.3`. Clients split it
     /// at the dots and read integers.
     pub server: String,
@@ -87,27 +87,27 @@ pub struct Versions {
 /// The state that all routes share. Cheap to clone.
 ///
 /// It begins without a member, because the metrics ports open before the store does. Probes
-/// fail with 503 until [`State::serve`] is called.
+/// fail with 503 until [`RouteState::serve`] is called.
 #[derive(Clone)]
-pub struct State {
-    pub(super) versions: Arc<Versions>,
-    member: Arc<OnceLock<Arc<dyn Member>>>,
+pub struct RouteState {
+    pub(super) versions: Arc<OwnVersions>,
+    member: Arc<OnceLock<Arc<dyn MemberProbe>>>,
 }
 
-impl State {
-    pub fn new(versions: Versions) -> State {
-        State {
+impl RouteState {
+    pub fn new(versions: OwnVersions) -> RouteState {
+        RouteState {
             versions: Arc::new(versions),
             member: Arc::default(),
         }
     }
 
     /// Connects the routes to `member`. Later calls are ignored.
-    pub fn serve(&self, member: Arc<dyn Member>) {
+    pub fn serve(&self, member: Arc<dyn MemberProbe>) {
         let _ = self.member.set(member);
     }
 
-    pub(super) fn member(&self) -> Option<&dyn Member> {
+    pub(super) fn member(&self) -> Option<&dyn MemberProbe> {
         self.member.get().map(|member| &**member)
     }
 }

@@ -9,7 +9,7 @@
 //! routes         checks `access`, normalises `paths`; `gateway`, `health`, metrics, version
 //! ```
 //!
-//! This module knows the member only through [`Member`] and [`GrpcServer`]. It follows etcd's
+//! This module knows the member only through [`MemberProbe`] and [`GrpcServer`]. It follows etcd's
 //! `etcdhttp` and `embed/serve.go`. [`dial`] opens connections to other members.
 
 mod access;
@@ -33,11 +33,14 @@ mod socket;
 pub mod tls;
 mod url;
 
-pub use access::Access;
+pub use access::AllowLists;
 pub use axum::Router;
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub use gateway::Gateway;
-pub use member::{Alarm, BoxFuture, Cluster, ClusterMember, Member, State, Status, Versions};
+pub use member::{
+    Alarm, BoxFuture, ClusterInfo, ClusterMember, MemberProbe, MemberStatus, OwnVersions,
+    RouteState,
+};
 pub use routes::{metrics_router, peer_router, router};
 pub use services::{GrpcChannel, GrpcServer};
 pub use slots::Slots;

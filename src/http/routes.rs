@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State as Extract};
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, Uri, header};
 use serde::Serialize;
 
 use super::response::{error, json, method_not_allowed, not_found};
-use super::{Access, ClientInfo, Gateway, Member, State, Versions, access, health, paths};
+use super::{
+    AllowLists, ClientInfo, Gateway, MemberProbe, OwnVersions, RouteState, access, health, paths,
+};
 use crate::metrics;
 
 /// The paths of a client listener. Without a gateway there is nothing below
 /// `/v3/` (`--enable-grpc-gateway=false`).
-pub fn router(state: State, access: Arc<Access>, gateway: Option<Gateway>) -> Router {
+pub fn router(state: RouteState, access: Arc<AllowLists>, gateway: Option<Gateway>) -> Router {
     let mut router = probes()
         .route("/version", any(version))
         .route("/debug/vars", any(debug_vars));
@@ -31,12 +33,12 @@ pub fn router(state: State, access: Arc<Access>, gateway: Option<Gateway>) -> Ro
 }
 
 /// The paths of a metrics listener: metrics and probes, nothing else.
-pub fn metrics_router(state: State) -> Router {
+pub fn metrics_router(state: RouteState) -> Router {
     paths::normalize(probes().fallback(async || not_found()).with_state(state))
 }
 
 /// The paths that tools request on etcd's peer port. Members use gRPC on the same port.
-pub fn peer_router(state: State) -> Router {
+pub fn peer_router(state: RouteState) -> Router {
     let router = Router::new()
         .route("/version", any(version))
         .route("/members", any(members))
@@ -45,11 +47,11 @@ pub fn peer_router(state: State) -> Router {
     paths::normalize(router)
 }
 
-fn probes() -> Router<State> {
+fn probes() -> Router<RouteState> {
     health::routes().route("/metrics", any(scrape))
 }
 
-async fn version(Extract(state): Extract<State>, method: Method) -> Response {
+async fn version(State(state): State<RouteState>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -59,8 +61,8 @@ async fn version(Extract(state): Extract<State>, method: Method) -> Response {
         etcdcluster: &'a str,
         storage: &'a str,
     }
-    let Versions { server, storage } = &*state.versions;
-    let cluster = state.member().and_then(Member::cluster_version);
+    let OwnVersions { server, storage } = &*state.versions;
+    let cluster = state.member().and_then(MemberProbe::cluster_version);
     let body = VersionBody {
         etcdserver: server,
         etcdcluster: cluster.as_deref().unwrap_or("not_decided"),
@@ -69,7 +71,7 @@ async fn version(Extract(state): Extract<State>, method: Method) -> Response {
     json(StatusCode::OK, to_json(&body))
 }
 
-async fn members(Extract(state): Extract<State>, method: Method) -> Response {
+async fn members(State(state): State<RouteState>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
@@ -86,7 +88,7 @@ fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers can be serialised")
 }
 
-async fn scrape(Extract(state): Extract<State>, method: Method) -> Response {
+async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
     if method != Method::GET && method != Method::HEAD {
         return method_not_allowed();
     }
@@ -103,11 +105,11 @@ async fn scrape(Extract(state): Extract<State>, method: Method) -> Response {
 }
 
 /// A few variables of the process, under the names Go programs publish.
-async fn debug_vars(Extract(state): Extract<State>, method: Method) -> Response {
+async fn debug_vars(State(state): State<RouteState>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed();
     }
-    let status = state.member().map(Member::status).unwrap_or_default();
+    let status = state.member().map(MemberProbe::status).unwrap_or_default();
     let body = serde_json::json!({
         "cmdline": std::env::args_os()
             .map(|arg| arg.to_string_lossy().into_owned())
@@ -133,13 +135,13 @@ async fn gateway_root(method: Method, uri: Uri) -> Response {
 /// names a user, instead of treating it as anonymous.
 async fn call_gateway(
     gateway: Gateway,
-    Extract(state): Extract<State>,
+    State(state): State<RouteState>,
     request: Request,
 ) -> Response {
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let common_name = client.and_then(|client| client.common_name.as_deref());
     if common_name.is_some_and(|name| !name.is_empty())
-        && state.member().is_some_and(Member::is_auth_enabled)
+        && state.member().is_some_and(MemberProbe::is_auth_enabled)
     {
         let text = "CommonName of client sending a request against gateway will be ignored and \
                     not used as expected";

@@ -14,7 +14,7 @@ use tower::util::BoxCloneSyncService;
 use tower::{Layer as _, Service as _};
 
 use super::ClientInfo;
-use super::access::{self, Access};
+use super::access::{self, AllowLists};
 use crate::h2;
 
 /// Serves gRPC calls directly on the streams of HTTP/2 connections.
@@ -30,15 +30,15 @@ pub type GrpcChannel =
     BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
 
 #[derive(Clone)]
-pub struct Services<G> {
+pub struct PortServices<G> {
     pub(super) grpc: G,
     pub(super) http: HttpServices,
 }
 
-impl<G: GrpcServer> Services<G> {
+impl<G: GrpcServer> PortServices<G> {
     /// Sends gRPC calls to `grpc` and all other requests to `routes`.
-    pub fn new(grpc: G, routes: Router) -> Services<G> {
-        Services {
+    pub fn new(grpc: G, routes: Router) -> PortServices<G> {
+        PortServices {
             grpc,
             http: HttpServices::new(routes),
         }
@@ -49,20 +49,20 @@ impl<G: GrpcServer> Services<G> {
     pub fn with_grpc_web(
         grpc: G,
         channel: GrpcChannel,
-        access: Arc<Access>,
+        access: Arc<AllowLists>,
         routes: Option<Router>,
-    ) -> Services<G> {
+    ) -> PortServices<G> {
         let translator = Router::new().fallback_service(GrpcWebLayer::new().layer(channel));
-        let mut services = Services::new(grpc, routes.unwrap_or_else(|| translator.clone()));
+        let mut services = PortServices::new(grpc, routes.unwrap_or_else(|| translator.clone()));
         services.http.grpc_web = Some(access::guard(access, translator));
         services
     }
 }
 
-impl Services<Router> {
+impl PortServices<Router> {
     /// Sends every request to `router`.
-    pub fn from_router(router: Router) -> Services<Router> {
-        Services::new(router.clone(), router)
+    pub fn from_router(router: Router) -> PortServices<Router> {
+        PortServices::new(router.clone(), router)
     }
 }
 

@@ -66,7 +66,7 @@ const ML_DSA: [SignatureScheme; 3] = [
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct ServerTls {
     /// The server's chain, its own certificate first, in PEM.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
@@ -144,7 +144,7 @@ impl From<io::Error> for TlsError {
     }
 }
 
-impl Settings {
+impl ServerTls {
     /// Reads the files, so that an invalid one fails the start.
     pub fn check(&self) -> Result<(), TlsError> {
         self.server_config().map(drop)
@@ -152,7 +152,7 @@ impl Settings {
 
     /// Performs the server's handshake. `remote` is `None` on a Unix socket.
     pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
-        self: Arc<Settings>,
+        self: Arc<ServerTls>,
         stream: S,
         remote: Option<IpAddr>,
     ) -> Result<TlsStream<S>, TlsError> {

@@ -10,7 +10,7 @@ use super::participant::Participant;
 use super::{live_copy, settings};
 use crate::chores::{auto_compact, check_hash, checkpoint_leases, expire_leases, promote_learners};
 use crate::config::Config;
-use crate::rpc::PeerService;
+use crate::rpc::LocalPeerCalls;
 
 /// The running chores and their supervisor.
 pub(super) struct Chores {
@@ -25,7 +25,7 @@ impl Chores {
     pub(super) fn start(
         config: &Config,
         member: &Participant,
-        peer_service: Arc<PeerService>,
+        peer_service: Arc<LocalPeerCalls>,
     ) -> Chores {
         let mut running = JoinSet::new();
         let consensus = || member.consensus.clone();

@@ -15,7 +15,7 @@ use crate::auth::{PasswordError, Passwords, Tokens};
 use crate::chores::check_hash;
 use crate::config::Config;
 use crate::consensus::Consensus;
-use crate::http::listener::{self, Listener, Services};
+use crate::http::listener::{self, Listener, PortServices};
 use crate::http::{self, Gateway, GrpcChannel, GrpcServer, Url};
 use crate::machine::Published;
 use crate::rpc;
@@ -33,36 +33,42 @@ pub(super) struct Clients {
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
     /// The services of `client` and of `client_http`.
-    pub(super) services: (Services<rpc::Services>, Option<Services<http::Router>>),
+    pub(super) services: (
+        PortServices<rpc::GrpcServices>,
+        Option<PortServices<http::Router>>,
+    ),
     pub(super) shutdown: CancellationToken,
 }
 
 /// Builds the services of the client ports. gRPC and plain HTTP share a port or have one each.
 pub(super) fn services(
     config: &Config,
-    grpc: rpc::Services,
-    probes: http::State,
+    grpc: rpc::GrpcServices,
+    probes: http::RouteState,
     shares_port: bool,
-) -> (Services<rpc::Services>, Option<Services<http::Router>>) {
+) -> (
+    PortServices<rpc::GrpcServices>,
+    Option<PortServices<http::Router>>,
+) {
     let access = Arc::new(config.access.clone());
     let channel = GrpcChannel::new(grpc.clone());
     let gateway = config
         .has_gateway
         .then(|| Gateway::new(channel.clone(), config.max_request_bytes));
     let routes = http::router(probes, access.clone(), gateway);
-    let separate = (!shares_port).then(|| Services::from_router(routes.clone()));
+    let separate = (!shares_port).then(|| PortServices::from_router(routes.clone()));
     let routes = shares_port.then_some(routes);
     (
-        Services::with_grpc_web(grpc, channel, access, routes),
+        PortServices::with_grpc_web(grpc, channel, access, routes),
         separate,
     )
 }
 
-impl GrpcServer for rpc::Services {
+impl GrpcServer for rpc::GrpcServices {
     type Service = rpc::GrpcConnection;
 
     fn connect(&self, client: Arc<http::ClientInfo>) -> rpc::GrpcConnection {
-        rpc::Services::connect(self, client)
+        rpc::GrpcServices::connect(self, client)
     }
 }
 

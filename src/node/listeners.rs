@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::http::listener::{self, BindError, Listener, Services};
+use crate::http::listener::{self, BindError, Listener, PortServices};
 use crate::http::{self, GrpcServer, Slots, Url, tls};
 
 /// How long running calls may take to finish when the node stops.
@@ -62,12 +62,12 @@ impl Listeners {
     pub(super) fn serve_probes(
         &mut self,
         ports: Vec<Listener>,
-        probes: http::State,
+        probes: http::RouteState,
         config: &Config,
     ) {
         self.serving.spawn(listener::serve(
             with_slots(ports, &Slots::for_probes()),
-            Services::from_router(http::metrics_router(probes)),
+            PortServices::from_router(http::metrics_router(probes)),
             metrics_tls(config),
             config.connections.clone(),
             self.shutdown.clone(),
@@ -78,7 +78,7 @@ impl Listeners {
     pub(super) fn serve_peers<G: GrpcServer>(
         &mut self,
         ports: Vec<Listener>,
-        services: Services<G>,
+        services: PortServices<G>,
         config: &Config,
         runtime: &Handle,
     ) {
@@ -86,7 +86,7 @@ impl Listeners {
             with_slots(ports, &Slots::for_peers()),
             services,
             config.peer_tls.listen.clone(),
-            listener::Settings::for_peers(config.election_timeout),
+            listener::PortSettings::for_peers(config.election_timeout),
             self.shutdown.clone(),
         );
         self.serving.spawn_on(serving, runtime);
@@ -109,9 +109,9 @@ fn with_slots(ports: Vec<Listener>, slots: &Slots) -> Vec<Listener> {
 
 /// As in etcd, the metrics ports compare a client's address with its certificate, while the
 /// client ports do not (server/embed/etcd.go, `createMetricsListener`).
-fn metrics_tls(config: &Config) -> Option<tls::Settings> {
+fn metrics_tls(config: &Config) -> Option<tls::ServerTls> {
     let settings = config.tls.clone()?;
-    Some(tls::Settings {
+    Some(tls::ServerTls {
         checks_origin: true,
         ..settings
     })

@@ -20,10 +20,10 @@ pub(super) struct Probe {
     pub(super) member_id: u64,
 }
 
-impl http::Member for Probe {
-    fn status(&self) -> http::Status {
+impl http::MemberProbe for Probe {
+    fn status(&self) -> http::MemberStatus {
         let status = self.consensus.status();
-        http::Status {
+        http::MemberStatus {
             member_id: self.member_id,
             leader: status.leader,
             term: status.term,
@@ -71,7 +71,7 @@ impl http::Member for Probe {
         self.published.permissions().is_enabled()
     }
 
-    fn cluster(&self) -> http::Cluster {
+    fn cluster(&self) -> http::ClusterInfo {
         let members = self.published.members();
         let member = |member: &Member| http::ClusterMember {
             id: member.id,
@@ -80,7 +80,7 @@ impl http::Member for Probe {
             name: member.name.clone(),
             client_urls: member.client_ur_ls.clone(),
         };
-        http::Cluster {
+        http::ClusterInfo {
             id: self.cluster_id,
             members: members.iter().map(member).collect(),
         }

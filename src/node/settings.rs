@@ -93,8 +93,8 @@ pub(super) fn transfer(data_dir: &DataDir, identity: Identity) -> transfer::Tran
     }
 }
 
-pub(super) fn rpc(config: &Config) -> rpc::Settings {
-    rpc::Settings {
+pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
+    rpc::RpcSettings {
         max_request_bytes: config.max_request_bytes,
         max_txn_ops: config.max_txn_ops,
         max_inflight_bytes: config.max_inflight_bytes,

@@ -56,7 +56,7 @@ async fn a_removed_member_stays_for_its_last_messages() {
 }
 
 fn dialer(tls: ClientTls) -> Dialer {
-    Dialer::new(dial::Settings {
+    Dialer::new(dial::DialSettings {
         tls: Some(tls),
         local_address: None,
         connect_limit: Duration::from_secs(10),

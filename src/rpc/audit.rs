@@ -83,7 +83,7 @@ impl Auditor {
         if path.starts_with("/grpc.") || !self.log.has_class(class(path)) {
             return None;
         }
-        let mut subject = Subject::default();
+        let mut subject = AuditedFields::default();
         describe(message, &mut subject);
         let log = &self.log;
         let is_chosen = |(_, key, range_end): &KeyUse<'_>| log.has_keys_in(key, range_end);
@@ -98,7 +98,7 @@ impl Auditor {
                 user: self.authorizer.name(caller),
                 remote: caller.remote(),
                 method: &path[1..],
-                keys: keys.map(KeyRange::from).collect(),
+                keys: keys.map(AuditedKeys::from).collect(),
                 account: subject.account.map(str::to_owned),
                 role: subject.role.map(str::to_owned),
                 id: subject.id.map(|id| format!("{id:x}")),
@@ -150,7 +150,7 @@ struct Line {
     remote: Option<SocketAddr>,
     method: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    keys: Vec<KeyRange>,
+    keys: Vec<AuditedKeys>,
     /// The user that the request reads or changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     account: Option<String>,
@@ -170,16 +170,16 @@ fn as_text<S: Serializer>(name: &Option<Arc<str>>, serializer: S) -> Result<S::O
 }
 
 #[derive(Serialize)]
-struct KeyRange {
+struct AuditedKeys {
     access: &'static str,
     key: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     range_end: String,
 }
 
-impl From<KeyUse<'_>> for KeyRange {
-    fn from((access, key, range_end): KeyUse<'_>) -> KeyRange {
-        KeyRange {
+impl From<KeyUse<'_>> for AuditedKeys {
+    fn from((access, key, range_end): KeyUse<'_>) -> AuditedKeys {
+        AuditedKeys {
             access,
             key: text(&key),
             range_end: text(&range_end),
@@ -205,14 +205,14 @@ type KeyUse<'a> = (&'static str, Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 /// The fields of a request that are safe to log.
 #[derive(Default)]
-struct Subject<'a> {
+struct AuditedFields<'a> {
     keys: Vec<KeyUse<'a>>,
     account: Option<&'a str>,
     role: Option<&'a str>,
     id: Option<u64>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> AuditedFields<'a> {
     fn uses(&mut self, access: &'static str, key: &'a [u8], range_end: &'a [u8]) {
         self.keys.push((access, key.into(), range_end.into()));
     }
@@ -268,7 +268,7 @@ macro_rules! subjects {
 }
 
 /// Requests that are not listed here are logged without fields.
-fn describe<'a>(message: &'a dyn Any, subject: &mut Subject<'a>) {
+fn describe<'a>(message: &'a dyn Any, subject: &mut AuditedFields<'a>) {
     subjects! { message;
         RangeRequest(range) => subject.reads(&range.key, &range.range_end);
         PutRequest(put) => subject.writes(&put.key, b"");

@@ -12,7 +12,7 @@ use tonic::Result;
 
 use super::caller::Caller;
 use super::status::{self, Refusal};
-use super::timing::{RequestKind, Step, Timer};
+use super::timing::{CallStep, RequestKind, Timer};
 use crate::auth::{Check, Denied, Identity, Permissions, Tokens, no_leases};
 use crate::consensus::Consensus;
 use crate::machine::Published;
@@ -130,7 +130,7 @@ impl Authorizer {
         let timer = Timer::request(kind);
         let origin = self.origin(caller).await?;
         let reply = self.consensus.propose(origin, request).await?;
-        Step::Applied.done();
+        CallStep::Applied.done();
         timer.succeed();
         Ok(reply)
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use sha1::{Digest as _, Sha1};
 use tonic::{Result, Status};
 
-use super::Settings;
+use super::RpcSettings;
 use super::authorizer::{Authorizer, Right};
 use super::caller::Call;
 use super::header::HeaderSource;
@@ -45,7 +45,7 @@ pub(super) struct ClusterService {
     pub(super) peers: Peers,
     pub(super) header: HeaderSource,
     pub(super) authorizer: Arc<Authorizer>,
-    pub(super) settings: Settings,
+    pub(super) settings: RpcSettings,
 }
 
 impl ClusterService {

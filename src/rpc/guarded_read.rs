@@ -9,7 +9,7 @@ use tonic::Status;
 use super::authorizer::{Authorizer, Principal};
 use super::caller::Caller;
 use super::status::Refusal;
-use super::timing::Step;
+use super::timing::CallStep;
 use crate::auth::{Access, Check, Denied};
 use crate::consensus::{Consensus, ProposeError};
 use crate::machine::txn;
@@ -29,7 +29,7 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
             .read_barrier()
             .await
             .map_err(ReadRefusal::Barrier)?;
-        Step::LeaderConfirmed.done();
+        CallStep::LeaderConfirmed.done();
     }
     // After the barrier, so that every acknowledged change of permissions counts.
     let principal = authorizer
@@ -38,7 +38,7 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
         .map_err(ReadRefusal::Token)?;
     principal.check(|check| request.check(check))?;
     let outcome = read(request).await;
-    Step::Read.done();
+    CallStep::Read.done();
     // The read may have seen a value that was written after the permission was revoked.
     principal.confirm()?;
     Ok((outcome, principal))

@@ -13,8 +13,8 @@ use super::grpc::Streaming;
 use super::guarded_read::guarded_read;
 use super::list::ListResponse;
 use super::quota::{self, Quota};
-use super::reader::Reader;
-use super::timing::{RequestKind, Step, Timer};
+use super::reader::KvReader;
+use super::timing::{CallStep, RequestKind, Timer};
 use super::{range_stream, status, validate};
 use crate::consensus::Consensus;
 use crate::machine::txn;
@@ -28,7 +28,7 @@ const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
 pub(super) struct KvService {
     pub(super) consensus: Consensus,
-    pub(super) reader: Reader,
+    pub(super) reader: KvReader,
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
     /// The target size of RangeStream's chunks (RST-5).
@@ -134,7 +134,7 @@ impl KvService {
                 }
                 tokio::time::sleep(COMPACTION_POLL).await;
             }
-            Step::Removed.done();
+            CallStep::Removed.done();
         }
         self.reader.header.fill(&mut reply.header);
         Ok(reply)

@@ -75,7 +75,7 @@ pub use caller::{Call, Caller};
 use cluster::ClusterService;
 use contenders::Contenders;
 use grpc::Leadership;
-pub use grpc::{GrpcConnection, Services};
+pub use grpc::{GrpcConnection, GrpcServices};
 pub use guarded_read::{ReadRefusal, ReadRequest, guarded_read};
 use hashing::Hashing;
 use header::HeaderSource;
@@ -85,9 +85,9 @@ use lease::LeaseService;
 use lease_time::LeaseTimes;
 use maintenance::MaintenanceService;
 use memory::MemoryBudget;
-pub use peer_calls::PeerService;
+pub use peer_calls::LocalPeerCalls;
 use quota::Quota;
-use reader::Reader;
+use reader::KvReader;
 use reflection::ReflectionService;
 use snapshot::Snapshots;
 use watch::WatchService;
@@ -108,7 +108,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct RpcSettings {
     /// LIM-1.
     pub max_request_bytes: usize,
     /// TXN-20.
@@ -130,7 +130,7 @@ pub struct Settings {
     pub traces: Option<TraceSettings>,
 }
 
-impl Settings {
+impl RpcSettings {
     /// GEN-12.
     fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.election_timeout
@@ -150,7 +150,7 @@ pub struct Handles {
     pub peers: Peers,
     pub cluster_id: u64,
     pub member_id: u64,
-    pub settings: Settings,
+    pub settings: RpcSettings,
     /// The runtime whose blocking pool runs long reads.
     pub long_reads: Handle,
     pub audit_log: Option<Arc<AuditLog>>,
@@ -159,24 +159,24 @@ pub struct Handles {
 }
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
-pub fn services(handles: Handles) -> (Services, Arc<PeerService>) {
+pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for method in api::METHODS.iter() {
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }
     tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let shared = Shared::new(handles);
+    let shared = Wiring::new(handles);
     let api = Arc::new(shared.api());
-    let for_peers = PeerService {
+    let for_peers = LocalPeerCalls {
         times: shared.times,
         cluster: shared.cluster,
         hashing: shared.hashing,
     };
-    (Services { api }, Arc::new(for_peers))
+    (GrpcServices { api }, Arc::new(for_peers))
 }
 
 /// The parts that several services use.
-struct Shared {
+struct Wiring {
     handles: Handles,
     header: HeaderSource,
     authorizer: Arc<Authorizer>,
@@ -187,8 +187,8 @@ struct Shared {
     hashing: Hashing,
 }
 
-impl Shared {
-    fn new(handles: Handles) -> Shared {
+impl Wiring {
+    fn new(handles: Handles) -> Wiring {
         let settings = &handles.settings;
         let header = HeaderSource {
             cluster_id: handles.cluster_id,
@@ -201,7 +201,7 @@ impl Shared {
             handles.tokens.clone(),
             handles.consensus.clone(),
         ));
-        Shared {
+        Wiring {
             hashing: Hashing {
                 store: handles.store.clone(),
                 header: header.clone(),
@@ -300,7 +300,7 @@ impl Shared {
         let handles = &self.handles;
         KvService {
             consensus: handles.consensus.clone(),
-            reader: Reader {
+            reader: KvReader {
                 store: handles.store.clone(),
                 header: self.header.clone(),
                 memory: self.memory.clone(),

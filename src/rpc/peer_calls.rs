@@ -16,13 +16,13 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::peer::VersionResponse;
 
-pub struct PeerService {
+pub struct LocalPeerCalls {
     pub(super) times: Arc<LeaseTimes>,
     pub(super) cluster: Arc<ClusterService>,
     pub(super) hashing: Hashing,
 }
 
-impl PeerService {
+impl LocalPeerCalls {
     /// Promotes a learner if it has caught up and the quorum is safe. Returns whether it was
     /// promoted. Called by a chore on the leader.
     pub async fn promote_learner(&self, id: u64) -> bool {
@@ -35,7 +35,7 @@ impl PeerService {
 }
 
 #[tonic::async_trait]
-impl PeerCalls for PeerService {
+impl PeerCalls for LocalPeerCalls {
     async fn lease_keep_alive(&self, id: i64) -> Result<i64> {
         self.times.renew_as_leader(id).await
     }

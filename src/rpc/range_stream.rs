@@ -15,7 +15,7 @@ use super::blocking::{run_blocking, spawn_on};
 use super::grpc::{Pipe, Streaming};
 use super::list::{ListResponse, MAX_VIEW_WAIT};
 use super::memory::Reservation;
-use super::reader::{Reader, stop_if};
+use super::reader::{KvReader, stop_if};
 use super::status;
 use crate::mvcc::{Progress, RangeResult, ReadError, Reads as _, View};
 use crate::proto::etcdserverpb::range_request::SortTarget;
@@ -30,7 +30,7 @@ type Chunk = ListResponse<RangeStreamResponse>;
 
 /// Reads the first chunk. The sizes of later ones tend towards `target_bytes`.
 pub(super) async fn start(
-    reader: Reader,
+    reader: KvReader,
     request: RangeRequest,
     principal: Principal,
     target_bytes: usize,
@@ -41,7 +41,7 @@ pub(super) async fn start(
         return Ok(Streaming::new(send).holding(whole.memory));
     }
     let view = reader.store.view()?;
-    let cursor = Cursor {
+    let cursor = RangeCursor {
         reader,
         store_revision: view.revision(),
         view: Some(Arc::new(view)),
@@ -61,8 +61,8 @@ pub(super) async fn start(
 
 /// A position in a range, in ascending key order.
 #[derive(Clone)]
-struct Cursor {
-    reader: Reader,
+struct RangeCursor {
+    reader: KvReader,
     /// Without it, chunks are read from the history, which is slower.
     view: Option<Arc<View>>,
     /// The store's revision when the stream began, for the header (GEN-7).
@@ -74,7 +74,7 @@ struct Cursor {
     target_bytes: usize,
 }
 
-impl Cursor {
+impl RangeCursor {
     async fn send_all(mut self, mut chunk: Chunk, principal: Principal, pipe: Pipe) -> Result<()> {
         loop {
             // etcd checks only at the end, but the permission may be gone already.

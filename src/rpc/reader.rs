@@ -59,7 +59,7 @@ const IN_POOL: ReadLimits = ReadLimits {
 type Attempt<M> = Result<ListResponse<M>, usize>;
 
 #[derive(Clone)]
-pub(super) struct Reader {
+pub(super) struct KvReader {
     pub(super) store: Store,
     pub(super) header: HeaderSource,
     pub(super) memory: Arc<MemoryBudget>,
@@ -67,7 +67,7 @@ pub(super) struct Reader {
     pub(super) long_reads: Handle,
 }
 
-impl Reader {
+impl KvReader {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<ListResponse<RangeResponse>> {
         let timer = Timer::range();
         let attempt = match is_short(&request, || self.store.revision()) {
@@ -319,7 +319,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn attempts_give_up_at_their_limits_and_without_memory() {
         let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(6000, 1000));
-        let reader = Reader {
+        let reader = KvReader {
             store,
             memory: Arc::new(MemoryBudget::new(4 << 20, Duration::ZERO)),
             ..fixture.services.api.kv.reader.clone()

@@ -63,7 +63,7 @@ impl Snapshots {
         // OK.
         let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
-        let client = Client {
+        let client = PieceSender {
             responses,
             patience: Cell::new(STALL_LIMIT),
             turn: Arc::clone(&self.turn),
@@ -89,9 +89,9 @@ impl Snapshots {
     }
 }
 
-fn send(store: &Store, client: &Client) -> Result<()> {
+fn send(store: &Store, client: &PieceSender) -> Result<()> {
     let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
-    let mut pace = Pace::new();
+    let mut pace = CpuThrottle::new();
     let go_on = || {
         pace.rest(store);
         !client.is_gone()
@@ -124,7 +124,7 @@ fn send(store: &Store, client: &Client) -> Result<()> {
 }
 
 /// The snapshot thread's handle to the client.
-struct Client {
+struct PieceSender {
     responses: mpsc::Sender<Result<SnapshotResponse>>,
     patience: Cell<Duration>,
     turn: Arc<Semaphore>,
@@ -132,7 +132,7 @@ struct Client {
     runtime: Handle,
 }
 
-impl Client {
+impl PieceSender {
     fn is_gone(&self) -> bool {
         self.responses.is_closed() || self.shutdown.is_cancelled()
     }
@@ -174,21 +174,21 @@ fn next_patience(left: Duration, waited: Duration, has_free_turn: bool) -> Durat
 
 /// Pauses the snapshot regularly to leave the processor to clients. It measures elapsed time,
 /// so on a busy machine the pauses grow along with the work.
-struct Pace {
+struct CpuThrottle {
     working_since: Instant,
     /// The number of reads and writes so far, and when it last changed.
     activity: (u64, Instant),
 }
 
-impl Pace {
+impl CpuThrottle {
     /// Too short for clients to notice.
     const WORK: Duration = Duration::from_millis(2);
 
     /// Without a read or write for this long, the snapshot runs at full speed.
     const IDLE: Duration = Duration::from_millis(100);
 
-    fn new() -> Pace {
-        Pace {
+    fn new() -> CpuThrottle {
+        CpuThrottle {
             working_since: Instant::now(),
             activity: (0, Instant::now()),
         }
@@ -196,12 +196,12 @@ impl Pace {
 
     fn rest(&mut self, store: &Store) {
         let worked = self.working_since.elapsed();
-        if worked >= Pace::WORK {
+        if worked >= CpuThrottle::WORK {
             let calls = store.revision() as u64 + metrics::MVCC_RANGE_TOTAL.get();
             if calls != self.activity.0 {
                 self.activity = (calls, Instant::now());
             }
-            if self.activity.1.elapsed() < Pace::IDLE {
+            if self.activity.1.elapsed() < CpuThrottle::IDLE {
                 thread::sleep(worked / 2);
             }
             self.working_since = Instant::now();

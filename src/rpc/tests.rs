@@ -45,7 +45,7 @@ use crate::storage;
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct Fixture {
-    pub(super) services: Services,
+    pub(super) services: GrpcServices,
     consensus: Consensus,
     lessor: Arc<Lessor>,
     published: Arc<Published>,
@@ -167,7 +167,7 @@ impl Fixture {
             peers,
             cluster_id: 100,
             member_id: 1,
-            settings: Settings {
+            settings: RpcSettings {
                 max_request_bytes: 1 << 20,
                 max_txn_ops: 128,
                 max_inflight_bytes: 1 << 30,
@@ -194,19 +194,19 @@ impl Fixture {
         }
     }
 
-    fn kv(&self) -> KvClient<Services> {
+    fn kv(&self) -> KvClient<GrpcServices> {
         KvClient::new(self.services.clone())
     }
 
-    fn lease(&self) -> LeaseClient<Services> {
+    fn lease(&self) -> LeaseClient<GrpcServices> {
         LeaseClient::new(self.services.clone())
     }
 
-    fn cluster(&self) -> ClusterClient<Services> {
+    fn cluster(&self) -> ClusterClient<GrpcServices> {
         ClusterClient::new(self.services.clone())
     }
 
-    fn maintenance(&self) -> MaintenanceClient<Services> {
+    fn maintenance(&self) -> MaintenanceClient<GrpcServices> {
         MaintenanceClient::new(self.services.clone())
     }
 
@@ -440,7 +440,7 @@ async fn a_single_member_grows_only_as_far_as_is_safe() {
     assert_refused(add(urls(6), false).await, status::MEMBER_NOT_ENOUGH_STARTED);
 }
 
-async fn lock(services: Services, lease: i64) -> Result<Vec<u8>> {
+async fn lock(services: GrpcServices, lease: i64) -> Result<Vec<u8>> {
     let name = b"a".to_vec().into();
     let mut client = LockClient::new(services);
     let locked = client.lock(LockRequest { name, lease }).await?;

@@ -22,14 +22,14 @@ thread_local! {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum CallStep {
     LeaderConfirmed,
     Read,
     Applied,
     Removed,
 }
 
-impl Step {
+impl CallStep {
     /// Records the end of this step in the current call, if there is one.
     pub(super) fn done(self) {
         with_current(|steps| {
@@ -42,10 +42,10 @@ impl Step {
 
     fn name(self) -> &'static str {
         match self {
-            Step::LeaderConfirmed => "leader confirmed",
-            Step::Read => "read",
-            Step::Applied => "ordered and applied",
-            Step::Removed => "removed",
+            CallStep::LeaderConfirmed => "leader confirmed",
+            CallStep::Read => "read",
+            CallStep::Applied => "ordered and applied",
+            CallStep::Removed => "removed",
         }
     }
 }
@@ -57,7 +57,7 @@ pub(super) struct Steps {
     /// The last reading of the clock.
     now: Instant,
     /// Each with the nanoseconds from `began` to its end.
-    done: [Option<(Step, u64)>; MAX_STEPS],
+    done: [Option<(CallStep, u64)>; MAX_STEPS],
 }
 
 impl Steps {
@@ -186,10 +186,10 @@ mod tests {
         let began = Instant::now();
         let at = |millis| began + Duration::from_millis(millis);
         let (mut steps, mut other) = (Steps::begin(began), Steps::begin(began));
-        steps.during(at(12), || Step::LeaderConfirmed.done());
-        Step::Removed.done();
-        other.during(at(20), || (0..100).for_each(|_| Step::Applied.done()));
-        steps.during(at(312), || Step::Read.done());
+        steps.during(at(12), || CallStep::LeaderConfirmed.done());
+        CallStep::Removed.done();
+        other.during(at(20), || (0..100).for_each(|_| CallStep::Applied.done()));
+        steps.during(at(312), || CallStep::Read.done());
         assert_eq!(steps.to_string(), "leader confirmed 12ms, read 300ms");
         assert_eq!(other.times().count(), MAX_STEPS);
     }

@@ -134,7 +134,7 @@ fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), R
 #[derive(Default)]
 struct Footprint<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Ranges<'a>,
+    deletes: DeletedRanges<'a>,
 }
 
 impl<'a> Footprint<'a> {
@@ -192,25 +192,25 @@ fn merge<'a>(into: &mut BTreeSet<&'a [u8]>, mut from: BTreeSet<&'a [u8]>) {
 /// end `\0` is an ordinary key and does not mean "open". This copies a bug in etcd's check, where a
 /// delete of an open range never collides (TXN-24).
 #[derive(Default)]
-struct Ranges<'a> {
-    ends: BTreeMap<&'a [u8], End<'a>>,
+struct DeletedRanges<'a> {
+    ends: BTreeMap<&'a [u8], UpperBound<'a>>,
 }
 
 /// An exclusive bound: `prefix` itself or, with `is_after`, the next greater key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct End<'a> {
+struct UpperBound<'a> {
     prefix: &'a [u8],
     is_after: bool,
 }
 
-impl<'a> Ranges<'a> {
+impl<'a> DeletedRanges<'a> {
     fn insert_request(&mut self, key: &'a Bytes, range_end: &'a Bytes) {
         let is_after = range_end.is_empty();
         let prefix = if is_after { key } else { range_end };
-        self.insert(key, End { prefix, is_after });
+        self.insert(key, UpperBound { prefix, is_after });
     }
 
-    fn insert(&mut self, mut start: &'a [u8], mut end: End<'a>) {
+    fn insert(&mut self, mut start: &'a [u8], mut end: UpperBound<'a>) {
         if !end.is_above(start) {
             return;
         }
@@ -232,7 +232,7 @@ impl<'a> Ranges<'a> {
         self.ends.insert(start, end);
     }
 
-    fn merge(&mut self, mut other: Ranges<'a>) {
+    fn merge(&mut self, mut other: DeletedRanges<'a>) {
         if self.ends.len() < other.ends.len() {
             std::mem::swap(self, &mut other);
         }
@@ -258,7 +258,7 @@ impl<'a> Ranges<'a> {
     }
 }
 
-impl End<'_> {
+impl UpperBound<'_> {
     fn is_above(&self, key: &[u8]) -> bool {
         key < self.prefix || (self.is_after && key == self.prefix)
     }

@@ -101,7 +101,7 @@ fn unions_hold_what_their_parts_hold() {
         for second in &parts {
             for third in &parts {
                 let all = [first, second, third];
-                let mut union = Ranges::default();
+                let mut union = DeletedRanges::default();
                 for (key, end) in all {
                     union.insert_request(key, end);
                 }

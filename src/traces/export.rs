@@ -105,7 +105,7 @@ impl Collector {
     }
 
     async fn connect(&self) -> Result<Link<Body>, ExportError> {
-        let dialer = Dialer::new(dial::Settings {
+        let dialer = Dialer::new(dial::DialSettings {
             tls: None,
             local_address: None,
             connect_limit: EXPORT_LIMIT,

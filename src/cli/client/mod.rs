@@ -88,7 +88,7 @@ impl ClientOptions {
         &self,
         work: impl AsyncFnOnce(Link) -> Result<T, String>,
     ) -> Result<T, String> {
-        let dialer = Dialer::new(dial::Settings {
+        let dialer = Dialer::new(dial::DialSettings {
             tls: self.tls(),
             local_address: None,
             connect_limit: self.dial_timeout,
@@ -111,7 +111,7 @@ impl ClientOptions {
         &self,
         dialer: &Dialer,
         url: &Url,
-        dialed: (Link, dial::Connection),
+        dialed: (Link, dial::LinkDriver),
         work: impl AsyncFnOnce(Link) -> Result<T, String>,
     ) -> Result<T, String> {
         let Some((name, password)) = self.credentials()? else {
@@ -167,7 +167,7 @@ impl ClientOptions {
 
 /// Runs `work` while driving the connection. Fails if the connection ends first.
 async fn while_connected<T>(
-    (link, connection): (Link, dial::Connection),
+    (link, connection): (Link, dial::LinkDriver),
     work: impl AsyncFnOnce(Link) -> Result<T, String>,
 ) -> Result<T, String> {
     tokio::select! {

@@ -90,7 +90,7 @@ async fn get_over(
 
 async fn check_tls(
     url: &Url,
-    settings: &tls::Settings,
+    settings: &tls::ServerTls,
     key_pair: Option<KeyPair>,
 ) -> Result<String, String> {
     let uses_own = key_pair.is_none() && settings.client_auth.is_some();
@@ -118,7 +118,7 @@ async fn check_tls(
 }
 
 async fn get_tls(url: &Url, tls: ClientTls) -> Result<StatusCode, DialError> {
-    let dialer = Dialer::new(dial::Settings {
+    let dialer = Dialer::new(dial::DialSettings {
         tls: Some(tls),
         local_address: None,
         connect_limit: TIME_LIMIT,

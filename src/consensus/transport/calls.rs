@@ -148,7 +148,7 @@ pub async fn members_of(
     tls: Option<&ClientTls>,
     local_address: Option<IpAddr>,
 ) -> Result<(u64, Vec<Member>), String> {
-    let dialer = Dialer::new(dial::Settings {
+    let dialer = Dialer::new(dial::DialSettings {
         tls: tls.cloned(),
         local_address,
         connect_limit: JOIN_LIMIT,

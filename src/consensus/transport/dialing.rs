@@ -16,7 +16,7 @@ use tracing::{debug, error, info, warn};
 use super::remote::{PeerLink, Remote};
 use super::{Local, handshake};
 use crate::http::Url;
-use crate::http::dial::Connection;
+use crate::http::dial::LinkDriver;
 use crate::proto::peer::PingRequest;
 use crate::proto::peer::peer_client::PeerClient;
 
@@ -218,7 +218,7 @@ impl Dialing {
 }
 
 /// Drives a connection and reports why it ended.
-pub(super) struct Watched(Connection);
+pub(super) struct Watched(LinkDriver);
 
 impl Watched {
     pub(super) async fn ended(&mut self) -> Ended {

@@ -126,13 +126,13 @@ impl PeerTransport {
         snapshots: Option<Box<dyn SnapshotOutbox>>,
         runtime: Handle,
     ) -> PeerTransport {
-        let dialer = Dialer::new(dial::Settings {
+        let dialer = Dialer::new(dial::DialSettings {
             tls: settings.tls.clone(),
             local_address: settings.local_address,
             connect_limit: settings.election_timeout,
             ping_interval: settings.election_timeout / 2,
             // Both ends of a connection wait equally long.
-            ping_timeout: listener::Settings::for_peers(settings.election_timeout).ping_timeout,
+            ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
         });
         let local = Local {
             settings,

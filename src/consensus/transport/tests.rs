@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::super::{Events, inbox};
 use super::*;
 use crate::consensus::queues::inbox::DriveEvent;
-use crate::http::listener::{self, Listener, Services, SocketOptions};
+use crate::http::listener::{self, Listener, PortServices, SocketOptions};
 use crate::http::tls::{self, ClientAuth, KeyPair, Trust, Version};
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
@@ -102,7 +102,7 @@ struct Endpoint {
 struct Setup {
     settings: TransportSettings,
     listen: String,
-    server_tls: Option<tls::Settings>,
+    server_tls: Option<tls::ServerTls>,
 }
 
 fn setup(id: u64) -> Setup {
@@ -152,16 +152,16 @@ fn bind(url: &str) -> (Listener, String) {
 fn serve(
     peers: &Peers,
     socket: Listener,
-    tls: Option<tls::Settings>,
+    tls: Option<tls::ServerTls>,
     shutdown: &CancellationToken,
 ) -> JoinHandle<()> {
     let member_id = peers.group.local.settings.member_id;
     let grpc = peers.routes(Arc::new(Calls { member_id }), None);
     tokio::spawn(listener::serve(
         vec![socket],
-        Services::from_router(grpc.into_axum_router()),
+        PortServices::from_router(grpc.into_axum_router()),
         tls,
-        listener::Settings::for_peers(Duration::from_secs(2)),
+        listener::PortSettings::for_peers(Duration::from_secs(2)),
         shutdown.clone(),
     ))
 }
@@ -879,8 +879,8 @@ impl Authority {
         pair
     }
 
-    fn server(&self, pair: KeyPair, common_names: &[&str]) -> tls::Settings {
-        tls::Settings {
+    fn server(&self, pair: KeyPair, common_names: &[&str]) -> tls::ServerTls {
+        tls::ServerTls {
             cert_file: pair.cert_file,
             key_file: pair.key_file,
             client_auth: Some(ClientAuth {

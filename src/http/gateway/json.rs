@@ -15,7 +15,7 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use thiserror::Error;
 
 use scalars::integer;
-use tokens::{SyntaxError, Token, Tokens};
+use tokens::{Lexer, SyntaxError, Token};
 pub(super) use values::ValueSplitter;
 
 /// Open brackets around a message; bounds the recursion. It is above the deepest
@@ -24,7 +24,7 @@ const MAX_DEPTH: usize = 200;
 
 /// The first string is the position, as `line:column`.
 #[derive(Debug, Error)]
-pub(super) enum ReadError {
+pub(super) enum JsonError {
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
     #[error("proto: syntax error (line {0}): {1}")]
@@ -41,17 +41,17 @@ pub(super) fn read(
     descriptor: &MessageDescriptor,
     text: &[u8],
     encoded: &mut Vec<u8>,
-) -> Result<(), ReadError> {
-    let mut reader = Reader {
+) -> Result<(), JsonError> {
+    let mut reader = JsonReader {
         text,
-        tokens: Tokens::new(text),
+        tokens: Lexer::new(text),
         encoded,
     };
     if !text.is_empty() {
         let first = reader.tokens.next()?;
         let outcome = reader.message(descriptor, first);
         // Bad JSON is reported first, even if it comes after a bad field.
-        while !matches!(outcome, Err(ReadError::Syntax(_))) && reader.tokens.depth() > 0 {
+        while !matches!(outcome, Err(JsonError::Syntax(_))) && reader.tokens.depth() > 0 {
             reader.tokens.next()?;
         }
         outcome?;
@@ -59,22 +59,22 @@ pub(super) fn read(
     Ok(())
 }
 
-struct Reader<'a> {
+struct JsonReader<'a> {
     text: &'a [u8],
-    tokens: Tokens<'a>,
+    tokens: Lexer<'a>,
     encoded: &'a mut Vec<u8>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> JsonReader<'a> {
     /// Encodes the fields of the object that begins with `first`.
     fn message(
         &mut self,
         descriptor: &MessageDescriptor,
         first: Token<'a>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), JsonError> {
         self.require(first, b"{")?;
         if self.tokens.depth() > MAX_DEPTH {
-            return Err(ReadError::TooDeep);
+            return Err(JsonError::TooDeep);
         }
         let (mut numbers, mut oneofs) = (Vec::new(), Vec::new());
         loop {
@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
             };
             if numbers.contains(&field.number()) {
                 let problem = format!("duplicate field {}", shown(key));
-                return Err(ReadError::Field(self.position(key), problem));
+                return Err(JsonError::Field(self.position(key), problem));
             }
             numbers.push(field.number());
             let value = self.tokens.next()?;
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
                 if oneofs.contains(&oneof) {
                     let (name, oneof) = (shown(key), oneof.full_name());
                     let problem = format!("error parsing {name}, oneof {oneof} is already set");
-                    return Err(ReadError::Field(self.position(key), problem));
+                    return Err(JsonError::Field(self.position(key), problem));
                 }
                 oneofs.push(oneof);
             }
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn list(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), ReadError> {
+    fn list(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), JsonError> {
         self.require(first, b"[")?;
         loop {
             match self.tokens.next()? {
@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn value(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), ReadError> {
+    fn value(&mut self, field: &FieldDescriptor, first: Token<'a>) -> Result<(), JsonError> {
         let kind = field.kind();
         if let Kind::Message(descriptor) = &kind {
             encode_key(field.number(), WireType::LengthDelimited, self.encoded);
@@ -142,7 +142,7 @@ impl<'a> Reader<'a> {
                 let kind = scalar_name(&kind).unwrap_or("unsupported");
                 let (name, value) = (field.json_name(), shown(first));
                 let problem = format!("invalid value for {kind} field {name}: {value}");
-                ReadError::Field(self.position(first), problem)
+                JsonError::Field(self.position(first), problem)
             })?;
         // Go leaves out default values, so they must not count towards the size limit.
         // Zero, false and an empty string are all encoded as one zero byte.
@@ -191,7 +191,7 @@ impl<'a> Reader<'a> {
         self.encoded.extend_from_slice(value);
     }
 
-    fn skip_value(&mut self) -> Result<(), ReadError> {
+    fn skip_value(&mut self) -> Result<(), JsonError> {
         let depth = self.tokens.depth();
         loop {
             let token = self.tokens.next()?;
@@ -203,21 +203,21 @@ impl<'a> Reader<'a> {
     }
 
     /// The content of a token, if it is a string.
-    fn string(&self, token: Token<'a>) -> Result<Option<Cow<'a, str>>, ReadError> {
+    fn string(&self, token: Token<'a>) -> Result<Option<Cow<'a, str>>, JsonError> {
         if !token.text.starts_with(b"\"") {
             return Ok(None);
         }
         let content = scalars::string(token.text).map(Some);
-        content.map_err(|problem| ReadError::Token(self.position(token), problem.to_owned()))
+        content.map_err(|problem| JsonError::Token(self.position(token), problem.to_owned()))
     }
 
-    fn require(&self, token: Token<'a>, bracket: &[u8]) -> Result<(), ReadError> {
+    fn require(&self, token: Token<'a>, bracket: &[u8]) -> Result<(), JsonError> {
         if token.text == bracket {
             return Ok(());
         }
         self.string(token)?;
         let problem = format!("unexpected token {}", shown(token));
-        Err(ReadError::Token(self.position(token), problem))
+        Err(JsonError::Token(self.position(token), problem))
     }
 
     /// Both count from 1; a column is a character.

@@ -30,7 +30,7 @@ pub(super) async fn from_grpc(
     response: Response<GrpcBody>,
 ) -> Response {
     let (head, body) = response.into_parts();
-    let messages = MessageReader {
+    let messages = ResponseReader {
         body,
         buffer: BytesMut::new(),
         status: Status::from_header_map(&head.headers),
@@ -47,7 +47,7 @@ pub(super) async fn from_grpc(
     response
 }
 
-async fn unary(method: &'static GatewayMethod, mut messages: MessageReader) -> Result<Response> {
+async fn unary(method: &'static GatewayMethod, mut messages: ResponseReader) -> Result<Response> {
     let message = messages.next().await?;
     let message = message.ok_or_else(|| Status::internal("the call returned no message"))?;
     // The status follows the message and may be an error.
@@ -58,7 +58,7 @@ async fn unary(method: &'static GatewayMethod, mut messages: MessageReader) -> R
 /// Waits for the first message, so that an earlier failure sets the HTTP status.
 async fn streaming(
     method: &'static GatewayMethod,
-    mut messages: MessageReader,
+    mut messages: ResponseReader,
 ) -> Result<Response> {
     let Some(first) = messages.next_json(method).await? else {
         return Ok(Response::default());
@@ -84,14 +84,14 @@ fn success(body: Body) -> Response {
 }
 
 /// Assembles messages, which the services send in pieces if they are long.
-struct MessageReader {
+struct ResponseReader {
     body: GrpcBody,
     buffer: BytesMut,
     /// Set when the call has ended.
     status: Option<Status>,
 }
 
-impl MessageReader {
+impl ResponseReader {
     async fn next_json(&mut self, method: &'static GatewayMethod) -> Result<Option<Bytes>> {
         match self.next().await? {
             Some(message) => convert::to_json(method, message).await.map(Some),

@@ -24,7 +24,7 @@ fn fuzzed_heads_are_answered_or_end_the_connection() {
         .enable_all()
         .build()
         .unwrap();
-    let access = Access {
+    let access = AllowLists {
         origins: vec!["https://a.example".into()],
         hosts: vec!["a".into()],
     };

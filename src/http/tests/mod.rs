@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::drain::OpenConnections;
 use super::gateway::tests::{fake_channel, gateway};
-use super::listener::{Listener, Services, SocketOptions};
+use super::listener::{Listener, PortServices, SocketOptions};
 use super::*;
 
 /// Only a test that hangs reaches this.
@@ -29,11 +29,11 @@ pub(super) fn bind(url: &str) -> Listener {
 pub(super) fn spawn(
     listener: Listener,
     router: Router,
-    tls: Option<tls::Settings>,
+    tls: Option<tls::ServerTls>,
 ) -> (SocketAddr, CancellationToken) {
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
-    let settings = listener::Settings::for_peers(TIME_LIMIT);
-    let services = Services::from_router(router);
+    let settings = listener::PortSettings::for_peers(TIME_LIMIT);
+    let services = PortServices::from_router(router);
     let serving = listener::serve(vec![listener], services, tls, settings, stop.clone());
     tokio::spawn(serving);
     (address, stop)
@@ -53,12 +53,15 @@ pub(super) async fn http1(
 }
 
 /// Serves a connection in memory, where no kernel buffers data or times out.
-async fn serve_pipe(pipe: DuplexStream, services: Services<Router>) -> Result<(), axum::BoxError> {
+async fn serve_pipe(
+    pipe: DuplexStream,
+    services: PortServices<Router>,
+) -> Result<(), axum::BoxError> {
     let guard = OpenConnections::default().add(Slots::new(1).take().await);
     let (client, limits) = Default::default();
     connection::serve_http(Box::new(pipe), client, &services, limits, guard).await
 }
 
-fn with_grpc_web(routes: Router) -> Services<Router> {
-    Services::with_grpc_web(routes.clone(), fake_channel(), Arc::default(), Some(routes))
+fn with_grpc_web(routes: Router) -> PortServices<Router> {
+    PortServices::with_grpc_web(routes.clone(), fake_channel(), Arc::default(), Some(routes))
 }

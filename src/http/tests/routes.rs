@@ -14,29 +14,29 @@ const NOT_FOUND: &str = "404 page not found\n";
 
 #[derive(Default)]
 pub(super) struct FakeMember {
-    status: Mutex<Status>,
+    status: Mutex<MemberStatus>,
     alarms: Mutex<Vec<Alarm>>,
     linearizable_error: Mutex<Option<String>>,
     is_refreshed: AtomicBool,
     is_auth_enabled: AtomicBool,
-    cluster: Mutex<Cluster>,
+    cluster: Mutex<ClusterInfo>,
 }
 
 impl FakeMember {
     pub(super) fn healthy() -> Arc<FakeMember> {
         let fake = FakeMember::default();
-        *fake.status.lock() = Status {
+        *fake.status.lock() = MemberStatus {
             member_id: 1,
             leader: 1,
             term: 2,
-            ..Status::default()
+            ..MemberStatus::default()
         };
         Arc::new(fake)
     }
 }
 
-impl Member for FakeMember {
-    fn status(&self) -> Status {
+impl MemberProbe for FakeMember {
+    fn status(&self) -> MemberStatus {
         *self.status.lock()
     }
 
@@ -52,7 +52,7 @@ impl Member for FakeMember {
         Box::pin(async { self.linearizable_error.lock().clone().map_or(Ok(()), Err) })
     }
 
-    fn cluster(&self) -> Cluster {
+    fn cluster(&self) -> ClusterInfo {
         self.cluster.lock().clone()
     }
 
@@ -69,12 +69,12 @@ impl Member for FakeMember {
     }
 }
 
-pub(super) fn state(fake: &Arc<FakeMember>) -> State {
-    let state = State::new(Versions {
+pub(super) fn state(fake: &Arc<FakeMember>) -> RouteState {
+    let state = RouteState::new(OwnVersions {
         server: "3.7.3".into(),
         storage: "3.7.0".into(),
     });
-    state.serve(Arc::clone(fake) as Arc<dyn Member>);
+    state.serve(Arc::clone(fake) as Arc<dyn MemberProbe>);
     state
 }
 
@@ -113,7 +113,7 @@ async fn ask(
 #[tokio::test]
 async fn the_peer_port_shows_members_and_versions_and_no_more() {
     let fake = FakeMember::healthy();
-    *fake.cluster.lock() = Cluster {
+    *fake.cluster.lock() = ClusterInfo {
         id: 0x5c5d_d39c_8569_06c6,
         members: vec![
             ClusterMember {
@@ -219,11 +219,11 @@ async fn checks_are_listed_on_request_and_on_failure() {
 
 #[tokio::test]
 async fn a_member_that_starts_is_not_healthy() {
-    let versions = Versions {
+    let versions = OwnVersions {
         server: "".into(),
         storage: "".into(),
     };
-    let router = metrics_router(State::new(versions));
+    let router = metrics_router(RouteState::new(versions));
     assert_eq!(get(&router, "/health").await.0, 503);
     let livez = "[-]serializable_read failed: the member is starting\n\n";
     check(&router, "/livez", 503, livez).await;
@@ -254,7 +254,7 @@ async fn the_other_paths() {
 #[tokio::test]
 async fn origins_and_hosts_are_checked() {
     let fake = FakeMember::healthy();
-    let access = Access {
+    let access = AllowLists {
         origins: vec!["https://a.example".into()],
         hosts: vec!["good.example".into(), "::1".into()],
     };

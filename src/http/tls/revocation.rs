@@ -24,11 +24,11 @@ use super::rejection::{self, Rejection};
 
 #[derive(Debug)]
 pub(super) struct RevocationLists {
-    lists: Vec<List>,
+    lists: Vec<RevocationList>,
 }
 
 #[derive(Debug)]
-struct List {
+struct RevocationList {
     issuer: Name,
     /// Without leading zeros.
     serials: HashSet<Vec<u8>>,
@@ -92,11 +92,11 @@ fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
     Ok(RevocationLists { lists })
 }
 
-fn list(der: &[u8]) -> Result<List, String> {
+fn list(der: &[u8]) -> Result<RevocationList, String> {
     let list = CertificateList::from_der(der).map_err(|error| error.to_string())?;
     let list = list.tbs_cert_list;
     let revoked = list.revoked_certificates.unwrap_or_default().into_iter();
-    Ok(List {
+    Ok(RevocationList {
         issuer: list.issuer,
         serials: revoked
             .map(|revoked| without_zeros(revoked.serial_number.as_bytes()).to_vec())

@@ -63,8 +63,8 @@ impl Authority {
     }
 
     /// The server requires client certificates.
-    fn settings(&self) -> Settings {
-        Settings {
+    fn settings(&self) -> ServerTls {
+        ServerTls {
             cert_file: self.file("server.pem"),
             key_file: self.file("server.key"),
             client_auth: Some(ClientAuth {
@@ -81,14 +81,14 @@ impl Authority {
         }
     }
 
-    fn settings_with(&self, change: impl FnOnce(&mut ClientAuth)) -> Settings {
+    fn settings_with(&self, change: impl FnOnce(&mut ClientAuth)) -> ServerTls {
         let mut settings = self.settings();
         change(settings.client_auth.as_mut().unwrap());
         settings
     }
 
-    fn without_client_auth(&self) -> Settings {
-        Settings {
+    fn without_client_auth(&self) -> ServerTls {
+        ServerTls {
             client_auth: None,
             ..self.settings()
         }
@@ -117,7 +117,7 @@ impl Authority {
     }
 
     /// The server's result of a handshake with a client that appears to be at 192.0.2.1.
-    async fn admit(&self, settings: &Settings, own: &CertifiedKey) -> Result<(), String> {
+    async fn admit(&self, settings: &ServerTls, own: &CertifiedKey) -> Result<(), String> {
         let (near, far) = tokio::io::duplex(1 << 20);
         let name = ServerName::try_from("localhost").unwrap();
         let serving = Arc::new(settings.clone()).accept(far, Some([192, 0, 2, 1].into()));
@@ -167,7 +167,7 @@ fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
 }
 
 /// Serves on a port of the kernel's choice until the end of the test.
-fn serve(settings: Settings) -> std::net::SocketAddr {
+fn serve(settings: ServerTls) -> std::net::SocketAddr {
     let router = Router::new().fallback(|| async { "served" });
     spawn(bind("https://127.0.0.1:0"), router, Some(settings)).0
 }

@@ -133,7 +133,7 @@ struct Keys {
 impl Keys {
     /// Connects to the first reachable endpoint.
     async fn connect(service: &ServiceDiscovery) -> Result<Keys, ServiceError> {
-        let dialer = Dialer::new(dial::Settings {
+        let dialer = Dialer::new(dial::DialSettings {
             tls: service.tls.clone(),
             local_address: None,
             connect_limit: service.dial_timeout,

@@ -17,15 +17,15 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Result, Status};
 
-use super::call::{ActiveCall, Fields, Transport};
-use super::metadata::Metadata;
+use super::call::{ActiveCall, CallIo, Headers};
+use super::metadata::CallMetadata;
 use super::record::Tally;
-use super::{BoxFuture, Services};
+use super::{BoxFuture, GrpcServices};
 use crate::http::{CallTimeout, ResponseMemory};
 use crate::rpc::api::Api;
 use crate::rpc::memory::Reservation;
 
-impl tower::Service<Request<Body>> for Services {
+impl tower::Service<Request<Body>> for GrpcServices {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Result<Response<Body>, Infallible>>;
@@ -63,7 +63,8 @@ impl BridgedCall {
             .headers
             .iter()
             .map(|(name, value)| (name.as_ref(), value.as_bytes()));
-        let mut metadata = Metadata::read(head.method.as_str().as_bytes(), path.as_bytes(), fields);
+        let mut metadata =
+            CallMetadata::read(head.method.as_str().as_bytes(), path.as_bytes(), fields);
         if let Some(CallTimeout(timeout)) = head.extensions.remove() {
             metadata.timeout = Some(timeout);
         }
@@ -154,7 +155,7 @@ struct Buffers {
     second_copy: Reservation,
 }
 
-impl Transport for Buffers {
+impl CallIo for Buffers {
     fn now(&self) -> Instant {
         Instant::now()
     }
@@ -176,14 +177,14 @@ impl Transport for Buffers {
         self.received.split_to(len).freeze()
     }
 
-    fn refuse(&mut self, http_status: u16, fields: &Fields<'_>) {
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.begin(fields);
         let status = StatusCode::from_u16(http_status).expect("the status is a constant");
         *self.head.get_or_insert_default().status_mut() = status;
         self.is_finished = true;
     }
 
-    fn begin(&mut self, fields: &Fields<'_>) {
+    fn begin(&mut self, fields: &Headers<'_>) {
         *self.head.get_or_insert_default().headers_mut() = header_map(fields);
     }
 
@@ -204,7 +205,7 @@ impl Transport for Buffers {
         self.frames.push_back(Ok(Frame::data(data)));
     }
 
-    fn finish(&mut self, trailers: &Fields<'_>) {
+    fn finish(&mut self, trailers: &Headers<'_>) {
         self.frames
             .push_back(Ok(Frame::trailers(header_map(trailers))));
         self.is_finished = true;
@@ -216,7 +217,7 @@ impl Transport for Buffers {
     }
 }
 
-fn header_map(fields: &Fields<'_>) -> HeaderMap {
+fn header_map(fields: &Headers<'_>) -> HeaderMap {
     let field = |&(name, value)| {
         let value =
             HeaderValue::from_bytes(value).expect("values are escaped or come from headers");

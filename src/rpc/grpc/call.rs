@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
 use super::message::{self, MessageReader};
-use super::metadata::Metadata;
+use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
 use super::{BoxFuture, Cardinality, RawMessage, Streaming};
 use crate::http::ClientInfo;
@@ -24,24 +24,24 @@ use crate::rpc::caller::Caller;
 use crate::rpc::memory::Reservation;
 use crate::rpc::status::{self, Refusal};
 
-pub(super) type Fields<'a> = [(&'static str, &'a [u8])];
+pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
 
 /// The HTTP stream of a call. See [`crate::h2::Stream`] for the rules.
-pub(super) trait Transport {
+pub(super) trait CallIo {
     fn now(&self) -> Instant;
     fn received(&self) -> &[u8];
     fn is_request_complete(&self) -> bool;
     fn want(&mut self, len: usize);
     fn take_received(&mut self, len: usize) -> Bytes;
     /// Sends a response that has only headers.
-    fn refuse(&mut self, http_status: u16, fields: &Fields<'_>);
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
     /// Sends the headers of a response with a body.
-    fn begin(&mut self, fields: &Fields<'_>);
+    fn begin(&mut self, fields: &Headers<'_>);
     /// Drops the response, which holds `memory`, at the deadline or if the client stops reading.
     fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
     fn is_writable(&self) -> bool;
     fn send(&mut self, data: Bytes);
-    fn finish(&mut self, trailers: &Fields<'_>);
+    fn finish(&mut self, trailers: &Headers<'_>);
     /// Breaks off the response inside a message, where a client would not read trailers.
     fn abort(&mut self, status: &Status);
 }
@@ -74,7 +74,7 @@ impl<M: Message + 'static> IntoReply for M {
 /// A call that was admitted. Dropping it cancels its method.
 pub struct ActiveCall {
     pub(super) record: CallRecord,
-    stage: Stage,
+    stage: CallStage,
     reader: MessageReader,
     content_type: Cow<'static, [u8]>,
     deadline: Option<Instant>,
@@ -84,7 +84,7 @@ pub struct ActiveCall {
     memory: Option<Arc<Reservation>>,
 }
 
-enum Stage {
+enum CallStage {
     Receiving(Caller),
     Running(BoxFuture<Result<Reply>>),
     Sending(Streaming),
@@ -95,9 +95,9 @@ impl ActiveCall {
     /// Admits a call, or sends its refusal.
     pub(super) fn open(
         api: &Api,
-        metadata: &Metadata<'_>,
+        metadata: &CallMetadata<'_>,
         connection: Option<Arc<ClientInfo>>,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
     ) -> Option<ActiveCall> {
         let content_type = metadata.response_type();
@@ -125,7 +125,7 @@ impl ActiveCall {
         let follows_leader = metadata.requires_leader && !method.is_unary();
         Some(ActiveCall {
             record,
-            stage: Stage::Receiving(caller),
+            stage: CallStage::Receiving(caller),
             reader: MessageReader {
                 method,
                 max_bytes: api.max_message_bytes,
@@ -148,11 +148,11 @@ impl ActiveCall {
     pub(super) fn poll(
         &mut self,
         api: &Arc<Api>,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
         cx: &mut Context<'_>,
     ) {
-        if matches!(self.stage, Stage::Finished) {
+        if matches!(self.stage, CallStage::Finished) {
             return;
         }
         let outcome = match self.advance(api, transport, tally, cx) {
@@ -165,7 +165,7 @@ impl ActiveCall {
         match &outcome {
             Ok(()) => transport.finish(&[("grpc-status", b"0")]),
             Err(status) if self.unfinished_message().is_some() => transport.abort(status),
-            Err(status) if matches!(self.stage, Stage::Sending(_)) => {
+            Err(status) if matches!(self.stage, CallStage::Sending(_)) => {
                 with_fields(status, |fields| transport.finish(&fields));
             }
             Err(status) => {
@@ -177,32 +177,32 @@ impl ActiveCall {
             outcome.err().map_or(Code::Ok, |status| status.code()),
             tally,
         );
-        self.stage = Stage::Finished;
+        self.stage = CallStage::Finished;
         self.deadline = None;
     }
 
     fn advance(
         &mut self,
         api: &Arc<Api>,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
         cx: &mut Context<'_>,
     ) -> Poll<Result<()>> {
         let method = self.record.method;
         loop {
             self.stage = match &mut self.stage {
-                Stage::Receiving(caller) => {
+                CallStage::Receiving(caller) => {
                     let request = match method.cardinality {
                         Cardinality::BidiStream => RawMessage::empty(self.reader),
                         _ => ready!(self.reader.only(transport, tally))?,
                     };
-                    Stage::Running((method.run)(
+                    CallStage::Running((method.run)(
                         Arc::clone(api),
                         std::mem::take(caller),
                         request,
                     ))
                 }
-                Stage::Running(running) => {
+                CallStage::Running(running) => {
                     let now = transport.now().into_std();
                     let reply =
                         ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
@@ -210,7 +210,7 @@ impl ActiveCall {
                     match reply {
                         Reply::Encoded(encoded) => {
                             self.send_encoded(encoded, transport, tally);
-                            Stage::Finished
+                            CallStage::Finished
                         }
                         Reply::Streaming(mut streaming) => {
                             transport.begin(&[("content-type", &self.content_type)]);
@@ -218,25 +218,20 @@ impl ActiveCall {
                             if let Some(memory) = &self.memory {
                                 transport.expire(memory, self.deadline);
                             }
-                            Stage::Sending(streaming)
+                            CallStage::Sending(streaming)
                         }
                     }
                 }
-                Stage::Sending(streaming) => {
+                CallStage::Sending(streaming) => {
                     return streaming.poll(self.reader, transport, tally, cx);
                 }
-                Stage::Finished => return Poll::Ready(Ok(())),
+                CallStage::Finished => return Poll::Ready(Ok(())),
             };
         }
     }
 
     /// As in grpc-go, a response is compressed only if the request may be.
-    fn send_encoded(
-        &self,
-        mut encoded: Vec<u8>,
-        transport: &mut impl Transport,
-        tally: &mut Tally,
-    ) {
+    fn send_encoded(&self, mut encoded: Vec<u8>, transport: &mut impl CallIo, tally: &mut Tally) {
         let content_type = ("content-type", &*self.content_type);
         if self.reader.is_gzip {
             encoded = message::compress_if_small(encoded);
@@ -248,11 +243,7 @@ impl ActiveCall {
         transport.send(encoded.into());
     }
 
-    fn interruption(
-        &mut self,
-        transport: &impl Transport,
-        cx: &mut Context<'_>,
-    ) -> Option<Refusal> {
+    fn interruption(&mut self, transport: &impl CallIo, cx: &mut Context<'_>) -> Option<Refusal> {
         if self
             .deadline
             .is_some_and(|deadline| deadline <= transport.now())
@@ -272,7 +263,7 @@ impl ActiveCall {
 
     fn unfinished_message(&self) -> Option<&Streaming> {
         match &self.stage {
-            Stage::Sending(streaming) if streaming.is_inside_message() => Some(streaming),
+            CallStage::Sending(streaming) if streaming.is_inside_message() => Some(streaming),
             _ => None,
         }
     }
@@ -281,7 +272,7 @@ impl ActiveCall {
 /// CLU-11, GEN-20 and GEN-18, in etcd's order.
 fn admit(
     api: &Api,
-    metadata: &Metadata<'_>,
+    metadata: &CallMetadata<'_>,
     record: &CallRecord,
     tally: &mut Tally,
 ) -> Result<(), Refusal> {
@@ -296,7 +287,7 @@ fn admit(
     Ok(())
 }
 
-fn refuse(transport: &mut impl Transport, http_status: u16, content_type: &[u8], status: &Status) {
+fn refuse(transport: &mut impl CallIo, http_status: u16, content_type: &[u8], status: &Status) {
     with_fields(status, |[code, text]| {
         transport.refuse(http_status, &[("content-type", content_type), code, text]);
     });

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::Services;
-use super::call::{ActiveCall, Fields, Transport};
-use super::metadata::Metadata;
+use super::GrpcServices;
+use super::call::{ActiveCall, CallIo, Headers};
+use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::consensus::Batch;
 use crate::h2::{End, ErrorCode, Head, STALL_LIMIT, Service, Stream};
@@ -28,7 +28,7 @@ pub struct GrpcConnection {
     tally: Tally,
 }
 
-impl Services {
+impl GrpcServices {
     /// Returns the service for a new connection.
     pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
         GrpcConnection {
@@ -45,7 +45,7 @@ impl Service for GrpcConnection {
     type Call = Option<ActiveCall>;
 
     fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
-        let metadata = Metadata::read(head.method(), head.path(), head.fields());
+        let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
         let connection = Some(Arc::clone(&self.connection));
         ActiveCall::open(&self.api, &metadata, connection, stream, &mut self.tally)
     }
@@ -73,7 +73,7 @@ impl Service for GrpcConnection {
     }
 }
 
-impl Transport for Stream<'_> {
+impl CallIo for Stream<'_> {
     fn now(&self) -> Instant {
         self.now()
     }
@@ -94,11 +94,11 @@ impl Transport for Stream<'_> {
         self.take(len)
     }
 
-    fn refuse(&mut self, http_status: u16, fields: &Fields<'_>) {
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.send_headers_only(http_status, fields.iter().copied());
     }
 
-    fn begin(&mut self, fields: &Fields<'_>) {
+    fn begin(&mut self, fields: &Headers<'_>) {
         self.send_headers(200, fields.iter().copied());
     }
 
@@ -117,7 +117,7 @@ impl Transport for Stream<'_> {
         self.send_bytes(data);
     }
 
-    fn finish(&mut self, trailers: &Fields<'_>) {
+    fn finish(&mut self, trailers: &Headers<'_>) {
         self.finish(trailers.iter().copied());
     }
 

@@ -14,7 +14,7 @@ use prost::{Message, Name};
 use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
-use super::call::Transport;
+use super::call::CallIo;
 use super::record::Tally;
 use super::{Cardinality, Method};
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
@@ -45,7 +45,7 @@ impl MessageReader {
     /// The message of a call that takes exactly one.
     pub(super) fn only(
         self,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
     ) -> Poll<Result<RawMessage>> {
         let message = ready!(self.next(transport, tally))?;
@@ -55,7 +55,7 @@ impl MessageReader {
     /// The next message, or `None` after the last one.
     pub(super) fn next(
         self,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
     ) -> Poll<Result<Option<RawMessage>>> {
         let (received, is_complete) = (transport.received().len(), transport.is_request_complete());

@@ -24,7 +24,7 @@ const BINARY: GeneralPurpose = GeneralPurpose::new(
 );
 
 #[derive(Default)]
-pub(super) struct Metadata<'h> {
+pub(super) struct CallMetadata<'h> {
     verb: &'h [u8],
     path: &'h [u8],
     content_type: Option<&'h [u8]>,
@@ -42,17 +42,17 @@ pub(super) struct Metadata<'h> {
     pub(super) traceparent: Option<&'h [u8]>,
 }
 
-impl<'h> Metadata<'h> {
+impl<'h> CallMetadata<'h> {
     /// If a name is repeated, its first value counts.
     pub(super) fn read(
         verb: &'h [u8],
         path: &'h [u8],
         fields: impl Iterator<Item = (&'h [u8], &'h [u8])>,
-    ) -> Metadata<'h> {
-        let mut metadata = Metadata {
+    ) -> CallMetadata<'h> {
+        let mut metadata = CallMetadata {
             verb,
             path,
-            ..Metadata::default()
+            ..CallMetadata::default()
         };
         let (mut leader, mut authorization, mut proxied, mut host) = (None, None, None, None);
         for (name, value) in fields {
@@ -198,7 +198,7 @@ mod tests {
     fn only_a_first_value_of_true_requires_a_leader() {
         let requires = |values: [&str; 2]| {
             let fields = values.map(|value| (&b"hasleader"[..], value.as_bytes()));
-            Metadata::read(b"", b"", fields.into_iter()).requires_leader
+            CallMetadata::read(b"", b"", fields.into_iter()).requires_leader
         };
         assert!(requires(["true", "false"]) && !requires(["TRUE", "true"]));
     }

@@ -40,6 +40,6 @@ type BoxFuture<T> = futures_util::future::BoxFuture<'static, T>;
 
 /// All gRPC services. Cheap to clone.
 #[derive(Clone)]
-pub struct Services {
+pub struct GrpcServices {
     pub(super) api: Arc<Api>,
 }

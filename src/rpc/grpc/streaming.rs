@@ -15,7 +15,7 @@ use prost::{Message, Name};
 use tokio::sync::mpsc;
 use tonic::{Result, Status};
 
-use super::call::Transport;
+use super::call::CallIo;
 use super::message::{MessageReader, encode, prefix};
 use super::record::Tally;
 use super::{BoxFuture, IntoReply, RawMessage, Reply};
@@ -101,7 +101,7 @@ impl Streaming {
     pub(super) fn poll(
         &mut self,
         reader: MessageReader,
-        transport: &mut impl Transport,
+        transport: &mut impl CallIo,
         tally: &mut Tally,
         cx: &mut Context<'_>,
     ) -> Poll<Result<()>> {

@@ -43,7 +43,7 @@ enum Last {
     Value,
 }
 
-pub(super) struct Tokens<'a> {
+pub(super) struct Lexer<'a> {
     text: &'a [u8],
     offset: usize,
     /// The closing bracket for each one that is open.
@@ -51,9 +51,9 @@ pub(super) struct Tokens<'a> {
     last: Last,
 }
 
-impl<'a> Tokens<'a> {
-    pub(super) fn new(text: &'a [u8]) -> Tokens<'a> {
-        Tokens {
+impl<'a> Lexer<'a> {
+    pub(super) fn new(text: &'a [u8]) -> Lexer<'a> {
+        Lexer {
             text,
             offset: 0,
             open: Vec::new(),
@@ -227,6 +227,6 @@ impl<'a> Tokens<'a> {
 
 /// Whether `text` is one JSON number and nothing else.
 pub(super) fn is_number(text: &[u8]) -> bool {
-    let mut tokens = Tokens::new(text);
+    let mut tokens = Lexer::new(text);
     tokens.number().is_ok() && tokens.peek().is_none()
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Whether a server with these settings is trusted under a name.
-async fn is_trusted(server: &Settings, trust: &Trust, name: &str) -> bool {
+async fn is_trusted(server: &ServerTls, trust: &Trust, name: &str) -> bool {
     let (near, far) = tokio::io::duplex(1 << 20);
     let serving = Arc::new(server.clone()).accept(far, None);
     let dialing = ClientTls::new(None, trust.clone()).connect(name, near);
@@ -52,7 +52,7 @@ async fn without_verification_the_server_still_needs_its_key() {
 #[tokio::test]
 async fn without_verification_a_certificate_of_version_1_is_accepted() {
     for max_version in [Version::Tls12, Version::Tls13] {
-        let server = Settings {
+        let server = ServerTls {
             cert_file: data("version-1-p256.pem"),
             key_file: data("version-1-p256.key"),
             max_version,

@@ -25,7 +25,7 @@ impl Authority {
     }
 
     /// A server with the list in `crl.file`.
-    fn with_list(&self, list: &[u8]) -> Settings {
+    fn with_list(&self, list: &[u8]) -> ServerTls {
         std::fs::write(self.file("crl.file"), list).unwrap();
         self.settings_with(|auth| auth.crl_file = Some(self.file("crl.file")))
     }
