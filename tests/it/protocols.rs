@@ -7,6 +7,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
+use stele::proto::client::etcdserverpb::PutRequest;
+use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::body::Body;
@@ -92,6 +94,34 @@ async fn metadata_beyond_1_mib_fails_only_its_call() {
     }
     drop(client);
     server.stop(false).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadline_inside_a_watch_response_resets_the_stream() {
+    const WATCH_A_FROM_1: &[u8] = b"\0\0\0\0\x07\x0a\x05\x0a\x01a\x18\x01";
+    const CANCEL: u32 = 8;
+    let mut server = start(&[]).await;
+    let put = PutRequest {
+        key: "a".into(),
+        value: vec![0; 100_000].into(),
+        ..PutRequest::default()
+    };
+    KvClient::new(server.channel()).put(put).await.unwrap();
+    let mut client = RawClient::connect(&server).await;
+    let small_window = frames::setting(frames::INITIAL_WINDOW_SIZE, 1000);
+    client.send(&small_window).await;
+    // On a busy machine the deadline may pass before the response begins.
+    for timeout in ["200m", "2S", "20S"] {
+        let fields = [("grpc-timeout", timeout)];
+        let id = client.open("/etcdserverpb.Watch/Watch", &fields).await;
+        client.send(&frame(DATA, 0, id, WATCH_A_FROM_1)).await;
+        if frames::number(&client.wait_for(RST_STREAM).await) == CANCEL {
+            drop(client);
+            server.stop(false).await.unwrap();
+            return;
+        }
+    }
+    panic!("the stream was never cancelled");
 }
 
 /// LIM-8.
