@@ -7,20 +7,21 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise};
 use stele::proto::etcdserverpb::RangeRequest;
-use tokio::time::sleep;
+use tokio::task::JoinSet;
 
-use crate::measure::{Interval, Running, Sample, Timing, latencies, record};
+use crate::measure::{Interval, Sample, Timing, latencies, record, repeat};
 use crate::points::{self, Point, VALUE_BYTES, clients};
 use crate::target::{Kind, Target};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Stop {
     Clean,
-    /// SIGKILL after a second of puts, so that there is something to recover.
+    /// SIGKILL after some puts, so that there is something to recover.
     Kill,
 }
 
-const PUTS_BEFORE: Duration = Duration::from_secs(1);
+/// A number and not a time, so that a faster server has no more to recover.
+const PUTS_BEFORE: usize = 20_000;
 
 pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
     match stop {
@@ -29,9 +30,11 @@ pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
             let put = Point::Put {
                 value_bytes: VALUE_BYTES,
             };
-            let running = Running::begin(clients(target, put, writers));
-            sleep(PUTS_BEFORE).await;
-            running.finish().await;
+            let mut tasks = JoinSet::new();
+            for client in clients(target, put, writers) {
+                tasks.spawn(repeat(client, PUTS_BEFORE / writers, target.processes()));
+            }
+            tasks.join_all().await;
             target.server.kill();
         }
     }
