@@ -219,10 +219,10 @@ impl LeanConnection {
                 }
             }
             frames::WINDOW_UPDATE if frame.id == 0 => {
-                self.send_window += frames::number(frame.payload) as usize
+                self.send_window += frames::number(frame.payload) as usize;
             }
             frames::SETTINGS if frame.flags != ACK => {
-                frames::write(&mut self.out, frame.kind, ACK, 0, &[])
+                frames::write(&mut self.out, frame.kind, ACK, 0, &[]);
             }
             frames::PING => frames::write(&mut self.out, frame.kind, ACK, 0, frame.payload),
             frames::RST_STREAM => assert!(!self.open.contains_key(&frame.id), "a call was reset"),
