@@ -47,6 +47,7 @@ pub use options::Settings;
 pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value};
 pub use sizes::Figures;
 pub(crate) use sorter::{RowHead, Sorted, Sorter};
+pub(crate) use state_dirs::remove_dir;
 #[cfg(test)]
 pub(crate) use work::rows_touched;
 pub(crate) use write_behind::WriteBehind;

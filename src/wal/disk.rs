@@ -12,7 +12,7 @@ use fail::fail_point;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock};
 use rustix::io::{Errno, retry_on_intr};
 
-use crate::storage::data_dir::create_dir_durably;
+use crate::storage::data_dir::{create_dir_durably, sync_dir};
 
 /// The directory of a log. Changes to its names are durable after [`Directory::sync`].
 pub trait Directory: Send + Sync {
@@ -100,7 +100,7 @@ impl Directory for DiskDirectory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()
+        sync_dir(&self.0)
     }
 }
 

@@ -48,7 +48,7 @@ use tonic::Status;
 use super::queues::inbox::PeerInbox;
 use super::transport::{Peers, SnapshotReplies};
 use crate::proto::peer::SnapshotPart;
-use crate::storage::Engine;
+use crate::storage::{Engine, remove_dir};
 
 pub use incoming::IncomingStates;
 pub use outgoing::OutgoingStates;
@@ -129,12 +129,4 @@ pub fn open(
         OutgoingStates::new(settings, engine, inbox, runtime),
         incoming,
     ))
-}
-
-/// Removes a directory if it exists.
-fn remove_dir(path: &std::path::Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
 }

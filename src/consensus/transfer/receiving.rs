@@ -14,6 +14,7 @@ use super::incoming::ReceiveError;
 use super::{CHUNK_BYTES, remove_dir};
 use crate::metrics;
 use crate::proto::peer::{SnapshotChunk, SnapshotFile};
+use crate::storage::data_dir::sync_dir;
 
 /// An incomplete snapshot. Everything before `file` and `offset` has been written, and all files
 /// except the open one are synced.
@@ -92,7 +93,7 @@ impl ReceivingState {
         let began = Instant::now();
         // The directory, then its parent.
         for dir in self.dir.path.ancestors().take(2) {
-            File::open(dir)?.sync_all()?;
+            sync_dir(dir)?;
         }
         metrics::SNAP_DB_FSYNC_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
         Ok(self.dir)
