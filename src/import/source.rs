@@ -135,7 +135,6 @@ impl Tail {
             mut entries,
             mut hard_state,
             snapshots,
-            ..
         } = log;
         let logged = entries.iter().map(|entry| (entry.index, entry.term));
         let logged = logged.chain(snapshots).chain([(0, 0)]);

@@ -27,7 +27,6 @@ fn entry(index: u64, data: Vec<u8>) -> Entry {
 /// A log that has the entries 5 to 8 and a vote for member 9, all in term 2.
 fn log(commit: u64) -> wal::Contents {
     wal::Contents {
-        metadata: wal::Metadata::default(),
         hard_state: HardState {
             term: 2,
             vote: 9,

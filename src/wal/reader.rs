@@ -40,7 +40,6 @@ pub struct Reader {
 /// The records of a log, from some segment on.
 #[derive(Debug, Default)]
 pub struct Contents {
-    pub metadata: Metadata,
     pub hard_state: HardState,
     /// The index and term of each snapshot that the commit index covers, oldest first.
     pub snapshots: Vec<(u64, u64)>,
@@ -79,7 +78,8 @@ impl Reader {
         }
         let mut contents = Contents::default();
         let earlier = &self.ids[first..self.ids.len() - 1];
-        let scanned = scan::scan(&self.dir, earlier, &self.last, |mut record, _, _| {
+        let owner = scan::metadata(&self.last)?;
+        let scanned = scan::scan(&self.dir, earlier, &self.last, owner, |mut record, _, _| {
             if let Record::Entry(entry) = &mut record {
                 // A slice would keep the whole read buffer alive.
                 entry.data = match entry.index >= from && keep_data(entry) {
@@ -93,7 +93,6 @@ impl Reader {
             let (file, offset) = (self.last.path.display(), scanned.end);
             tracing::warn!(%file, offset, "ignored an incomplete write at the end of the raft log");
         }
-        contents.metadata = scanned.metadata;
         let commit = contents.hard_state.commit;
         contents.snapshots.retain(|(index, _)| *index <= commit);
         Ok(contents)

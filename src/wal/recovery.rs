@@ -46,7 +46,7 @@ pub(super) fn recover(
 
     let mut replay = Replay::default();
     let earlier = &ids[first..ids.len() - 1];
-    let scanned = scan::scan(dir, earlier, &last, |record, location, crc| {
+    let scanned = scan::scan(dir, earlier, &last, metadata, |record, location, crc| {
         replay.add(record, location, crc)
     })?;
     let last_state = replay

@@ -40,7 +40,6 @@ pub(super) enum Remainder {
 
 /// The result of a scan.
 pub(super) struct Scanned {
-    pub(super) metadata: Metadata,
     /// Where the last readable record of the last segment ends.
     pub(super) end: u64,
     pub(super) remainder: Remainder,
@@ -48,13 +47,14 @@ pub(super) struct Scanned {
 
 /// Passes the entries, states and snapshots of consecutive segments to `visit`, each with
 /// its location and checksum. `visit` may refuse a record by naming the problem.
+/// `metadata` is that of `last`, and every segment must have the same.
 pub(super) fn scan(
     dir: &dyn Directory,
     earlier: &[SegmentId],
     last: &Segment,
+    metadata: Metadata,
     mut visit: impl FnMut(Record, Location, u32) -> Result<(), &'static str>,
 ) -> Result<Scanned, WalError> {
-    let metadata = Cursor::new(last, None)?.header()?;
     let mut crc = None;
     let mut scan_one = |segment: &Segment| {
         let mut cursor = Cursor::new(segment, crc)?;
@@ -70,7 +70,6 @@ pub(super) fn scan(
         }
         crc = cursor.crc;
         Ok(Scanned {
-            metadata,
             end: cursor.offset,
             remainder: cursor.remainder(metadata.is_stele)?,
         })
