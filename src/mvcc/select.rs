@@ -151,10 +151,7 @@ impl<'a> Plan<'a> {
         let limit = usize::try_from(request.limit)
             .ok()
             .filter(|&limit| limit > 0);
-        let has_filters = request.min_mod_revision != 0
-            || request.max_mod_revision != 0
-            || request.min_create_revision != 0
-            || request.max_create_revision != 0;
+        let has_filters = request.has_filters();
         let (order, target) = (request.sort_order(), request.sort_target());
         let sort = match (order, target) {
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,

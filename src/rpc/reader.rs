@@ -240,12 +240,7 @@ fn has_few_keys(request: &RangeRequest) -> bool {
 
 /// Whether the range is neither sorted nor filtered.
 fn is_in_key_order(request: &RangeRequest) -> bool {
-    request.sort_order == 0
-        && request.sort_target == 0
-        && request.min_mod_revision == 0
-        && request.max_mod_revision == 0
-        && request.min_create_revision == 0
-        && request.max_create_revision == 0
+    request.sort_order == 0 && request.sort_target == 0 && !request.has_filters()
 }
 
 /// No old revision is short here, since there may be many ranges.

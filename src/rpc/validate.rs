@@ -48,13 +48,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     if request.sort_order != SortOrder::None as i32 && !is_ascending_by_key {
         return Err(status::STREAM_SORT);
     }
-    let filters = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    if filters.iter().any(|&revision| revision != 0) {
+    if request.has_filters() {
         return Err(status::STREAM_FILTERS);
     }
     Ok(())
