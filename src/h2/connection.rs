@@ -57,7 +57,6 @@ pub async fn serve<S: Service>(
     let mut task = ConnectionTask {
         socket,
         session: Session::new(service, limits, now),
-        limits,
         input: already_read.to_vec(),
         is_input_closed: false,
         needs_flush: false,
@@ -115,7 +114,6 @@ async fn part(mut socket: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) -> i
 struct ConnectionTask<T, S: Service> {
     socket: T,
     session: Session<S>,
-    limits: Limits,
     input: Vec<u8>,
     is_input_closed: bool,
     /// TLS may hold written bytes until a flush.
@@ -198,13 +196,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
 
     /// The times at which the connection itself must act.
     fn timers(&self) -> [Option<(Instant, TimerKind)>; 5] {
+        let limits = &self.session.limits;
         let after = |start: Option<Instant>, wait, kind| Some((start?.checked_add(wait)?, kind));
         let ping = match self.ping_sent {
-            None => self
-                .limits
+            None => limits
                 .ping_interval
                 .and_then(|wait| after(Some(self.last_read), wait, TimerKind::Ping)),
-            sent => after(sent, self.limits.ping_timeout, TimerKind::PingTimeout),
+            sent => after(sent, limits.ping_timeout, TimerKind::PingTimeout),
         };
         [
             ping,
@@ -215,11 +213,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
                 PARTING_LIMIT,
                 TimerKind::GoAwayUnconfirmed,
             ),
-            after(
-                self.stopped,
-                self.limits.drain_limit,
-                TimerKind::DrainTimeout,
-            ),
+            after(self.stopped, limits.drain_limit, TimerKind::DrainTimeout),
         ]
     }
 

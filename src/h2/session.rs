@@ -30,7 +30,7 @@ const DRAIN_PING: &[u8; 8] = b"draining";
 /// The server's side of one connection.
 pub struct Session<S: Service> {
     pub(super) calls: Calls<S>,
-    limits: Limits,
+    pub(super) limits: Limits,
     expected: Expected,
     decoder: HeaderDecoder,
     head: Head,

@@ -38,9 +38,8 @@ pub(super) struct StreamState {
     pub(super) phase: ResponsePhase,
     /// Negative after the client has lowered its initial window.
     pub(super) send_window: i64,
-    /// Unsent data: all of `queue`, then `queue_tail`, which gathers small pieces.
+    /// Unsent data.
     queue: VecDeque<Bytes>,
-    queue_tail: BytesMut,
     pub(super) queued_bytes: usize,
     /// Whether the stream is in line for the connection's window or output.
     pub(super) awaits_turn: bool,
@@ -145,17 +144,17 @@ impl<'a> Stream<'a> {
         self.state.queued_bytes == 0 && self.room() > 0
     }
 
-    /// Sends data, and copies the part that has to wait.
-    pub fn send(&mut self, data: &[u8]) {
-        let sent = self.send_or_count(data);
-        self.state.queue_tail.extend_from_slice(&data[sent..]);
-    }
-
     /// Sends data, and keeps the part that has to wait without copying it.
     pub fn send_bytes(&mut self, mut data: Bytes) {
-        data.advance(self.send_or_count(&data));
+        debug_assert!(self.has_sent_headers(), "headers come before data");
+        if self.is_finished() {
+            return;
+        }
+        if self.state.queued_bytes == 0 {
+            data.advance(self.send_what_fits(&data));
+        }
         if !data.is_empty() {
-            self.close_queue_tail();
+            self.state.queued_bytes += data.len();
             self.state.queue.push_back(data);
         }
     }
@@ -209,7 +208,6 @@ impl<'a> Stream<'a> {
         if self.state.queued_bytes == 0 || self.room() == 0 {
             return;
         }
-        self.close_queue_tail();
         while let Some(mut piece) = self.state.queue.pop_front() {
             let sent = self.send_what_fits(&piece);
             self.state.queued_bytes -= sent;
@@ -223,18 +221,6 @@ impl<'a> Stream<'a> {
             self.state.phase = ResponsePhase::Body;
             self.finish(trailers);
         }
-    }
-
-    /// Sends a prefix of `data` and returns its length. The caller queues the rest.
-    fn send_or_count(&mut self, data: &[u8]) -> usize {
-        debug_assert!(self.has_sent_headers(), "headers come before data");
-        let sent = match self.state.queued_bytes {
-            _ if self.is_finished() => data.len(),
-            0 => self.send_what_fits(data),
-            _ => 0,
-        };
-        self.state.queued_bytes += data.len() - sent;
-        sent
     }
 
     fn send_what_fits(&mut self, data: &[u8]) -> usize {
@@ -254,13 +240,6 @@ impl<'a> Stream<'a> {
         }
         let window = self.state.send_window.min(self.output.window);
         self.turn_bytes.min(window.max(0) as usize)
-    }
-
-    fn close_queue_tail(&mut self) {
-        if !self.state.queue_tail.is_empty() {
-            let tail = std::mem::take(&mut self.state.queue_tail);
-            self.state.queue.push_back(tail.freeze());
-        }
     }
 }
 

@@ -90,7 +90,7 @@ impl Service for TestService {
                     }
                     let piece = pattern(*sent..(*sent + 5000).min(*len));
                     *sent += piece.len();
-                    stream.send(&piece);
+                    stream.send_bytes(piece.into());
                 }
                 Vec::new()
             }
@@ -108,11 +108,11 @@ impl Service for TestService {
             }
         };
         stream.send_headers(200, FIELDS);
-        // Both ways of sending, to check that the queue keeps their order.
+        // Several pieces, to check that the queue keeps their order.
         let third = rest.len() / 3;
-        stream.send(&rest[..third]);
+        stream.send_bytes(rest[..third].to_vec().into());
         stream.send_bytes(rest[third..2 * third].to_vec().into());
-        stream.send(&rest[2 * third..]);
+        stream.send_bytes(rest[2 * third..].to_vec().into());
         stream.finish([("result", "ok")]);
     }
 
