@@ -1,5 +1,5 @@
-//! Measures the cost of auth. The same requests run first without auth, and then as a user who may
-//! access only these keys.
+//! Measures the cost of auth. The same requests run first without auth, and then with a token.
+//! The token's user has access to these keys only.
 //!
 //! Both run in the same round, on the same server and data, and the sample reports their ratio. On
 //! a busy machine, separate rounds would not be comparable. Auth is disabled again afterwards.

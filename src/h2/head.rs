@@ -1,6 +1,6 @@
 //! The decoded header fields of a request, and the rules for them (RFC 9113, 8.2 and 8.3).
 //!
-//! `:authority` is not checked. gRPC clients send whatever they were told to connect to,
+//! `:authority` is not checked. gRPC clients send their target address unchanged,
 //! such as `#initially=[127.0.0.1:2379]` or `/run/etcd.sock`, and etcd accepts it.
 
 use http::uri::{Authority, Scheme};

@@ -46,8 +46,8 @@ impl Version {
     };
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
-    /// `Downgrade`, which stores nothing that set 2 would misread. So a release with set 2 can
-    /// still join the cluster or open its data.
+    /// `Downgrade`, which stores nothing that set 2 would misread. So a member with set 2 can
+    /// stay in the cluster during an upgrade.
     pub(super) fn required(self) -> Version {
         match self.commands {
             3 => Version {

@@ -31,7 +31,7 @@ fn frames() {
     println!("{seed} connections in {seconds} s");
 }
 
-/// Whatever the windows do, the server stays within them and every response arrives whole.
+/// The windows change at random. The server must stay within them and complete every response.
 fn lawful_client(random: &mut StdRng) {
     let size = |random: &mut StdRng| {
         1 + (random.random_range(0..300_000_u32) >> random.random_range(0..12))
