@@ -62,7 +62,7 @@ func leased(ctx context.Context, client *clientv3.Client) {
 
 // mirrored copies all keys and then follows their changes, like `etcdctl make-mirror`.
 func mirrored(ctx context.Context, client *clientv3.Client) {
-	const keys = 2500 // more than a page of the syncer has
+	const keys = 2500 // more than one page of the syncer
 	for first := 0; first < keys; first += 100 {
 		var puts []clientv3.Op
 		for number := first; number < first+100; number++ {

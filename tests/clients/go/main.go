@@ -41,7 +41,7 @@ func main() {
 		Endpoints:   []string{endpoint},
 		DialTimeout: time.Minute,
 		Context:     ctx,
-		Logger:      zap.NewNop(), // it would report every error that a step asks for
+		Logger:      zap.NewNop(), // the default logger would print the expected errors
 		TLS:         trusting(authority),
 		Username:    os.Getenv("STELE_USER"),
 		Password:    os.Getenv("STELE_PASSWORD"),

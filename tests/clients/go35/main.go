@@ -42,7 +42,7 @@ func putGetWatch(ctx context.Context, endpoint, prefix string) {
 		Endpoints:   []string{endpoint},
 		DialTimeout: time.Minute,
 		Context:     ctx,
-		Logger:      zap.NewNop(), // it would report each attempt
+		Logger:      zap.NewNop(), // the default logger would print every retry
 	})
 	must(err)
 	defer client.Close()

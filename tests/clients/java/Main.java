@@ -33,7 +33,7 @@ import java.util.concurrent.TimeUnit;
  * names a CA file, the client uses TLS and logs in as STELE_USER with STELE_PASSWORD.
  */
 public final class Main {
-  /** Longest time one answer or event may take, on a machine that is busy. */
+  /** The timeout for one response or event on a busy machine. */
   private static final long PATIENCE_SECONDS = 120;
 
   private final Client client;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the pages of docs/ that start servers of their own: each sh block of a page in one shell
-# and an empty directory, and compares what it prints with the text block that follows. The ports
-# in a page are exchanged for free ones; etcd and its tools come from the path.
+# Tests the pages of docs/ that start their own servers. All sh blocks of a page run in one shell
+# and an empty directory, and each must print the text block that follows it. The page's ports are
+# replaced by free ones. etcd and its tools must be in the path.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
@@ -14,7 +14,7 @@ finish() {
 }
 trap finish EXIT
 
-# Whoever is started without ports gets the ones that stand for 2379 and 2380.
+# These wrappers give a server the replacement ports if its command line names none.
 mkdir "$scratch/bin"
 server() {
     cat >"$scratch/bin/$1" <<END
@@ -49,7 +49,7 @@ run_page() {
                 set +e
                 eval "$commands" >"$scratch/output" </dev/null
                 set -e
-                # The dot keeps empty lines at the end.
+                # The dot preserves trailing newlines.
                 equals "$commands" "$block." "$(cat "$scratch/output"; echo .)"
                 pass "$page: ${commands%%$'\n'*}"
             fi
@@ -62,7 +62,7 @@ run_page() {
         s/\b2379\b/$first/g; s/\b2380\b/$((first + 1))/g" "$docs/$page.md")
 }
 
-# A job of the reader: the pages must neither stop it nor wait for it.
+# Simulates a reader's own background job, which the pages must neither stop nor wait for.
 sleep infinity &
 other_job=$!
 for page in backup moving quorum-lost; do

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Runs the tours of docs/tour.md and docs/cluster.md: each sh block between the two marks, in one shell, and
-# compares what it prints with the text block that follows. The server must be a
-# new one, since revisions are part of the output. The tour of a cluster starts its own
-# members from STELE_SERVER, on ports of its own.
+# Tests docs/tour.md and docs/cluster.md. The sh blocks between the two marks run in one shell, and
+# each must print the text block that follows it. The server must be empty, since the output
+# includes revisions. The cluster tour starts its own members from STELE_SERVER, on other ports.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../check.sh"
@@ -36,7 +35,7 @@ while IFS= read -r line; do
                 echo "REPEATED with more time: $commands" >&2
                 eval "${commands/timeout 1 /timeout 60 }" >"$output" </dev/null
             fi
-            # The dot keeps empty lines at the end.
+            # The dot preserves trailing newlines.
             equals "$commands" "$block." "$(cat "$output"; echo .)"
             rm "$output"
             pass "${commands%%$'\n'*}"

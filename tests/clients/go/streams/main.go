@@ -32,7 +32,7 @@ func main() {
 		Endpoints:   []string{endpoint},
 		DialTimeout: time.Minute,
 		Context:     ctx,
-		Logger:      zap.NewNop(), // it would report every stream that is tried again
+		Logger:      zap.NewNop(), // the default logger would print every retry
 	})
 	must(err)
 	defer client.Close()
