@@ -48,7 +48,7 @@ pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Ti
     compared(beside, &alone)
 }
 
-/// Adds the ratios to a sample that was taken under easier conditions.
+/// Adds the ratios between this sample and the baseline `without`.
 pub fn compared(sample: Sample, without: &Sample) -> Sample {
     let rate = sample.operations_per_s / without.operations_per_s;
     let cpu = sample.cpu_us_per_operation / without.cpu_us_per_operation;

@@ -19,7 +19,7 @@ use crate::{accounts, lean};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// A get whose fields are in the table after the first request.
+/// The header block of a get. It refers to HPACK entries that the first request adds.
 const GET: &[u8] = &[0x83, 0x86, 0xc0, 0xbf, 0xbe];
 
 /// Makes the next frames of a flood, given an unused stream id. Stream 1 is open.
@@ -85,7 +85,8 @@ pub async fn run(target: &Target, flood: Flood, timing: Timing) -> Sample {
 }
 
 async fn send(mut socket: TcpStream, flood: Flood) -> io::Result<()> {
-    // Otherwise the flood's own processor time for filling the buffer would be measured.
+    // Keep the send buffer small, or we would measure the CPU time that the flood spends filling
+    // it.
     socket2::SockRef::from(&socket).set_send_buffer_size(64 << 10)?;
     let (mut reader, mut writer) = socket.split();
     let fields = [
@@ -93,7 +94,7 @@ async fn send(mut socket: TcpStream, flood: Flood) -> io::Result<()> {
         ("content-type", "application/grpc"),
     ];
     let first = headers(1, 0, &frames::post("/etcdserverpb.KV/Range", &fields));
-    // The stream windows stay closed.
+    // A window of 0 keeps the server from sending response bodies.
     let mut bytes = [frames::greeting(0), first].concat();
     let writing = async {
         for id in (3..).step_by(2) {

@@ -84,7 +84,7 @@ pub async fn scan_after_compaction(target: &Target, scan: Scan) -> Sample {
         physical: true,
     })
     .await;
-    // etcd remembers the hash of the compacted revision.
+    // Move to a new revision, because etcd caches the hash of the compacted one.
     wire.put(put_hot_key()).await;
     target.wait_until_idle().await;
     repeat(Scanner(wire, scan), 1, target.processes()).await

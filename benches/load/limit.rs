@@ -19,9 +19,9 @@ use stele::h2;
 use self::calls::Nothing;
 use self::content::Content;
 
-/// Makes this binary the limit.
+/// This argument makes the benchmark binary run as the limit server.
 pub const ARGUMENT: &str = "--serve-nothing";
-/// How many keys it pretends to hold, and of which size.
+/// Flags for the number of keys that the server pretends to hold, and the size of their values.
 pub const KEYS: &str = "--keys=";
 pub const VALUE_BYTES: &str = "--value-bytes=";
 

@@ -24,7 +24,7 @@ pub enum List {
     Page,
     /// Consecutive pages at a past revision.
     PinnedPages,
-    /// Every page once, at a revision since which another key has changed `revisions` times.
+    /// Reads every page once at an old revision. Another key has changed `revisions` times since.
     OldPages {
         revisions: usize,
     },

@@ -6,16 +6,15 @@
 //!                  └── stele
 //! ```
 //!
-//! Each is a child process, so that its CPU time, memory and disk writes are
-//! its own; with `--cluster` etcd and stele are three each, whose sums count. [`scenarios`] is the list of what is measured; [`rounds`] takes the
-//! servers through it in turns; [`report`] prints. What counts are the ratios:
-//! absolute numbers are those of one machine on one day.
+//! Each server is a child process, so its resource usage can be measured separately. With
+//! `--cluster`, etcd and stele have three members each, and their usage is summed. [`scenarios`]
+//! lists the loads, [`rounds`] runs them, and [`report`] prints the results. Compare ratios,
+//! because absolute numbers vary with the machine and the day.
 //!
-//! An answer that is not the expected one ends the run. The load generator
-//! shares the machine with the servers, and is as cheap as it can be made
-//! ([`wire`], [`keys`]).
+//! An unexpected response ends the run. The load generator shares the machine with the servers, so
+//! it uses as little CPU as possible ([`wire`], [`keys`]).
 
-// `pub` marks what a file offers to the others; there is no public interface.
+// This binary has no public interface, so `pub` only exports items to its other files.
 #![allow(unreachable_pub)]
 
 mod accounts;
@@ -63,7 +62,7 @@ use rounds::Row;
 use target::Kind;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// As in stele: the limit must not lose by its allocator.
+/// The limit server uses stele's allocator, so that the comparison is fair.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -110,7 +109,7 @@ fn measure(options: &Options) -> ExitCode {
         .enable_all()
         .build()
         .expect("the runtime starts");
-    // A run that is stopped takes its servers and their data along.
+    // An interrupted run stops its servers and deletes their data.
     let rows = runtime.block_on(async {
         tokio::select! {
             rows = run_all(options) => Some(rows),

@@ -1,10 +1,9 @@
-//! All scenarios, in one list: which data they need, what they do, and with
-//! how many clients. A suite starts fresh servers; its steps run in order,
-//! each scenario in rounds in which the targets take turns.
+//! The list of all scenarios, with their data and their number of clients. A suite starts fresh
+//! servers and runs its steps in order. Each scenario has several rounds, in which the targets take
+//! turns.
 //!
-//! The number after the last slash of a name is that of the clients; where
-//! there is none it is said below. Clients share connections as
-//! [`crate::target::connections`] says.
+//! A name usually ends with a slash and the number of clients. [`crate::target::connections`]
+//! decides how many connections they share.
 
 mod cluster;
 mod costs;
@@ -35,17 +34,17 @@ use crate::sizes::Sizes;
 use crate::target::Target;
 use crate::watches::{self, Fan};
 
-/// Servers with one data set, and what is done with them.
+/// The steps that run on one set of servers with one data set.
 pub struct Suite {
     pub name: &'static str,
-    /// Of how many members each server is a cluster.
+    /// The number of members in each target's cluster.
     pub members: usize,
     pub keys: usize,
     pub steps: Vec<Step>,
 }
 
 pub enum Step {
-    /// Puts every key so many times more. It is measured as it goes.
+    /// Puts every key `times` more times, and measures that.
     Load {
         name: String,
         times: usize,
@@ -54,15 +53,15 @@ pub enum Step {
     Measure(Scenario),
 }
 
-/// What a scenario is about, and is drawn by.
+/// A scenario's main result, which the chart shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Headline {
-    /// Operations a second, or how soon one is done.
+    /// Operations per second. For a single operation, this reflects its duration.
     Rate,
     P99,
     Memory,
-    /// It only prepares others.
+    /// The step only prepares data for later ones.
     None,
 }
 
@@ -73,7 +72,7 @@ pub struct Scenario {
     /// Whether the server that stores nothing can take part.
     pub has_limit: bool,
     pub headline: Headline,
-    /// Measured once only: it uses up what it measures, or takes long.
+    /// Runs only one round, because it consumes its data or takes long.
     pub is_once: bool,
 }
 
@@ -101,13 +100,13 @@ pub enum Work {
     BesideCrowd {
         listing: usize,
     },
-    /// With auth and without.
+    /// Compares the same load with and without auth.
     Authorised(Point),
     BesideWrongLogins {
         logins: usize,
     },
     Restart(Stop),
-    /// Gets right after a start, with nothing in memory.
+    /// Measures gets right after a start, when the caches are empty.
     Cold,
     Rejoin,
     Election {
@@ -180,7 +179,7 @@ fn points(sizes: Sizes) -> Suite {
     }
 }
 
-/// Where what counts are the bytes: how often each is written, and copied.
+/// Large values, whose cost depends on how often each byte is written and copied.
 fn large_values(sizes: Sizes) -> Suite {
     let put = |name: &str, value_bytes, clients| {
         let put = Work::Point(Point::Put { value_bytes });
@@ -227,7 +226,7 @@ fn deletions(prefix: &str, sizes: Sizes) -> Vec<Step> {
 }
 
 fn watches(sizes: Sizes) -> Suite {
-    // Here the clients are those that put.
+    // In watch scenarios, the client count is the number of writers.
     let watch = |name: String, fan| scenario(name, Work::Watch(fan), 16).with_limit();
     let mut steps = Vec::new();
     for &watchers in sizes.watchers {
@@ -302,7 +301,7 @@ fn load(name: String, times: usize) -> Step {
     }
 }
 
-/// The memory that data of this size take.
+/// Loads a large data set and reports the memory that it needs.
 fn load_large(keys: &str) -> Step {
     Step::Load {
         name: format!("load-{keys}"),

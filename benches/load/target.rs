@@ -1,5 +1,5 @@
-//! The servers, each a child process of its own with the same flags, or several of
-//! them as the members of a cluster.
+//! The servers under test. Each is a child process, or a cluster of them, and all get the same
+//! flags.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,21 +15,20 @@ use crate::tls::TlsPort;
 use crate::usage::Processes;
 use crate::wire::Wire;
 
-/// Large enough for ten million keys with some history; the default of 2 GiB
-/// is a matter of policy, not of speed.
+/// Large enough for ten million keys with some history. The quota does not affect speed.
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
 
-/// etcd reads its whole file when it starts.
+/// The timeout for a start. It is long because etcd reads its whole database first.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// In the order in which they take turns.
+/// The kinds of server, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// A server that stores nothing: what the transport alone costs.
+    /// A server that stores nothing, to measure the cost of the transport alone.
     Limit,
     Etcd,
-    /// An earlier build of stele, for those who change it.
+    /// An earlier build of stele, to measure the effect of a change.
     Former,
     Stele,
 }
@@ -46,13 +45,13 @@ impl Kind {
         }
     }
 
-    /// Whether it answers with what was put there.
+    /// Whether reads return the data that was put.
     pub fn stores(self) -> bool {
         self != Kind::Limit
     }
 }
 
-/// A server with a data set, as the scenarios of one suite find it.
+/// A running server and its data set, shared by the scenarios of a suite.
 pub struct Target {
     pub kind: Kind,
     pub server: Server,
@@ -62,11 +61,11 @@ pub struct Target {
     pub value_bytes: usize,
     /// The revision of the last transaction of [`crate::load`].
     pub loaded_revision: i64,
-    /// Leases granted to be kept alive.
+    /// The leases for the keep-alive scenarios.
     pub leases: Vec<i64>,
-    /// There are users and roles (see [`crate::accounts`]).
+    /// Whether [`crate::accounts`] has created its users and roles.
     pub has_accounts: bool,
-    /// What clients show while auth is on.
+    /// The token that clients send while auth is on.
     pub token: Option<String>,
     pub tls: Option<TlsPort>,
     /// Whether small calls use tonic's client too.
@@ -74,7 +73,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts so many members on empty directories below `data`.
+    /// Starts `members` servers on empty directories below `data`.
     pub async fn start(
         kind: Kind,
         members: usize,
@@ -125,7 +124,7 @@ impl Target {
         target
     }
 
-    /// Those of all members.
+    /// The processes of all members.
     pub fn processes(&self) -> Processes {
         let ids = self.members().map(Server::process_id);
         Processes::new(ids.map(|id| id.expect("the server runs")))
@@ -166,8 +165,8 @@ impl Target {
         }
     }
 
-    /// One client after another, spread over [`connections`], and these over
-    /// the members, the leader first.
+    /// Creates clients and spreads them over [`connections`]. The connections go to the members in
+    /// turn, starting with the leader.
     pub fn wires(&self, clients: usize) -> Vec<Wire> {
         let members: Vec<&Server> = self.members().collect();
         let shared: Vec<Wire> = (0..connections(clients))
@@ -198,14 +197,13 @@ impl Target {
         shared.iter().cycle().take(clients).cloned().collect()
     }
 
-    /// A connection of one's own, to the first member.
+    /// Opens a separate connection to the first member.
     pub fn wire(&self) -> Wire {
         Wire::new(self.server.channel()).with_token(self.token.as_deref())
     }
 }
 
-/// How many connections so many clients share: one has its own, 64 share 8,
-/// 1,000 share 32.
+/// The number of connections for this many clients: 1 for 1, 8 for 64, and 32 for 1,000.
 pub fn connections(clients: usize) -> usize {
     match clients {
         0..=8 => clients,
@@ -215,7 +213,7 @@ pub fn connections(clients: usize) -> usize {
 }
 
 impl Drop for Target {
-    /// A run that fails shows what the server had to say.
+    /// Prints the servers' logs if the run has failed.
     fn drop(&mut self) {
         if std::thread::panicking() {
             for member in self.members() {

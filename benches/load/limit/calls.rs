@@ -1,4 +1,4 @@
-//! The limit's gRPC: messages in, responses out, and no checks.
+//! The gRPC layer of the limit server. It validates nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

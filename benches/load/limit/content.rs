@@ -1,4 +1,4 @@
-//! The responses of the limit.
+//! The responses of the limit server, which stores nothing.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -15,7 +15,7 @@ use stele::proto::mvccpb::KeyValue;
 use super::watches::Watches;
 use crate::keys::KeySpace;
 
-/// The answers, made beforehand.
+/// Precomputed responses.
 pub(super) struct Content {
     keys: usize,
     /// A whole record, for lists.

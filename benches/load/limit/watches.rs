@@ -1,5 +1,5 @@
-//! The limit's watches: who hears of which key, and no history. An event is
-//! encoded once and sent to every stream that has a watcher for it.
+//! The watches of the limit server, without history. An event is encoded once and sent to every
+//! stream that has a watcher for it.
 
 use std::collections::HashMap;
 
@@ -11,8 +11,8 @@ use stele::proto::etcdserverpb::{PutRequest, ResponseHeader, WatchRequest, Watch
 use stele::proto::mvccpb::{Event, KeyValue};
 use tokio::sync::mpsc;
 
-/// Responses waiting in one stream. The load has at most a few puts on their
-/// way at a time, so a full queue means that an event would be lost.
+/// The capacity of a stream's queue. Overflow would lose an event, but the load has only a few puts
+/// in flight.
 const STREAM_QUEUE: usize = 1 << 14;
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ struct Watcher {
 }
 
 impl Watches {
-    /// Tells the watchers of one put.
+    /// Sends the event of a put to its watchers.
     pub(super) fn send(&self, put: &PutRequest, revision: i64, header: Option<ResponseHeader>) {
         let mut watchers = self.by_key.lock();
         let Watchers { single, ranges } = &mut *watchers;
@@ -52,7 +52,7 @@ impl Watches {
         }
         .encode_to_vec()
         .into();
-        // A stream that is gone takes its watchers along.
+        // Remove the watchers of closed streams.
         let deliver = |watcher: &Watcher| {
             let response = WatchResponse {
                 header,

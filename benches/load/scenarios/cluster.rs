@@ -1,6 +1,5 @@
-//! What is measured of clusters: the same loads as of single servers, with
-//! clients that are spread over the members, and elections. Both sides have the
-//! time-outs they have by default, and sync their logs.
+//! Cluster scenarios: elections, and the single-server loads with clients spread over the members.
+//! Both etcd and stele use their default timeouts and sync their logs.
 
 use super::{Suite, Work, deletions, load, load_large, scenario};
 use crate::keys::short;
@@ -41,7 +40,7 @@ pub fn suite(sizes: Sizes) -> Suite {
     }
 }
 
-/// With data that take a while to be sent.
+/// Uses a data set that is large enough for a snapshot transfer to take measurable time.
 pub fn rejoin(sizes: Sizes) -> Suite {
     let keys = short(sizes.large);
     Suite {

@@ -1,5 +1,5 @@
-//! Lists: of few keys with much history, and of many keys, with whatever else is measured
-//! of these.
+//! List scenarios for small data sets with long histories and for large ones, and the other
+//! scenarios that reuse this data.
 
 use super::{Step, Suite, Work, load, load_large, scenario};
 use crate::fairness::Neighbour;
@@ -9,7 +9,7 @@ use crate::points::Point;
 use crate::restarts::Stop;
 use crate::sizes::Sizes;
 
-/// Few keys with more and more history, and in the end what is done to that.
+/// Lists a few keys as their history grows, then watches and compacts that history.
 pub fn small(sizes: Sizes) -> Suite {
     let keys = short(sizes.small);
     let history = short(sizes.history);
@@ -37,7 +37,7 @@ pub fn small(sizes: Sizes) -> Suite {
         versions: sizes.history,
     };
     steps.extend([
-        // Clients that put meanwhile.
+        // The clients are concurrent writers.
         scenario(format!("watch-catch-up-{history}/4"), catch_up, 4),
         scenario("put-256B-before-compaction/8".to_owned(), put, 8),
         scenario("put-256B-while-saving/8".to_owned(), Work::Saving, 8)
@@ -59,7 +59,7 @@ pub fn small(sizes: Sizes) -> Suite {
     }
 }
 
-/// More lists of everything at once than there is memory for.
+/// Requests more full lists at once than fit in memory.
 pub fn overload(sizes: Sizes) -> Suite {
     let (listing, keys) = (sizes.crowd, sizes.crowded_keys);
     let work = Work::BesideCrowd { listing };
@@ -104,8 +104,8 @@ pub fn large(sizes: Sizes) -> Suite {
     }
 }
 
-/// What shows whether a server stays what it is when the data do not fit in
-/// memory any more. Whole lists would show the client's memory.
+/// Measures a data set that does not fit in memory. Full lists are left out, because the client's
+/// memory would limit them.
 pub fn scale(sizes: Sizes) -> Suite {
     let keys = short(sizes.large);
     let list = |name, list, clients| scenario(name, Work::List(list), clients);
