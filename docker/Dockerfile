@@ -1,6 +1,5 @@
-# stele in a small image, laid out as etcd's own image is: `etcd` is a name of
-# the binary, in /usr/local/bin, beside the real etcdctl, and any command line for
-# that image works here.
+# A small image with the layout of etcd's own, so the same command lines work. /usr/local/bin has
+# stele, also under the name `etcd`, and the real etcdctl.
 #
 #   docker build -f docker/Dockerfile -t stele .
 #   docker buildx bake -f docker/bake.hcl        for amd64 and arm64
@@ -17,14 +16,14 @@ FROM ${BUILD_IMAGE} AS build
 # Put the output of scripts/notices.py into NOTICES then.
 ARG PREBUILT=
 WORKDIR /src
-# Before the sources, so that a change of those does not install again.
+# Install the build tools before copying the sources, so that this layer stays cached.
 COPY scripts scripts
 RUN [ -n "$PREBUILT" ] || { scripts/install-build.sh && \
     bash -c 'command -v python3 || { source scripts/apt.sh && install_packages python3; }'; }
 COPY . .
 # The commit that `stele --version` prints.
 ARG STELE_GIT_SHA
-# Line tables are for a debugger; they are most of the binary's size.
+# Strip the debug information, which is most of the binary's size.
 RUN mkdir /out /licences && \
     if [ -n "$PREBUILT" ]; then \
         install -m 0755 "$PREBUILT" /out/stele; \
@@ -76,9 +75,8 @@ COPY --from=tools /licences/ /usr/share/doc/stele/
 COPY --from=build /out/ /usr/local/bin/
 COPY --from=build /licences/ /usr/share/doc/stele/
 COPY --from=build /src/docker/bitnami/ /opt/bitnami/scripts/
-# The user has the name and number that scanners and charts expect. A new named
-# volume takes the owner of the directory it is mounted over; these are where the
-# users of etcd's image and of Bitnami's mount theirs.
+# The user has the name and id that scanners and charts expect. A new named volume inherits the
+# owner of its mount point, so create the mount points used with etcd's and Bitnami's images.
 RUN echo 'etcd:x:1001:' >>/etc/group && \
     echo 'etcd:x:1001:1001:etcd:/var/lib/etcd:/usr/sbin/nologin' >>/etc/passwd && \
     install -d -m 0700 -o 1001 -g 1001 /var/lib/etcd /etcd-data /bitnami/etcd /bitnami/etcd/data && \
@@ -94,7 +92,7 @@ ENV STELE_BITNAMI_VARIABLES=yes
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380
-# Drains, flushes and exits with 0.
+# On SIGTERM the server drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
 # The first check runs after one interval, and Docker before 25 has no --start-interval.
 # Thirty retries outlast an election.

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Kills, pauses and cuts off members of docker/cluster.yaml, one at a time, while a client
-# writes through one member and reads through another: whatever was acknowledged must be there.
+# Kills, pauses and cuts off members of docker/cluster.yaml, one at a time. Meanwhile a client
+# writes through one member and reads through another. Every acknowledged write must be readable.
 #
 #   docker compose -f docker/cluster.yaml up --detach --wait
-#   docker/chaos.sh [ROUNDS]        10 if not said otherwise; needs etcdctl
+#   docker/chaos.sh [ROUNDS]        default: 10; needs etcdctl
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 rounds=${1:-10}
@@ -13,7 +13,7 @@ scratch=$(mktemp -d)
 prefix=chaos/$(date +%s)/
 
 compose() { docker compose -f cluster.yaml "$@"; }
-# Through any member.
+# Runs etcdctl against a random member.
 client() { "$etcdctl" --endpoints "localhost:${ports[RANDOM % 3]}" --command-timeout 3s "$@" 2>>"$scratch/errors"; }
 
 write_and_read() {

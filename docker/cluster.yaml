@@ -6,7 +6,7 @@
 # A `name:` here would give existing users new, empty volumes. For a new cluster, export
 # COMPOSE_PROJECT_NAME.
 #
-# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE name other base images than the Dockerfile's.
+# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   build:
@@ -18,8 +18,7 @@ x-member: &member
       RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
   user: "1001:1001"
   restart: unless-stopped
-  # Handing over leadership, draining and the last flush take well under a second; docker kills
-  # after ten.
+  # A clean stop usually takes under a second. This leaves more margin than Docker's default of ten.
   stop_grace_period: 30s
 
 x-environment: &environment
@@ -40,7 +39,7 @@ services:
       <<: *environment
       ETCD_NAME: stele1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
-      # What clients are told (etcdctl --cluster, clientv3's sync): the published port.
+      # Advertise the published port, which `etcdctl --cluster` and clientv3's sync connect to.
       ETCD_ADVERTISE_CLIENT_URLS: http://localhost:2379
     ports:
       - "2379:2379"

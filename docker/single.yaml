@@ -4,7 +4,7 @@
 #
 # A `name:` here would give existing users a new, empty volume; ../compose.yaml has one.
 #
-# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE name other base images than the Dockerfile's.
+# BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 services:
   stele:
     image: ${STELE_IMAGE:-stele}
@@ -21,14 +21,15 @@ services:
       - --name=default
       - --data-dir=/var/lib/etcd
       - --listen-client-urls=http://0.0.0.0:2379
-      # What clients are told (etcdctl --cluster, clientv3's sync): the published port.
+      # Advertise the published port, which `etcdctl --cluster` and clientv3's sync connect to.
       - --advertise-client-urls=http://localhost:2379
     ports:
       - "2379:2379"
     volumes:
       - data:/var/lib/etcd
     restart: unless-stopped
-    # Draining and the last flush are done in well under a second; docker kills after ten.
+    # A clean stop usually takes under a second. This leaves more margin than Docker's default of
+    # ten.
     stop_grace_period: 30s
 
 volumes:

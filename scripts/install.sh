@@ -12,7 +12,7 @@ root=${DESTDIR:-}$prefix
 stele=${STELE_HOST_BINARY:-$(realpath "$binary")}
 umask 022
 
-# write PATH: from standard input.
+# write PATH: copies standard input to that file.
 write() { mkdir -p "$root/${1%/*}" && cat >"$root/$1"; }
 
 install -D "$binary" "$root/bin/stele"

@@ -1,4 +1,5 @@
-# The etcd of APISIX' compose file: Bitnami's variables, one of them for a release that had the v2 API.
+# The etcd service of APISIX's compose file. It uses Bitnami's variables and enables the obsolete v2
+# API.
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}

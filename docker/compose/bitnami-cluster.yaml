@@ -1,4 +1,4 @@
-# Three members by the variables of Bitnami's image.
+# Three members, configured with Bitnami's variables.
 #
 #   docker compose -f docker/compose/bitnami-cluster.yaml up
 services:

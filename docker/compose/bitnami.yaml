@@ -1,4 +1,4 @@
-# One member by the variables of Bitnami's image.
+# One member, configured with Bitnami's variables.
 #
 #   docker compose -f docker/compose/bitnami.yaml up
 services:

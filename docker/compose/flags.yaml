@@ -1,4 +1,4 @@
-# Three members by command line, as etcd's documentation starts them in containers.
+# Three members, configured with flags as in etcd's documentation.
 #
 #   docker compose -f docker/compose/flags.yaml up
 x-member: &member

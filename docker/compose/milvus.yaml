@@ -1,5 +1,5 @@
-# The etcd of Milvus' standalone compose file: a directory of the host, which Docker makes for
-# root, single dashes in the command line, a health check by etcdctl.
+# The etcd service of Milvus' standalone compose file. It uses a host directory owned by root, flags
+# with a single dash, and etcdctl as the health check.
 services:
   etcd:
     image: ${STELE_IMAGE:-stele}

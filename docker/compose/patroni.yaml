@@ -1,4 +1,5 @@
-# The three members of Patroni's compose file: what they share by variables, the rest by flags.
+# The three members of Patroni's compose file. Shared options are variables, and the others are
+# flags.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   environment:

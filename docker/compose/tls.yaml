@@ -1,5 +1,5 @@
-# One member configured by variables, with TLS for clients and peers. The directory has the
-# member's certificate with its key, and the authority that has signed it.
+# One member, configured with variables and with TLS for clients and peers. The mounted directory
+# has the member's certificate and key, and the CA certificate.
 #
 #   TLS_DIRECTORY=/etc/etcd/tls docker compose -f docker/compose/tls.yaml up
 services:

@@ -1,4 +1,4 @@
-# What somebody should look at. The rules of etcd's monitoring mixin may stand beside them.
+# Alerts for operators. They can be used together with those of etcd's monitoring mixin.
 groups:
   - name: stele
     rules:

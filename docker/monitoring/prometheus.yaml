@@ -1,4 +1,5 @@
-# Scrapes the members of docker/single.yaml or docker/cluster.yaml: those of the names that exist.
+# Scrapes the members of docker/single.yaml or docker/cluster.yaml. Names that do not resolve are
+# skipped.
 global:
   scrape_interval: 10s
 

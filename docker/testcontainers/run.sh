@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# run.sh [LANGUAGE...]: starts the image STELE_IMAGE by Testcontainers from each language, all if
-# none is named.
+# run.sh [LANGUAGE...]: starts the image STELE_IMAGE with Testcontainers in the given languages, or
+# in all of them.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 work=${CARGO_TARGET_DIR:-$here/../../target}/testcontainers
 languages=("$@")
 ((${#languages[@]} > 0)) || languages=(java javascript go python rust)
 export STELE_IMAGE=${STELE_IMAGE:-stele}
-# Its reaper is an image of its own, which may not be here; each program ends what it starts.
+# Testcontainers' reaper needs another image, which may be unavailable. Each program stops its own
+# containers instead.
 export TESTCONTAINERS_RYUK_DISABLED=true
 
 run_java() {

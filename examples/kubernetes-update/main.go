@@ -1,11 +1,11 @@
 // How Kubernetes changes an object, and why no update is lost.
 //
-// An API server keeps each object under one key. What it calls resourceVersion is the key's
-// mod_revision: a client gets the object, changes it and sends it back with the version it has
-// read; the write lands only if that is still the newest one. Otherwise the answer is 409
-// Conflict, and the client starts again from the fresh object.
+// An API server stores each object under one key, and uses the key's mod_revision as the
+// resourceVersion. A client reads the object, changes it and sends it back with that version. The
+// write succeeds only if the version is still current. Otherwise the client gets 409 Conflict and
+// starts again.
 //
-// At the end: what that costs at 2, 8 and 64 writers, beside writers that take a lock first.
+// The program also compares the cost of this with a lock, for 2, 8 and 64 writers.
 //
 //	go run ./kubernetes-update --endpoints 127.0.0.1:2379
 package main
@@ -38,7 +38,7 @@ var errConflict = errors.New("409 Conflict: the object has been modified; apply 
 // Store is the part of an API server that talks to etcd.
 type Store struct{ client *clientv3.Client }
 
-// Get answers the object and its resourceVersion.
+// Get returns the object and its resourceVersion.
 func (s Store) Get(ctx context.Context, key string) (object Deployment, resourceVersion int64) {
 	response, err := s.client.Get(ctx, key)
 	support.Must(err)
@@ -47,7 +47,7 @@ func (s Store) Get(ctx context.Context, key string) (object Deployment, resource
 	return object, response.Kvs[0].ModRevision
 }
 
-// Update writes the object if resourceVersion is still the newest; 0 means: whatever is there.
+// Update writes the object if resourceVersion is still current. With 0 it writes unconditionally.
 func (s Store) Update(ctx context.Context, key string, object Deployment, resourceVersion int64) error {
 	value, err := json.Marshal(object)
 	support.Must(err)
@@ -62,7 +62,8 @@ func (s Store) Update(ctx context.Context, key string, object Deployment, resour
 	return err
 }
 
-// Patch applies a change to the newest object, as often as it takes. It answers how often.
+// Patch applies a change to the current object and retries on conflict. It returns the number of
+// attempts.
 func (s Store) Patch(ctx context.Context, key string, change func(*Deployment)) (attempts int) {
 	for {
 		attempts++
@@ -73,7 +74,7 @@ func (s Store) Patch(ctx context.Context, key string, change func(*Deployment)) 
 			return attempts
 		}
 		support.Check(errors.Is(err, errConflict), "the only refusal is a conflict: %v", err)
-		// Without a pause of chance all losers of a round meet again in the next.
+		// Wait for a random time, or the same writers would collide again.
 		time.Sleep(rand.N(time.Duration(attempts) * time.Millisecond))
 	}
 }
@@ -91,7 +92,7 @@ func main() {
 	})
 }
 
-// lostUpdate is two people editing one object.
+// lostUpdate simulates two people who edit the same object.
 func lostUpdate(ctx context.Context, store Store, key string) {
 	support.Must(store.Update(ctx, key, Deployment{Replicas: 1, Labels: map[string]string{}}, 0))
 	anns, version := store.Get(ctx, key)
@@ -103,19 +104,19 @@ func lostUpdate(ctx context.Context, store Store, key string) {
 	err := store.Update(ctx, key, bobs, sameVersion)
 	support.Check(errors.Is(err, errConflict), "a write on top of an old version is refused: %v", err)
 
-	// The same change on the fresh object keeps both.
+	// Retrying on the current object keeps both edits.
 	store.Patch(ctx, key, func(object *Deployment) { object.Labels["team"] = "search" })
 	both, _ := store.Get(ctx, key)
 	support.Check(both.Replicas == 5 && both.Labels["team"] == "search", "both changes are there: %+v", both)
 
-	// Whoever sends no version overwrites, which is why controllers always send one.
+	// An update without a version overwrites other edits, so controllers always send one.
 	support.Must(store.Update(ctx, key, Deployment{Replicas: 1}, 0))
 	last, _ := store.Get(ctx, key)
 	support.Check(last.Replicas == 1 && len(last.Labels) == 0, "an unconditional update loses the others': %+v", last)
 	fmt.Println("two edits of one version: the second was refused, retried on the fresh object, and both are there")
 }
 
-// contend lets writers count up one object together, each some times.
+// contend has several writers increment a counter in the same object.
 func contend(ctx context.Context, store Store, prefix string, writers int) []any {
 	const updates = 256
 	key := fmt.Sprintf("%sof-%d", prefix, writers)
@@ -129,7 +130,7 @@ func contend(ctx context.Context, store Store, prefix string, writers int) []any
 		}
 	})
 
-	// A mutex is its session's, so each writer has one of its own.
+	// A mutex belongs to a session, so each writer needs its own.
 	mutexes := make([]*concurrency.Mutex, writers)
 	for i := range mutexes {
 		session, err := concurrency.NewSession(store.client, concurrency.WithTTL(60))
@@ -150,7 +151,7 @@ func contend(ctx context.Context, store Store, prefix string, writers int) []any
 	return []any{writers, updates, fmt.Sprintf("%d %%", conflicts), most.Load(), optimistic, locked}
 }
 
-// together spreads calls over goroutines and answers how many were done per second.
+// together spreads calls over goroutines and returns the calls per second.
 func together(workers, calls int, call func(worker int)) int {
 	began := time.Now()
 	var group sync.WaitGroup

@@ -1,10 +1,9 @@
 // Leader election, and why winning one is not enough.
 //
-// Three candidates elect a leader that appends to a journal, in two ways: by a record that the
-// leader renews, as Kubernetes' components do it, and by a lease, which the server ends. In both a
-// leader that stood still (a long garbage collection, a paused machine) comes back, still believes
-// that it leads, and writes. No election can prevent that; a condition on the write can: it lands
-// only if the leader's own claim is still the one in the store. That is called fencing.
+// Three candidates elect a leader, which appends to a journal. One election uses a record that the
+// leader renews, as in Kubernetes, and the other uses a lease. In both, a leader pauses (as in a
+// long garbage collection), still believes that it leads, and writes. No election can prevent that.
+// The fix is fencing: each write has the condition that the writer is still the leader.
 //
 //	go run ./leader-election --endpoints 127.0.0.1:2379
 package main
@@ -24,7 +23,7 @@ import (
 const (
 	candidates = 3
 	terms      = 4
-	// Entries that a leader appends before it stands still, and tries to append after.
+	// The number of entries that a leader appends before it pauses.
 	entriesPerTerm = 5
 	leaseDuration  = 2 * time.Second
 )
@@ -35,7 +34,7 @@ type Leadership interface {
 	Campaign(ctx context.Context, candidate string)
 	// Claim is the condition that holds as long as nobody else has been elected.
 	Claim() clientv3.Cmp
-	// StandStill ends all renewals, as a paused process does. The candidate knows nothing of it.
+	// StandStill stops all renewals without the candidate noticing, as if its process were paused.
 	StandStill()
 }
 
@@ -53,7 +52,7 @@ func main() {
 	})
 }
 
-// run lets one leader after the other stand still for longer than its lease lasts.
+// run pauses each leader in turn until its lease has expired.
 func run(ctx context.Context, client *clientv3.Client, prefix, name string, join func(key string) Leadership) []any {
 	journal := prefix + "journal/"
 	refused := 0
@@ -61,7 +60,7 @@ func run(ctx context.Context, client *clientv3.Client, prefix, name string, join
 	for term := range terms {
 		candidate := fmt.Sprintf("candidate-%d", term%candidates)
 		leadership := join(prefix + "leader")
-		// The one before renews nothing any more, so this takes as long as its lease lasts.
+		// This waits until the previous leader's lease expires.
 		leadership.Campaign(ctx, candidate)
 		for range entriesPerTerm {
 			support.Check(appendTo(ctx, client, journal, candidate, leadership.Claim()), "the leader's entry lands")
@@ -95,8 +94,8 @@ func appendTo(ctx context.Context, client *clientv3.Client, journal, candidate s
 	return response.Succeeded
 }
 
-// record is what Kubernetes keeps in a Lease object. Times are the holder's own; the others go by
-// how long they have seen no change, so clocks need not agree.
+// record has the fields of a Kubernetes Lease object. Other candidates ignore its timestamps and
+// measure how long it stays unchanged, so clocks need not agree.
 type record struct {
 	HolderIdentity       string    `json:"holderIdentity"`
 	LeaseDurationSeconds int       `json:"leaseDurationSeconds"`
@@ -137,7 +136,7 @@ func (b *byRecord) Campaign(ctx context.Context, candidate string) {
 				LeaseTransitions:     present.LeaseTransitions + 1,
 			})
 			support.Must(err)
-			// Of several that find the record too old, one writes it.
+			// If several candidates see an expired record, only one write succeeds.
 			written, err := b.client.Txn(ctx).
 				If(clientv3.Compare(clientv3.ModRevision(b.key), "=", revision)).
 				Then(clientv3.OpPut(b.key, string(next))).Commit()
@@ -151,7 +150,7 @@ func (b *byRecord) Campaign(ctx context.Context, candidate string) {
 	}
 }
 
-// StandStill has nothing to end: this leader is done within its first lease.
+// StandStill does nothing, because this leader finishes before its first renewal.
 func (b *byRecord) StandStill() {}
 
 func (b *byRecord) Claim() clientv3.Cmp {

@@ -1,9 +1,8 @@
 // A cache that equals the store: list, then watch.
 //
-// Controllers do not ask the server for each object they look at. They list everything once, in
-// pages that all show one revision, and from the next revision on they watch. This cache does so
-// while others write, loses its connection, and comes back after the history it would need has been
-// compacted: the server says that its revision is too old, and it lists again.
+// Controllers keep objects in a cache. They list everything once, in pages at one revision, and
+// then watch from the next revision. This cache does so while others write. It then disconnects
+// until the history it needs has been compacted, and recovers by listing again.
 //
 //	go run ./list-watch --endpoints 127.0.0.1:2379
 package main
@@ -33,7 +32,7 @@ type Cache struct {
 	prefix   string
 	objects  map[string]string
 	revision int64
-	// What it took, for the table.
+	// Counters for the result table.
 	pages, events int
 }
 
@@ -46,7 +45,7 @@ func (c *Cache) List(ctx context.Context) {
 		support.Must(err)
 		c.pages++
 		if c.revision == 0 {
-			// The first page settles the revision of the others.
+			// All later pages are read at the revision of the first.
 			c.revision = page.Header.Revision
 		}
 		for _, kv := range page.Kvs {
@@ -55,13 +54,13 @@ func (c *Cache) List(ctx context.Context) {
 		if !page.More {
 			return
 		}
-		// The smallest key after the last.
+		// The next page starts right after the last key.
 		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
 }
 
-// Follow applies events until the cache has come to a revision. It answers ErrCompacted if some of
-// those it needs are gone.
+// Follow applies events until the cache reaches a revision. It returns ErrCompacted if needed
+// events are gone.
 func (c *Cache) Follow(ctx context.Context, until int64) error {
 	ctx, disconnect := context.WithCancel(ctx)
 	defer disconnect()
@@ -100,18 +99,18 @@ func main() {
 			cache.pages, cache.events = 0, 0
 		}
 
-		// Others write while the pages are read: the watch brings what the list does not show.
+		// Others write during the list. The watch delivers those changes.
 		last := make(chan int64)
 		go func() { last <- write(ctx, client, prefix) }()
 		cache.List(ctx)
 		support.Must(cache.Follow(ctx, <-last))
 		report("list, then watch")
 
-		// The connection was gone for a while. The revision says where to go on.
+		// After a disconnect, the watch resumes from the cache's revision.
 		support.Must(cache.Follow(ctx, write(ctx, client, prefix)))
 		report("back after a while")
 
-		// The same, but meanwhile the history has been dropped.
+		// This time the history is compacted during the disconnect.
 		revision := write(ctx, client, prefix)
 		_, err := client.Compact(ctx, revision)
 		support.Must(err)
@@ -124,7 +123,7 @@ func main() {
 	})
 }
 
-// write changes, creates and deletes objects at random and answers the last revision.
+// write changes, creates and deletes objects at random and returns the last revision.
 func write(ctx context.Context, client *clientv3.Client, prefix string) (revision int64) {
 	for i := range changes {
 		key := fmt.Sprintf("%s%04d", prefix, rand.N(objects))

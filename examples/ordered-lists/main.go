@@ -1,10 +1,9 @@
-// Ordered lists: keys come in ascending order unless asked otherwise, and a cache has to keep that.
+// Ordered lists: keys are listed in ascending order by default, and a cache must preserve that
+// order.
 //
-// Clients rely on the order of a list, also where no option asks for one: they go through pages by
-// "the next key after the last", and merge two lists as they are read. The store keeps its keys in
-// order anyway. A cache in front of it does not, if it is a hash table: it sorts whenever somebody
-// lists, or it keeps what arrives in its place. Which is cheaper depends on how many changes come
-// between two lists.
+// Clients rely on this order to page through a list and to merge two lists. The store keeps its
+// keys sorted, but a hash table does not. So a cache must either sort for each list or insert each
+// key in order. Which is cheaper depends on the number of changes between two lists.
 //
 //	go run ./ordered-lists --endpoints 127.0.0.1:2379
 package main
@@ -25,10 +24,10 @@ import (
 
 const (
 	objects = 10_000
-	// Put or deleted at random while the pages are read.
+	// The number of random puts and deletes while the pages are read.
 	changes  = 2_000
 	pageSize = 500
-	// The largest number of operations that servers take in a transaction by default is 128.
+	// Below the default limit of 128 operations per transaction.
 	batch = 100
 )
 
@@ -49,7 +48,7 @@ func main() {
 	})
 }
 
-// fill writes the objects in no order at all.
+// fill writes the objects in random order.
 func fill(ctx context.Context, client *clientv3.Client, prefix string) {
 	for numbers := range slices.Chunk(rand.Perm(objects), batch) {
 		var puts []clientv3.Op
@@ -61,7 +60,7 @@ func fill(ctx context.Context, client *clientv3.Client, prefix string) {
 	}
 }
 
-// checkOptions lists with each option that says nothing of an order.
+// checkOptions checks that options other than sorting keep the order.
 func checkOptions(ctx context.Context, client *clientv3.Client, prefix string) {
 	for name, option := range map[string]clientv3.OpOption{
 		"no option":        clientv3.WithPrefix(),
@@ -96,7 +95,7 @@ func checkPages(ctx context.Context, client *clientv3.Client, prefix string) {
 			revision = page.Header.Revision
 		}
 		paged = append(paged, keys(page)...)
-		// The smallest key after the last.
+		// The next page starts right after the last key.
 		from, more = paged[len(paged)-1]+"\x00", page.More
 	}
 	whole, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revision))
@@ -104,7 +103,8 @@ func checkPages(ctx context.Context, client *clientv3.Client, prefix string) {
 	support.Check(slices.IsSorted(paged) && slices.Equal(paged, keys(whole)), "the pages are the list, in order")
 }
 
-// change puts and deletes objects at random, from several clients at once. It answers the last revision.
+// change puts and deletes objects at random, from several clients at once. It returns the last
+// revision.
 func change(ctx context.Context, client *clientv3.Client, prefix string) (last int64) {
 	const writers = 4
 	var lock sync.Mutex
@@ -147,7 +147,7 @@ type Cache interface {
 	List() []string
 }
 
-// sortedOnArrival finds each key's place when it comes.
+// sortedOnArrival inserts each key in order.
 type sortedOnArrival struct{ keys []string }
 
 func (c *sortedOnArrival) Apply(event *clientv3.Event) {
@@ -176,7 +176,7 @@ func (c *sortedWhenListed) Apply(event *clientv3.Event) {
 
 func (c *sortedWhenListed) List() []string { return slices.Sorted(maps.Keys(c.keys)) }
 
-// compareCaches plays the same events into both, with a list after each so many.
+// compareCaches replays the same events into both caches, and lists at regular intervals.
 func compareCaches(start []string, events []*clientv3.Event) {
 	var rows [][]any
 	for _, between := range []int{1, 10, 100, 1000} {
@@ -193,7 +193,7 @@ func compareCaches(start []string, events []*clientv3.Event) {
 	support.Table([]string{"changes between two lists", "kept sorted, us a list", "sorted when listed, us a list"}, rows)
 }
 
-// play answers the last list, and what one took together with the changes before it.
+// play returns the last list, and the average time for one list and the changes before it.
 func play(cache Cache, events []*clientv3.Event, between int) (list []string, each time.Duration) {
 	began, lists := time.Now(), 0
 	for changes := range slices.Chunk(events, between) {

@@ -1,10 +1,9 @@
 // Placement: a hundred clients allocate from one provider, and it is never oversubscribed.
 //
-// A scheduler's inventory has providers (a host, a pool of GPUs) with a total and what is allocated
-// of it. Checking the total and writing the allocation are two steps, and between them somebody else
-// may write. So each provider has a generation that every change moves on: a client sends the
-// generation it has read, and gets 409 if that is no longer the present one. It reads again, looks
-// whether there is still room, and tries once more.
+// A scheduler's inventory has providers, such as hosts or GPU pools, each with a capacity. Another
+// client may write between checking the capacity and allocating. So every change increments the
+// provider's generation. A client sends the generation that it has read, and gets 409 if that is
+// outdated. It then reads again and retries if there is still room.
 //
 //	go run ./placement --endpoints 127.0.0.1:2379
 package main
@@ -27,11 +26,11 @@ import (
 const (
 	clients = 100
 	total   = 60
-	// What clients of such a service usually try.
+	// A typical retry limit for clients of such a service.
 	usualAttempts = 3
 )
 
-// Provider is what the inventory says of one source of resources.
+// Provider is one source of resources.
 type Provider struct {
 	Total int `json:"total"`
 	Used  int `json:"used"`
@@ -42,8 +41,8 @@ var (
 	errCapacity   = errors.New("409 Conflict: no room left")
 )
 
-// Inventory keeps a provider under one key, whose version is the generation, and each allocation
-// under a key of its own.
+// Inventory stores the provider and each allocation under separate keys. The version of the
+// provider's key is its generation.
 type Inventory struct {
 	client   *clientv3.Client
 	provider string
@@ -71,7 +70,7 @@ func (i Inventory) change(ctx context.Context, provider Provider, generation int
 	return err
 }
 
-// Allocate takes one unit for a consumer. It answers how many attempts that took.
+// Allocate takes one unit for a consumer. It returns the number of attempts.
 func (i Inventory) Allocate(ctx context.Context, consumer string) (attempts int, err error) {
 	for {
 		attempts++
@@ -84,7 +83,7 @@ func (i Inventory) Allocate(ctx context.Context, consumer string) (attempts int,
 		if !errors.Is(err, errGeneration) {
 			return attempts, err
 		}
-		// Without a pause of chance all losers of a round meet again in the next.
+		// Wait for a random time, or the same clients would collide again.
 		time.Sleep(rand.N(time.Duration(attempts) * time.Millisecond))
 	}
 }
@@ -94,7 +93,7 @@ func (i Inventory) allocation(consumer string) string { return i.provider + "/al
 func main() {
 	support.Run("placement", func(ctx context.Context, client *clientv3.Client, prefix string) {
 		inventory := Inventory{client, prefix + "gpus"}
-		// Version 0 is that of a key that is not there.
+		// A missing key has version 0.
 		support.Must(inventory.change(ctx, Provider{Total: total}, 0, clientv3.OpGet(inventory.provider)))
 		staleGeneration(ctx, inventory)
 
@@ -131,7 +130,7 @@ func main() {
 	})
 }
 
-// staleGeneration is an administrator who changes the total with an old view of the provider.
+// staleGeneration simulates an administrator who changes the total with an outdated generation.
 func staleGeneration(ctx context.Context, inventory Inventory) {
 	provider, generation := inventory.read(ctx)
 	nothing := clientv3.OpGet(inventory.provider)

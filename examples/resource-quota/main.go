@@ -1,10 +1,9 @@
 // Resource quota: two pods want one GPU, and one gets it.
 //
 // An API server admits a pod in two steps: it charges the namespace's quota, then it creates the
-// pod. The charge is written only if the quota is still what was read, so two pods that both saw the
-// last GPU free do not both get it. A pod whose creation fails after that leaves a charge behind, for
-// which nobody answers: a controller that compares the charges with the pods now and then gives it
-// back.
+// pod. The charge is written only if the quota is unchanged since it was read, so two pods cannot
+// both get the last GPU. If the second step fails, the charge leaks. A controller periodically
+// compares charges with pods and refunds the difference.
 //
 //	go run ./resource-quota --endpoints 127.0.0.1:2379
 package main
@@ -69,7 +68,8 @@ func (n Namespace) writeQuota(ctx context.Context, quota Quota, resourceVersion 
 	return err
 }
 
-// Create charges the quota and creates the pod, unless what comes between the two fails.
+// Create charges the quota and creates the pod. The error `between` simulates a failure after the
+// charge.
 func (n Namespace) Create(ctx context.Context, pod string, between error) (conflicts int, err error) {
 	for {
 		quota, resourceVersion := n.readQuota(ctx)
@@ -93,15 +93,15 @@ func (n Namespace) Create(ctx context.Context, pod string, between error) (confl
 	return conflicts, err
 }
 
-// Resync is the controller that gives back charges without a pod. A pod that is just being created
-// has a charge and is not there yet, so only a quota that nobody has touched since the last look is
-// corrected. The looks must lie further apart than a creation takes.
+// Resync is the controller that refunds charges without a pod. A pod that is still being created
+// looks the same, so it corrects only a quota that is unchanged since the last check. The time
+// between checks must be longer than a creation takes.
 type Resync struct {
 	namespace Namespace
 	lastSeen  int64
 }
 
-// Look answers how many charges it has given back.
+// Look returns the number of charges that it refunded.
 func (r *Resync) Look(ctx context.Context) int {
 	quota, resourceVersion := r.namespace.readQuota(ctx)
 	isUntouched := resourceVersion == r.lastSeen
@@ -114,7 +114,7 @@ func (r *Resync) Look(ctx context.Context) int {
 	}
 	quota.Used = int(pods.Count)
 	if errors.Is(r.namespace.writeQuota(ctx, quota, resourceVersion), errConflict) {
-		// Somebody is at it again: the next look decides.
+		// The quota has just changed, so leave it for the next check.
 		return 0
 	}
 	return surplus
@@ -131,7 +131,7 @@ func main() {
 			created, refused, conflicts = created+won, refused+lost, conflicts+collided
 		}
 
-		// One pod is charged for and never comes to be.
+		// A pod is charged but never created.
 		namespace := Namespace{client, prefix + "leak/"}
 		support.Must(namespace.writeQuota(ctx, Quota{Hard: 1}, 0))
 		_, err := namespace.Create(ctx, "unlucky", errCreation)
@@ -152,7 +152,7 @@ func main() {
 	})
 }
 
-// compete has several pods created at once.
+// compete creates several pods concurrently.
 func compete(ctx context.Context, namespace Namespace) (created, refused, conflicts int) {
 	var lock sync.Mutex
 	var group sync.WaitGroup

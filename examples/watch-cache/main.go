@@ -1,10 +1,9 @@
 // Watch cache: reads from memory that are as fresh as reads from the store.
 //
-// A server with many clients keeps the store's objects in memory. It fills its cache by one watch:
-// first what is there, as events in the order of the keys, then a bookmark with the revision that
-// they show, then every change. To answer a consistent read it asks the store only for its present
-// revision and waits until the cache has come that far. Where nothing changes no event says so; a
-// request for progress, ten times a second, does.
+// A server with many clients keeps the store's objects in memory. One stream fills its cache: first
+// the existing objects in key order, then a bookmark with their revision, then every change. For a
+// consistent read, it asks the store for the current revision and waits until the cache reaches it.
+// It also requests progress ten times a second, so that the cache advances without events.
 //
 //	go run ./watch-cache --endpoints 127.0.0.1:2379
 package main
@@ -27,21 +26,21 @@ const (
 	leases         = 50
 	reads          = 50
 	progressPeriod = 100 * time.Millisecond
-	// Between two reads, so that not all of them fall into one pause of the disk.
+	// The time between reads, so that one disk stall does not affect them all.
 	readPeriod = 20 * time.Millisecond
 )
 
-// Event is one of a list that goes on as a watch.
+// Event is a listed object, a change or a bookmark.
 type Event struct {
-	// Empty for a bookmark: the receiver now has all there was at the revision.
+	// Empty for a bookmark, which means that the receiver is up to date at the revision.
 	Key       string
 	Value     string
 	IsDeleted bool
 	Revision  int64
 }
 
-// WatchList passes on what is below a prefix, a bookmark, and then every change and every sign of
-// progress, until the context ends.
+// WatchList sends the objects under a prefix and a bookmark. It then sends every change and
+// progress notification until the context ends.
 func WatchList(ctx context.Context, client *clientv3.Client, prefix string, receive func(Event)) {
 	list, err := client.Get(ctx, prefix, clientv3.WithPrefix())
 	support.Must(err)
@@ -75,7 +74,7 @@ type Cache struct {
 	moved chan struct{}
 }
 
-// NewCache returns when the bookmark has come.
+// NewCache returns after the first bookmark.
 func NewCache(ctx context.Context, client *clientv3.Client, prefix string) *Cache {
 	cache := &Cache{client: client, prefix: prefix, objects: map[string]string{}, moved: make(chan struct{})}
 	var initial []string
@@ -112,9 +111,9 @@ func (c *Cache) apply(event Event) {
 	}
 }
 
-// Get answers what the store would have answered when it was called.
+// Get returns a value that is at least as new as the store's at the time of the call.
 func (c *Cache) Get(ctx context.Context, key string) string {
-	// A read of a key that is not there is the cheapest that tells the store's revision.
+	// Reading a missing key is the cheapest way to get the store's revision.
 	now, err := c.client.Get(ctx, c.prefix)
 	support.Must(err)
 	for {
@@ -153,7 +152,7 @@ func main() {
 		}))
 		endWrites := write(ctx, client, busy)
 		rows = append(rows, measure("its objects change", func(read int) {
-			// What has been acknowledged is seen by every read after it.
+			// A read must see every write that was acknowledged before it.
 			_, err := client.Put(ctx, busy+"mine", fmt.Sprint(read))
 			support.Must(err)
 			support.Check(busyCache.Get(ctx, busy+"mine") == fmt.Sprint(read), "a read from the cache is not stale")
@@ -174,7 +173,7 @@ func askForProgress(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// renewLeases has leases that others keep alive. That changes nothing in the store.
+// renewLeases keeps leases alive in the background, which does not raise the revision.
 func renewLeases(ctx context.Context, client *clientv3.Client) {
 	for range leases {
 		lease, err := client.Grant(ctx, 10)

@@ -1,5 +1,5 @@
 apiVersion: v2
-# As Bitnami's chart: the services of a release keep their names.
+# The same name as Bitnami's chart, so that a release's services keep their names.
 name: etcd
 description: One member or a cluster of stele, a drop-in replacement for etcd
 type: application

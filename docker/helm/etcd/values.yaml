@@ -1,7 +1,7 @@
-# The names and the nesting are those of Bitnami's chart for etcd, so that its values files
-# work here. A value of that chart which is not in this file is refused by name.
+# The values have the same names as in Bitnami's etcd chart, so its values files work here. A value
+# that is not listed in this file is refused, and the error names it.
 
-# Overrides of the names that objects get.
+# Override the names of the generated objects.
 nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
@@ -14,7 +14,7 @@ image:
   registry: ""
   repository: stele
   tag: latest
-  # Counts more than the tag.
+  # Overrides the tag.
   digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -24,7 +24,7 @@ replicaCount: 1
 updateStrategy:
   type: RollingUpdate
 podManagementPolicy: Parallel
-# Data of a removed member are of no use to anybody.
+# Delete the volume of a removed member, since its data cannot be used again.
 persistentVolumeClaimRetentionPolicy:
   enabled: true
   whenScaled: Delete
@@ -32,10 +32,10 @@ persistentVolumeClaimRetentionPolicy:
 
 auth:
   rbac:
-    # Users and roles: there is a user root from the first moment on.
+    # Create the user root and turn authentication on at the first start.
     create: true
     allowNoneAuthentication: true
-    # Drawn at the first installation if it is empty.
+    # If empty, it is generated at the first installation.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: ""
@@ -45,7 +45,7 @@ auth:
     type: jwt
     privateKey:
       filename: jwt-token.pem
-      # Drawn at the first installation if it is empty.
+      # If empty, it is generated at the first installation.
       existingSecret: ""
     signMethod: RS256
     ttl: 10m
@@ -74,7 +74,7 @@ extraEnvVarsSecret: ""
 command: []
 args: []
 
-# Begins with the data of a snapshot file, if there are none yet.
+# A member without data starts from this snapshot file.
 startFromSnapshot:
   enabled: false
   existingClaim: ""

@@ -1,4 +1,4 @@
-// Command testcontainers starts one member by Testcontainers: the image needs no arguments.
+// Command testcontainers starts one member with Testcontainers. The image needs no arguments.
 package main
 
 import (

@@ -5,10 +5,10 @@ import io.etcd.jetcd.Client;
 import io.etcd.jetcd.launcher.Etcd;
 import io.etcd.jetcd.launcher.EtcdCluster;
 
-/** Three members by jetcd's launcher, which only needs to be told the image. */
+/** Starts three members with jetcd's launcher, which needs only the image's name. */
 final class Main {
     public static void main(String[] args) throws Exception {
-        // Testcontainers' threads would go on.
+        // Exit explicitly, or Testcontainers' threads would keep the process alive.
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
             error.printStackTrace();
             System.exit(1);

@@ -1,4 +1,4 @@
-// One member by the etcd module of Testcontainers, which only needs to be told the image.
+// Starts one member with the etcd module of Testcontainers, which needs only the image's name.
 import assert from "node:assert/strict";
 import { EtcdContainer } from "@testcontainers/etcd";
 import { Etcd3 } from "etcd3";

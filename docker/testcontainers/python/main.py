@@ -1,4 +1,4 @@
-"""One member by Testcontainers: the image needs no arguments."""
+"""Starts one member with Testcontainers. The image needs no arguments."""
 
 import os
 

@@ -1,5 +1,5 @@
-// Package support holds what the examples share: the connection, claims that end the program
-// when they do not hold, and the table of numbers at the end.
+// Package support has the code that the examples share: connecting, assertions and the result
+// table.
 package support
 
 import (
@@ -15,11 +15,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// Longest time an example may take, on a machine that is busy with something else.
+// The timeout of an example, long enough for a busy machine.
 const programTimeout = 5 * time.Minute
 
-// Run connects to the endpoints of --endpoints and calls the example. Its keys begin with a
-// prefix that nothing else uses; they are deleted before and after.
+// Run connects to --endpoints and calls the example with a key prefix of its own. Keys with that
+// prefix are deleted before and after the call.
 func Run(name string, example func(ctx context.Context, client *clientv3.Client, prefix string)) {
 	given := os.Getenv("STELE_ENDPOINT")
 	if given == "" {
@@ -48,7 +48,7 @@ func Connect(ctx context.Context, endpoints []string) *clientv3.Client {
 		Endpoints:   endpoints,
 		DialTimeout: time.Minute,
 		Context:     ctx,
-		Logger:      zap.NewNop(), // it would report every loss of a connection
+		Logger:      zap.NewNop(), // the default logger would print every disconnect
 	})
 	Must(err)
 	return client
@@ -59,14 +59,14 @@ func Must(err error) {
 	Check(err == nil, "%v", err)
 }
 
-// Check ends the program when the claim does not hold.
+// Check ends the program if the condition is false.
 func Check(holds bool, format string, arguments ...any) {
 	if !holds {
 		panic("does not hold: " + fmt.Sprintf(format, arguments...))
 	}
 }
 
-// Table prints rows below a head, in columns.
+// Table prints a header and rows in aligned columns.
 func Table(head []string, rows [][]any) {
 	writer := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(writer, strings.Join(head, "\t")+"\t")

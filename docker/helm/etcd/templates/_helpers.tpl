@@ -19,7 +19,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: etcd
 {{- end }}
 
-{{/* What every object has under `metadata` besides its name. */}}
+{{/* The `metadata` that all objects share. */}}
 {{- define "etcd.metadata" -}}
 namespace: {{ .Release.Namespace }}
 labels:
@@ -42,12 +42,12 @@ labels:
 {{- end }}
 {{- end }}
 
-{{/* The domain below which each pod has a name. */}}
+{{/* The DNS domain of the pods. */}}
 {{- define "etcd.domain" -}}
 {{ include "etcd.fullname" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* `scheme` of "client" or "peer". */}}
+{{/* The URL scheme for auth.client or auth.peer. */}}
 {{- define "etcd.scheme" -}}
 {{ if .secureTransport }}https{{ else }}http{{ end }}
 {{- end }}
@@ -83,7 +83,7 @@ labels:
 {{ default (printf "%s-jwt-token" (include "etcd.fullname" .)) .Values.auth.token.privateKey.existingSecret }}
 {{- end }}
 
-{{/* What a client inside a pod needs, of the server's own variables. */}}
+{{/* The server's variables that clients inside a pod need too. */}}
 {{- define "etcd.variables" -}}
 - name: ETCD_ON_K8S
   value: "yes"
@@ -108,7 +108,7 @@ labels:
 {{- include "etcd.tlsVariables" (dict "tls" .Values.auth.client "prefix" "ETCD" "directory" "client") }}
 {{- end }}
 
-{{/* `tls`: auth.client or auth.peer; `prefix` of the variables; `directory` of the files. */}}
+{{/* Arguments: `tls` (auth.client or auth.peer), the variables' `prefix`, the files' `directory`. */}}
 {{- define "etcd.tlsVariables" -}}
 {{- with .tls }}
 {{- $files := printf "/opt/etcd/certs/%s" $.directory }}
@@ -132,7 +132,7 @@ labels:
 {{- end }}
 {{- end }}
 
-{{/* Whether auth.client or auth.peer brings files. */}}
+{{/* Whether auth.client or auth.peer needs certificate files. */}}
 {{- define "etcd.hasFiles" -}}
 {{ if and .secureTransport (not .useAutoTLS) }}yes{{ end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- /* Members leave the cluster before their pods end: a majority is counted among all that belong to it. */}}
+{{- /* Removes members before their pods stop, because a stopped member still counts towards the quorum size. */}}
 {{- if .Release.IsUpgrade }}
 apiVersion: batch/v1
 kind: Job

@@ -11,7 +11,7 @@ automountServiceAccountToken: {{ .Values.serviceAccount.automountServiceAccountT
 {{- end }}
 {{- if .Values.pdb.create }}
 ---
-# As many pods may be drained at once as leave a majority.
+# Draining nodes must leave a majority of the pods running.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-{{- /* What is drawn here is kept when the release is upgraded. */}}
+{{- /* Generated secrets are kept when the release is upgraded. */}}
 {{- if and (include "etcd.hasPassword" .) (not .Values.auth.rbac.existingSecret) }}
 {{- $name := include "etcd.fullname" . }}
 {{- $key := include "etcd.passwordKey" . }}

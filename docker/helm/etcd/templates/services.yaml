@@ -20,7 +20,7 @@ spec:
       port: {{ .Values.service.ports.peer }}
       targetPort: peer
 ---
-# A name for each pod, also while it is not ready: members have to find each other first.
+# Gives each pod a DNS name even before it is ready, because members must find each other first.
 apiVersion: v1
 kind: Service
 metadata:

@@ -88,7 +88,7 @@ spec:
               value: {{ include "etcd.scheme" .Values.auth.peer }}://$(MY_POD_NAME).{{ include "etcd.domain" . }}:{{ .Values.containerPorts.peer }}
             - name: ETCD_INITIAL_CLUSTER_TOKEN
               value: {{ .Values.initialClusterToken }}
-            # Only the pods of the first installation may found a cluster.
+            # Only the pods of the first installation may create a new cluster.
             - name: ETCD_INITIAL_CLUSTER_STATE
               value: {{ .Release.IsInstall | ternary "new" "existing" }}
             - name: ETCD_LOG_LEVEL
@@ -135,7 +135,7 @@ spec:
           {{- if $probe.enabled }}
           {{ $key }}:
             {{- if eq $key "livenessProbe" }}
-            # A member without a majority beside it is alive: starting it anew would help nobody.
+            # Check only the port. Restarting a member would not bring back a lost majority.
             tcpSocket:
               port: client
             {{- else }}

@@ -1,4 +1,4 @@
-//! One member by Testcontainers: the image needs no arguments.
+//! Starts one member with Testcontainers. The image needs no arguments.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .with_exposed_port(2379.tcp())
         .with_wait_for(WaitFor::message_on_stderr("ready to serve client requests"))
         .start()?;
-    // Any client of etcd goes on from here.
+    // Any etcd client can connect to this address.
     let address = format!("{}:{}", stele.get_host()?, stele.get_host_port_ipv4(2379)?);
     let mut connection = TcpStream::connect(address)?;
     connection.write_all(b"GET /health HTTP/1.1\r\nHost: stele\r\nConnection: close\r\n\r\n")?;
