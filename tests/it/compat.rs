@@ -46,9 +46,9 @@ const HEAD: &str = "\
 
 Each call, flag, feature gate, endpoint and metric of etcd, and what stele does with it:
 
-- **same**: as etcd does it, as far as the tests beside real etcd can tell;
-- **differs**: on purpose, with the reason;
-- **not yet**: a call answers `Unimplemented`, a path 404 or 501; a flag is accepted, and named in a warning when the server starts.
+- **same**: the tests against real etcd find no difference;
+- **differs**: stele differs on purpose, for the reason in parentheses;
+- **not yet**: a call returns `Unimplemented`, and a path returns 404 or 501. A flag is accepted with a warning.
 
 [docs/behaviour.md](docs/behaviour.md) has the text of statements such as `WAT-36`.
 
