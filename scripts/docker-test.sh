@@ -2,12 +2,12 @@
 # Builds the image and runs the tests in tests/image on it. If no Docker daemon runs, this
 # starts one for the time of the tests, which needs root.
 #
-#   scripts/docker-test.sh            the published base images, compiled in the image
-#   scripts/docker-test.sh --local    no registry needed: a base image made by debootstrap
+#   scripts/docker-test.sh            compiles inside the published base images
+#   scripts/docker-test.sh --local    needs no registry: uses a base image from debootstrap
 #                                     and the binaries of `cargo build --release` and of
 #                                     `make reference`
-#   scripts/docker-test.sh --local --compile   the same base with this machine's Rust and Go in
-#                                     it, compiled in the image
+#   scripts/docker-test.sh --local --compile   compiles inside that base image, with this
+#                                     machine's Rust and Go
 #
 # Further arguments select tests: single, commands, health, compose, volume, hooks, cluster,
 # testcontainers, bitnami-chart. The last one needs helm, PyYAML and the chart in BITNAMI_CHART.

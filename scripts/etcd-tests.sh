@@ -12,8 +12,8 @@
 # STELE_ETCD_TESTS          only tests whose package/name matches this extended regular
 #                           expression, such as 'common/TestKV' or 'AutoTLS'
 # STELE_ETCD_TESTS_SECONDS  longest time for one test (default 300)
-# STELE_BINARY              another build, or real etcd, which is how the list's
-#                           entries "with etcd too" are checked
+# STELE_BINARY              another build, or real etcd to confirm the entries that
+#                           say "with etcd too"
 # STELE_EXPECTED            another list of expectations, /dev/null for none
 #
 # Each test's output, its servers' logs included, is kept in etcd-tests/logs below
