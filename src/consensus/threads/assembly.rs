@@ -144,7 +144,6 @@ pub(in crate::consensus) fn assemble(
         published: published.clone(),
         shared: shared.clone(),
         tick_interval: settings.tick(),
-        election_timeout: settings.election_timeout,
     });
     let consensus = Consensus::new(
         settings,

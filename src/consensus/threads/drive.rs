@@ -74,7 +74,6 @@ pub(super) struct DriveParts {
     pub(super) published: Arc<Published>,
     pub(super) shared: Arc<SharedState>,
     pub(super) tick_interval: Duration,
-    pub(super) election_timeout: Duration,
 }
 
 pub(in crate::consensus) struct Drive {
@@ -86,8 +85,6 @@ pub(in crate::consensus) struct Drive {
     last_tick: Instant,
     next_tick: Instant,
     stop_deadline: Option<Instant>,
-    /// Set while a stopping leader transfers its leadership.
-    hand_over_deadline: Option<Instant>,
 }
 
 impl Drive {
@@ -100,7 +97,6 @@ impl Drive {
             may_block: false,
             snapshot_write: None,
             stop_deadline: None,
-            hand_over_deadline: None,
         }
     }
 
@@ -198,7 +194,7 @@ impl Drive {
             DriveEvent::Unreachable(id) => replica.unreachable(id),
             DriveEvent::SnapshotSent { id, ok } => replica.snapshot_sent(id, ok),
             DriveEvent::Removed => self.parts.shared.membership.set_removed(),
-            DriveEvent::Stop => self.begin_stop(),
+            DriveEvent::Stop => self.stop_deadline = Some(Instant::now() + DRAIN_TIMEOUT),
         }
     }
 
@@ -348,29 +344,14 @@ impl Drive {
         }
     }
 
-    /// A leader transfers its leadership first, which saves the others an election timeout.
-    fn begin_stop(&mut self) {
-        let now = Instant::now();
-        self.stop_deadline = Some(now + DRAIN_TIMEOUT);
-        if self.parts.replica.hand_over() {
-            self.hand_over_deadline = Some(now + self.parts.election_timeout);
-        }
-    }
-
-    fn is_drained(&mut self) -> bool {
+    fn is_drained(&self) -> bool {
         let Some(deadline) = self.stop_deadline else {
             return false;
         };
-        let now = Instant::now();
         let replica = &self.parts.replica;
-        self.hand_over_deadline
-            .take_if(|deadline| !replica.is_leader() || now >= *deadline);
         // Without a leader, no caller would get a reply.
         let is_answered = !replica.has_waiters() || replica.role().leader == 0;
-        let is_done = is_answered
-            && replica.is_persisted()
-            && !replica.has_output()
-            && self.hand_over_deadline.is_none();
-        is_done || now >= deadline
+        let is_done = is_answered && replica.is_persisted() && !replica.has_output();
+        is_done || Instant::now() >= deadline
     }
 }
