@@ -19,6 +19,7 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Snapshot};
 use thiserror::Error;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
@@ -91,6 +92,8 @@ pub(super) struct Applier {
     replies: Vec<(oneshot::Sender<Outcome>, Outcome)>,
     /// Their permits. Releasing them together locks the semaphore once.
     permits: Option<OwnedSemaphorePermit>,
+    /// The runtime of the callers. A simulation has none.
+    pub(super) runtime: Option<Handle>,
     /// Readers, and the index each waits for.
     readers: Vec<(u64, Vec<Reader>)>,
     /// The last term whose first entry is applied, and whether that happened since the last
@@ -131,6 +134,7 @@ impl Applier {
             times: ApplyTimes::new(),
             entries_per_flush: settings.entries_per_flush,
             replies: Vec::new(),
+            runtime: None,
             permits: None,
             readers: Vec::new(),
             opened_term: 0,
@@ -334,16 +338,30 @@ impl Applier {
         self.times.publish();
         self.permits = None;
         fail_point!("before_reply", |_| std::process::abort());
-        for (reply, outcome) in self.replies.drain(..) {
-            // Fails if the caller has given up.
-            let _ = reply.send(outcome);
-        }
+        self.send_replies();
         self.answer_readers();
         if self.is_removed {
             self.shared.membership.set_removed();
         }
         self.flush_if_due(applied.0);
         Ok(())
+    }
+
+    /// Several replies go to a serving thread together. If this thread sent them, the first
+    /// would wake its connection, and each would get its own write to the socket.
+    fn send_replies(&mut self) {
+        let count = self.replies.len();
+        let replies = std::mem::replace(&mut self.replies, Vec::with_capacity(count));
+        let send = || {
+            for (reply, outcome) in replies {
+                // Fails if the caller has given up.
+                let _ = reply.send(outcome);
+            }
+        };
+        match &self.runtime {
+            Some(runtime) if count > 1 => drop(runtime.spawn(async { send() })),
+            _ => send(),
+        }
     }
 
     /// Releases the readers whose index is applied.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::runtime::Handle;
 
 use super::apply::{Applier, ApplyBatch, ApplyFailure};
 use crate::consensus::queues::channel::{Receiver, Sender, TryRecvError, bounded};
@@ -94,7 +95,8 @@ pub(in crate::consensus) struct ApplyLoop {
 
 impl ApplyLoop {
     /// Runs until the drive loop ends or applying fails. Returns the applied index.
-    pub(super) fn run(self) -> u64 {
+    pub(super) fn run(self, runtime: Option<Handle>) -> u64 {
+        self.shared.applier.lock().runtime = runtime;
         let outcome = self.apply_all();
         let mut applier = self.shared.applier.lock();
         if let Err(failure) = outcome {

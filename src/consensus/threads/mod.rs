@@ -116,7 +116,8 @@ impl Threads {
             shared: shared.clone(),
         };
         let write_log = move || log_writer.run(&writes, &drive_inbox);
-        self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run())?);
+        let runtime = tokio::runtime::Handle::try_current().ok();
+        self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(runtime))?);
         self.trim = Some(spawn("stele-trim", &shared, || trimmer.run())?);
         self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
         self.drive = Some(spawn("stele-drive", &shared, || drive.run())?);
