@@ -35,12 +35,15 @@ struct Shard {
     hand: usize,
     /// The revision of the last commit that changed a key of this shard.
     changed_revision: i64,
+    /// Entries of earlier epochs are ignored, and evicted like the others.
+    epoch: u64,
 }
 
 /// Hashed by the key inside the record, so keys are not stored twice.
 struct Entry {
     at: Revision,
     stored: Box<[u8]>,
+    epoch: u64,
 }
 
 impl KeyCache {
@@ -55,7 +58,8 @@ impl KeyCache {
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(Revision, Bytes)> {
         let shard = self.shard(key);
         let entry = shard.entries.get(key)?;
-        (entry.at.main <= revision).then(|| (entry.at, Bytes::copy_from_slice(&entry.stored)))
+        let is_valid = entry.epoch == shard.epoch && entry.at.main <= revision;
+        is_valid.then(|| (entry.at, Bytes::copy_from_slice(&entry.stored)))
     }
 
     /// Caches a put that a reader at `revision` found in the engine, unless a later
@@ -74,11 +78,20 @@ impl KeyCache {
         shard.set(key, put, self.max_shard_bytes);
     }
 
-    /// Records that the commit of `revision` may change any key.
-    pub(super) fn clear(&self, revision: i64) {
+    /// Records that the commit of `revision` may change any key. Freeing all entries would
+    /// take tens of milliseconds.
+    pub(super) fn invalidate(&self, revision: i64) {
+        for mut shard in self.shards.iter().map(Mutex::lock) {
+            shard.changed_revision = revision;
+            shard.epoch += 1;
+        }
+    }
+
+    /// Frees all entries, and refuses later offers.
+    pub(super) fn close(&self) {
         for shard in &self.shards {
             let empty = Shard {
-                changed_revision: revision,
+                changed_revision: i64::MAX,
                 ..Shard::default()
             };
             // Freed after the lock is released.
@@ -96,8 +109,8 @@ impl Shard {
         let replaced = match put {
             Some((at, stored)) if entry_bytes(stored) <= max_bytes => {
                 self.bytes += entry_bytes(stored);
-                let stored = stored.into();
-                self.entries.replace(Entry { at, stored })
+                let (stored, epoch) = (stored.into(), self.epoch);
+                self.entries.replace(Entry { at, stored, epoch })
             }
             _ => self.entries.swap_take(key),
         };
@@ -173,7 +186,7 @@ mod tests {
         let commits: [fn(&KeyCache); 3] = [
             |cache| cache.update(b"a", 3, Some((Revision::new(3, 0), &record(b'a', 9)))),
             |cache| cache.update(b"a", 3, None),
-            |cache| cache.clear(3),
+            |cache| cache.invalidate(3),
         ];
         for commit in commits {
             let (cache, old) = (KeyCache::new(1 << 20), record(b'a', 5));

@@ -181,7 +181,7 @@ impl Pending {
     /// Prepares the cache for the commit of `revision`.
     pub(super) fn update_cache(&self, cache: &KeyCache, revision: i64) {
         if self.has_sweeps() {
-            cache.clear(revision);
+            cache.invalidate(revision);
         }
         for (key, state) in &self.keys {
             cache.update(key, revision, state.last_put());

@@ -84,7 +84,7 @@ impl Writer {
         shared.publish(loaded.committed.clone());
         shared.set_finished_revision(loaded.compaction.finished_revision());
         // A view of the old state would keep that memory.
-        self.committed.key_cache.clear(i64::MAX);
+        self.committed.key_cache.close();
         *self = Writer { shared, ..loaded };
         Ok(())
     }
