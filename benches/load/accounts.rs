@@ -4,9 +4,6 @@
 //! Both run in the same round, on the same server and data, and the sample reports their ratio. On
 //! a busy machine, separate rounds would not be comparable. Auth is disabled again afterwards.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use stele::proto::authpb::{Permission, permission};
 use stele::proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -42,7 +39,10 @@ pub async fn run(target: &mut Target, point: Point, clients: usize, timing: Timi
 pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Timing) -> Sample {
     enable(target).await;
     let alone = points::run(target, fairness::PUT, 1, timing).await;
-    let logins = Neighbour::WrongLogins { clients };
+    let logins = Neighbour::WrongLogins {
+        user: USER,
+        clients,
+    };
     let beside = fairness::run(target, logins, 1, timing).await;
     disable(target).await;
     compared(beside, &alone)
@@ -121,18 +121,4 @@ async fn log_in(wire: &mut Wire, name: &str) -> String {
     let path = "/etcdserverpb.Auth/Authenticate";
     let answer: AuthenticateResponse = wire.unary(path, request).await;
     answer.token
-}
-
-/// Tries a wrong password until it is told to stop.
-pub async fn guess(mut wire: Wire, is_over: impl Fn() -> bool, refused: Arc<AtomicU64>) {
-    while !is_over() {
-        let request = AuthenticateRequest {
-            name: USER.to_owned(),
-            password: "a guess".to_owned(),
-        };
-        let path = "/etcdserverpb.Auth/Authenticate";
-        let answer = wire.ask::<_, AuthenticateResponse>(path, request).await;
-        assert!(answer.is_err(), "a wrong password is refused");
-        refused.fetch_add(1, Ordering::Relaxed);
-    }
 }

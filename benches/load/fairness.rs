@@ -10,10 +10,11 @@ use std::thread::JoinHandle;
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use stele::proto::etcdserverpb::{PutRequest, RangeRequest};
+use stele::proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, PutRequest, RangeRequest,
+};
 use tokio::task::JoinSet;
 
-use crate::accounts;
 use crate::keys::{KeySpace, random_value};
 use crate::measure::{Sample, Timing, closed_loop};
 use crate::points::{Point, VALUE_BYTES, clients};
@@ -28,7 +29,7 @@ pub enum Neighbour {
     /// Many clients put.
     Writes { writers: usize },
     /// Many clients log in with a wrong password.
-    WrongLogins { clients: usize },
+    WrongLogins { user: &'static str, clients: usize },
 }
 
 /// The light client's operation when it writes instead of reading.
@@ -93,7 +94,7 @@ impl Heavy {
             match self.neighbour {
                 Neighbour::Lists => self.list().await,
                 Neighbour::Writes { writers } => self.write(writers).await,
-                Neighbour::WrongLogins { clients } => self.guess(clients).await,
+                Neighbour::WrongLogins { user, clients } => self.guess(user, clients).await,
             }
         })
     }
@@ -112,13 +113,23 @@ impl Heavy {
         }
     }
 
-    async fn guess(self, clients: usize) {
+    async fn guess(self, user: &str, clients: usize) {
         let mut tasks = JoinSet::new();
         for _ in 0..clients {
-            let wire = Wire::new(channel(&self.url));
+            let mut wire = Wire::new(channel(&self.url));
             let (is_over, refused) = (self.is_over.clone(), self.operations.clone());
-            let is_over = move || is_over.load(Ordering::Relaxed);
-            tasks.spawn(accounts::guess(wire, is_over, refused));
+            let request = AuthenticateRequest {
+                name: user.to_owned(),
+                password: "a guess".to_owned(),
+            };
+            tasks.spawn(async move {
+                while !is_over.load(Ordering::Relaxed) {
+                    let path = "/etcdserverpb.Auth/Authenticate";
+                    let login = wire.ask::<_, AuthenticateResponse>(path, request.clone());
+                    assert!(login.await.is_err(), "a wrong password is refused");
+                    refused.fetch_add(1, Ordering::Relaxed);
+                }
+            });
         }
         tasks.join_all().await;
     }

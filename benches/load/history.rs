@@ -40,7 +40,7 @@ pub async fn fill_hot_key(target: &Target, versions: usize) -> RangeRequest {
     let record = decode_record(&wire.range(get.clone()).await.kvs[0]);
     let missing = versions.saturating_sub(record.version as usize);
     let mut writers = JoinSet::new();
-    for mut wire in target.wires(WRITERS) {
+    for mut wire in target.lean_wires(WRITERS) {
         writers.spawn(async move {
             for _ in 0..missing.div_ceil(WRITERS) {
                 wire.put(put_hot_key()).await;
@@ -75,15 +75,17 @@ pub enum Scan {
     Snapshot,
 }
 
-/// Compacts the whole history, then measures one scan.
-pub async fn scan_after_compaction(target: &Target, scan: Scan) -> Sample {
+/// Compacts the whole history in the first round, then measures one scan.
+pub async fn scan_after_compaction(target: &mut Target, scan: Scan) -> Sample {
     let mut wire = target.wire();
-    let revision = revision(wire.put(put_hot_key()).await.header.as_ref());
-    wire.compact(CompactionRequest {
-        revision,
-        physical: true,
-    })
-    .await;
+    if !std::mem::replace(&mut target.is_compacted, true) {
+        let revision = revision(wire.put(put_hot_key()).await.header.as_ref());
+        wire.compact(CompactionRequest {
+            revision,
+            physical: true,
+        })
+        .await;
+    }
     // Move to a new revision, because etcd caches the hash of the compacted one.
     wire.put(put_hot_key()).await;
     target.wait_until_idle().await;

@@ -1,7 +1,7 @@
 //! Measures how long it takes to replace a member that has lost its data. The member is removed,
 //! added again and started empty, and serves once it has received a snapshot.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use stele::proto::client::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, StatusRequest};
 
@@ -23,8 +23,13 @@ pub async fn run(target: &mut Target) -> Sample {
         peer_ur_ls: vec![lost.peer_url()],
         is_learner: false,
     };
-    let added = cluster.member_add(add).await;
-    added.expect("two of three are enough to add one");
+    // The cluster refuses until its members have been connected for five seconds.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while let Err(status) = cluster.member_add(add.clone()).await {
+        let is_early = status.message().contains("unhealthy cluster") && Instant::now() < deadline;
+        assert!(is_early, "cannot add the member: {status}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
     if let Some(membership) = &mut lost.settings_mut().membership {
         membership.is_new_cluster = false;
     }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use crate::measure::{Interval, Sample, Timing, latencies, record, repeat};
 use crate::points::{self, Point, VALUE_BYTES, clients};
 use crate::target::{Kind, Target};
+use crate::usage::Processes;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Stop {
@@ -27,14 +28,7 @@ pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
     match stop {
         Stop::Clean => terminate(target).await,
         Stop::Kill => {
-            let put = Point::Put {
-                value_bytes: VALUE_BYTES,
-            };
-            let mut tasks = JoinSet::new();
-            for client in clients(target, put, writers) {
-                tasks.spawn(repeat(client, PUTS_BEFORE / writers, target.processes()));
-            }
-            tasks.join_all().await;
+            put_some(target, writers).await;
             target.server.kill();
         }
     }
@@ -83,6 +77,33 @@ pub async fn cold(target: &mut Target, clients: usize, timing: Timing) -> Sample
         ..sample
     }
     .with("start_ms", start * 1000.0)
+}
+
+/// Measures how long a follower needs to start and apply the puts that it missed.
+pub async fn catch_up(target: &mut Target, writers: usize) -> Sample {
+    let mut follower = target.others.pop().expect("a cluster has followers");
+    follower.terminate().await;
+    put_some(target, writers).await;
+    let began = Instant::now();
+    follower.restart().await;
+    let process = Processes::new(follower.process_id().into_iter());
+    let interval = Interval::of_start(process, began);
+    target.others.push(follower);
+    target.settle().await;
+    let mut latencies = latencies();
+    record(&mut latencies, began.elapsed());
+    interval.end().sample(&latencies)
+}
+
+async fn put_some(target: &Target, writers: usize) {
+    let put = Point::Put {
+        value_bytes: VALUE_BYTES,
+    };
+    let mut tasks = JoinSet::new();
+    for client in clients(target, put, writers) {
+        tasks.spawn(repeat(client, PUTS_BEFORE / writers, target.processes()));
+    }
+    tasks.join_all().await;
 }
 
 async fn terminate(target: &mut Target) {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::apart;
+use crate::elections;
 use crate::keys::KeySpace;
 use crate::load;
 use crate::measure::{Sample, Timing};
@@ -100,6 +101,9 @@ async fn start(suite: &Suite, options: &Options) -> Vec<Target> {
             let data = &options.data;
             let target = Target::start(kind, suite.members, data, space, VALUE_BYTES, processors);
             let mut target = target.await;
+            if suite.members > 1 {
+                elections::lead_with_first(&target).await;
+            }
             target.is_tonic_only = options.is_tonic_only;
             if options.is_tls && kind.stores() {
                 target.tls = Some(TlsPort::add_to(&mut target.server).await);

@@ -108,6 +108,7 @@ pub enum Work {
     Restart(Stop),
     /// Measures gets right after a start, when the caches are empty.
     Cold,
+    FollowerCatchUp,
     Rejoin,
     Election {
         kills: usize,
@@ -378,6 +379,7 @@ impl Scenario {
             }
             Work::Restart(stop) => restarts::run(target, stop, clients).await,
             Work::Cold => restarts::cold(target, clients, timing).await,
+            Work::FollowerCatchUp => restarts::catch_up(target, clients).await,
             Work::Rejoin => rejoin::run(target).await,
             Work::Election { kills } => elections::run(target, kills).await,
         }

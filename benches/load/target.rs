@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::Serialize;
 use stele::proto::etcdserverpb::RangeRequest;
 
-use crate::elections;
 use crate::keys::KeySpace;
 use crate::lean::LeanClient;
 use crate::support::process::{Program, Server, Settings};
@@ -67,6 +66,7 @@ pub struct Target {
     pub has_accounts: bool,
     /// The token that clients send while auth is on.
     pub token: Option<String>,
+    pub is_compacted: bool,
     pub tls: Option<TlsPort>,
     /// Whether small calls use tonic's client too.
     pub is_tonic_only: bool,
@@ -105,7 +105,7 @@ impl Target {
             let mut all = Server::start_cluster(&settings, members).await;
             (all.remove(0), all)
         };
-        let target = Target {
+        Target {
             kind,
             server,
             others,
@@ -115,13 +115,10 @@ impl Target {
             leases: Vec::new(),
             has_accounts: false,
             token: None,
+            is_compacted: false,
             tls: None,
             is_tonic_only: false,
-        };
-        if members > 1 {
-            elections::lead_with_first(&target).await;
         }
-        target
     }
 
     /// The processes of all members.

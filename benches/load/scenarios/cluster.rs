@@ -27,6 +27,11 @@ pub fn suite(sizes: Sizes) -> Suite {
         point("put-256B", put, 64),
         point("put-256B", put, 1000),
         point("mix-80-20", Point::Mix, 64),
+        scenario(
+            "cluster-follower-catches-up".to_owned(),
+            Work::FollowerCatchUp,
+            64,
+        ),
     ];
     steps.extend(deletions("cluster-", sizes));
     let kills = sizes.kills;
@@ -49,7 +54,7 @@ pub fn rejoin(sizes: Sizes) -> Suite {
         keys: sizes.large,
         steps: vec![
             load_large(&format!("cluster-{keys}")),
-            scenario(format!("rejoin-with-{keys}"), Work::Rejoin, 1).once(),
+            scenario(format!("rejoin-with-{keys}"), Work::Rejoin, 1),
         ],
     }
 }
