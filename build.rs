@@ -18,12 +18,13 @@ use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
 
 /// The files clients may know about.
-const PUBLIC: [&str; 5] = [
+const PUBLIC: [&str; 6] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
     "etcdserverpb/rpc.proto",
     "v3lockpb/v3lock.proto",
     "v3electionpb/v3election.proto",
+    "stele/space.proto",
 ];
 
 /// The log entry. It carries requests only, so it is never touched by the

@@ -455,6 +455,22 @@ metrics! {
         "Flushes and compactions that have failed since the state was opened.",
     );
 
+    // Sizes and quotas of prefixes
+    STELE_DATA_LIVE_BYTES: IntGauge =
+        metric("stele_data_live_bytes", "Bytes of all live keys and their values.");
+    STELE_DATA_HISTORY_BYTES: IntGauge =
+        metric("stele_data_history_bytes", "Bytes of old versions that are not compacted.");
+    STELE_QUOTA_REFUSALS_TOTAL: IntCounter =
+        metric("stele_quota_refusals_total", "Requests that exceeded the quota of a prefix.");
+    STELE_QUOTA_USED_KEYS: IntGaugeVec =
+        metric("stele_quota_used_keys", "Live keys under a quota.").by(&["prefix"]);
+    STELE_QUOTA_MAX_KEYS: IntGaugeVec =
+        metric("stele_quota_max_keys", "A quota's limit of keys.").by(&["prefix"]);
+    STELE_QUOTA_USED_BYTES: IntGaugeVec =
+        metric("stele_quota_used_bytes", "Live bytes under a quota.").by(&["prefix"]);
+    STELE_QUOTA_MAX_BYTES: IntGaugeVec =
+        metric("stele_quota_max_bytes", "A quota's limit of bytes.").by(&["prefix"]);
+
     STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
         "stele_audit_lines_lost_total",
         "Lines of the audit log that were lost because its disk was full or slow.",

@@ -27,6 +27,7 @@ mod probe;
 mod root_user;
 mod settings;
 mod side_runtime;
+mod size_metrics;
 #[cfg(test)]
 mod tests;
 

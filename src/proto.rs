@@ -54,7 +54,13 @@ pub mod v3electionpb {
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
 pub mod command {
     package!("server", "stele");
+
+    /// Our own service for the sizes and quotas of prefixes.
+    pub mod space {
+        package!("server", "stele.space");
+    }
 }
+pub use command::space;
 
 /// What members say to each other: messages, client and server trait.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
@@ -86,6 +92,12 @@ pub mod client {
     pub mod v3electionpb {
         package!("client", "v3electionpb");
     }
+    mod stele {
+        pub mod space {
+            package!("client", "stele.space");
+        }
+    }
+    pub use stele::space;
 }
 
 /// The public descriptors (an encoded `FileDescriptorSet`), for reflection.

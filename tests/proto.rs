@@ -17,7 +17,8 @@ type Rows = BTreeSet<String>;
 fn descriptors_are_those_of_etcd() {
     let set = FileDescriptorSet::decode(stele::proto::DESCRIPTORS).unwrap();
     let mut compiled = Rows::new();
-    for file in &set.file {
+    let is_etcds = |file: &&FileDescriptorProto| !file.package().starts_with("stele.");
+    for file in set.file.iter().filter(is_etcds) {
         add_file(&mut compiled, file);
     }
     let expected = table(include_str!("data/api.tsv"));

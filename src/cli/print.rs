@@ -145,8 +145,15 @@ pub(super) fn printable(bytes: &[u8]) -> String {
     }
 }
 
+pub(super) fn printable_prefix(prefix: &[u8]) -> String {
+    match prefix {
+        [] => "(all keys)".to_owned(),
+        _ => printable(prefix),
+    }
+}
+
 /// Formats a size with decimal units and at least two digits, such as `1.2 MB`.
-fn rounded_bytes(bytes: u64) -> String {
+pub(super) fn rounded_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");

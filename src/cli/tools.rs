@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use super::client::{RestoreRangeOptions, SaveOptions};
+use super::client::{QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
 use super::print::{Answer, Form};
@@ -80,6 +80,11 @@ enum Tool {
     Inspect(InspectOptions),
     /// Resets keys on a running member to an earlier revision
     RestoreRange(RestoreRangeOptions),
+    /// Shows the largest and the fastest growing prefixes of a running member
+    Top(TopOptions),
+    /// Limits the keys and bytes under a prefix
+    #[command(subcommand)]
+    Quota(QuotaTool),
     /// Frees the disk space of overwritten and deleted keys
     Defrag {
         /// A data directory that no server uses
@@ -193,8 +198,12 @@ impl Tools {
                 let hash = snapshot::hash_kv(&SnapshotFile::open(&file, false)?, rev)?;
                 Ok(form.show(&Answer::hash_kv(&hash)))
             }
-            Tool::Inspect(options) => inspect::run(options, form?).map(|()| String::new()),
+            Tool::Inspect(options) => {
+                inspect::run(options, is_json(form?, "inspect")?).map(|()| String::new())
+            }
             Tool::RestoreRange(options) => options.run(),
+            Tool::Top(options) => options.run(is_json(form?, "top")?),
+            Tool::Quota(tool) => tool.run(is_json(form?, "quota")?),
             Tool::Defrag { data_dir } => defragment(&data_dir),
             Tool::Healthcheck(options) => options.run(),
             Tool::Completion { shell } => Ok(pages::completion(shell)),
@@ -247,6 +256,15 @@ pub(super) fn check_exists(path: &Path) -> Result<(), Failure> {
             Err(Failure::new(EXIT_ERROR, text))
         }
     }
+}
+
+/// For the tools that have only two output formats.
+fn is_json(form: Form, tool: &str) -> Result<bool, Failure> {
+    if matches!(form, Form::Table | Form::Fields) {
+        let text = format!("unsupported output format: {tool} has simple and json");
+        return Err(Failure::new(EXIT_BAD_FEATURE, text));
+    }
+    Ok(form == Form::Json)
 }
 
 fn defragment(dir: &Path) -> Result<String, Failure> {

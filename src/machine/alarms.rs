@@ -53,7 +53,9 @@ impl Alarms {
                 | Body::MemberChange(_)
                 | Body::AuthChange(_)
                 | Body::Login(_)
-                | Body::Downgrade(_) => {}
+                | Body::Downgrade(_)
+                | Body::QuotaSet(_)
+                | Body::QuotaRemove(_) => {}
             }
         }
         if self.is_active(AlarmType::Nospace) {

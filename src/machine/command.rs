@@ -21,6 +21,7 @@ use crate::proto::etcdserverpb::{
     DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, Member, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
+use crate::proto::space::{Quota, QuotaRemoveRequest};
 
 /// On whose behalf a command is proposed. Permissions are checked when it is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +72,8 @@ pub enum Reply {
     /// The token.
     Login(String),
     Downgrade,
+    QuotaSet,
+    QuotaRemove,
 }
 
 /// The result of a DeleteRange.
@@ -130,6 +133,8 @@ pub enum CommandError {
     /// Users or roles have changed since the password was verified.
     #[error("the login is based on old users and roles")]
     LoginOutdated,
+    #[error(transparent)]
+    Quota(mvcc::QuotaError),
 }
 
 impl From<mvcc::CompactError> for super::ApplyError {
@@ -158,6 +163,12 @@ impl From<GrantError> for super::ApplyError {
             GrantError::Exists => CommandError::LeaseExists.into(),
             GrantError::TtlTooLarge => CommandError::LeaseTtlTooLarge.into(),
         }
+    }
+}
+
+impl From<mvcc::QuotaError> for super::ApplyError {
+    fn from(error: mvcc::QuotaError) -> Self {
+        CommandError::Quota(error).into()
     }
 }
 
@@ -250,4 +261,6 @@ requests_without_reply! {
     LeaseCheckpoints => LeaseCheckpoint;
     AuthChange => AuthChange;
     Downgrade => Downgrade;
+    Quota => QuotaSet;
+    QuotaRemoveRequest => QuotaRemove;
 }

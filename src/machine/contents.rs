@@ -5,8 +5,9 @@ use super::members::{Conf, Members};
 use super::{AuthTable, LeaseTable};
 use crate::auth::table::Accounts;
 use crate::lease::table::LeaseTime;
-use crate::mvcc::{Changes, applied_in};
+use crate::mvcc::{Changes, applied_in, quotas_in};
 use crate::proto::etcdserverpb::{AlarmMember, Member};
+use crate::proto::space::Quota;
 use crate::storage::StorageError;
 
 /// Consistent with the [`Changes`] that it was read from.
@@ -23,6 +24,8 @@ pub struct Contents {
     /// Sorted by id.
     pub leases: Vec<LeaseTime>,
     pub accounts: Accounts,
+    /// Sorted by prefix.
+    pub quotas: Vec<Quota>,
 }
 
 impl Contents {
@@ -40,6 +43,7 @@ impl Contents {
             alarms: Alarms::open(state)?.list(),
             leases,
             accounts: AuthTable::open(state)?.accounts(),
+            quotas: quotas_in(state)?,
         })
     }
 }

@@ -31,6 +31,7 @@ impl Machine {
         let mut staged = self.writer.begin();
         check_put(&staged, &self.leases, request)?;
         let response = put(&mut staged, &mut attachments, request)?;
+        staged.check_quotas()?;
         staged.finish();
         attach(&mut self.writer, &mut self.leases, attachments);
         Ok(response)

@@ -17,6 +17,7 @@ mod install;
 mod kv;
 pub mod members;
 mod published;
+mod quotas;
 mod rights;
 pub mod txn;
 pub mod version;
@@ -36,6 +37,7 @@ pub use imported::ImportedCluster;
 pub use install::{Description, describe};
 pub use members::Conf;
 pub use published::Published;
+pub use quotas::put_quota;
 
 use crate::auth::{TokenChange, table::Table as AuthTable};
 use crate::lease::table::{Checkpoint, GrantedLease, LeaseTime, Table as LeaseTable};
@@ -286,6 +288,14 @@ impl Machine {
                 Reply::AuthChange
             }
             Body::Login(login) => Reply::Login(self.login(index, login)?),
+            Body::QuotaSet(quota) => {
+                self.set_quota(quota)?;
+                Reply::QuotaSet
+            }
+            Body::QuotaRemove(request) => {
+                self.writer.remove_quota(&request.prefix)?;
+                Reply::QuotaRemove
+            }
             Body::Downgrade(downgrade) => {
                 self.versions
                     .set_downgrade(&mut self.writer, downgrade.target);

@@ -38,7 +38,9 @@ impl Machine {
             | Body::Compaction(_)
             | Body::MemberChange(_)
             | Body::AuthChange(_)
-            | Body::Downgrade(_) => check.root(),
+            | Body::Downgrade(_)
+            | Body::QuotaSet(_)
+            | Body::QuotaRemove(_) => check.root(),
             Body::Publish(_) | Body::LeaseExpiry(_) | Body::LeaseCheckpoint(_) | Body::Login(_) => {
                 Err(Denied::PermissionDenied)
             }

@@ -13,6 +13,7 @@ use super::members::Identity;
 use super::version::Version;
 use super::*;
 use crate::metrics;
+use crate::mvcc::QuotaError;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -22,6 +23,7 @@ use crate::proto::etcdserverpb::{
     RequestOp, TxnRequest,
 };
 use crate::proto::mvccpb::KeyValue;
+use crate::proto::space::{Quota, QuotaRemoveRequest};
 use crate::storage::Settings;
 
 struct Fixture {
@@ -685,4 +687,70 @@ fn a_key_deleted_and_put_in_the_revision_compacted_to_stays() {
         let found = fixture.store.range(&request).unwrap();
         assert_eq!((found.count, found.kvs.len()), (1, 1));
     }
+}
+
+fn quota(prefix: &'static str, max_keys: i64, max_bytes: i64) -> Quota {
+    let prefix = prefix.into();
+    Quota {
+        prefix,
+        max_keys,
+        max_bytes,
+    }
+}
+
+/// The puts are only staged, so each must see the usage of the earlier ones.
+#[test]
+fn quotas_refuse_only_growth_beyond_their_limit() {
+    let keys = |needed, limit| Some(CommandError::Quota(QuotaError::Keys { needed, limit }));
+    let bytes = |needed, limit| Some(CommandError::Quota(QuotaError::Bytes { needed, limit }));
+    let mut fixture = Fixture::new();
+    fixture.stage(put("ab1", "too large")).unwrap();
+    fixture.stage(quota("a", 2, 0)).unwrap();
+    fixture.stage(quota("ab", 0, 7)).unwrap();
+    for (key, value, error) in [
+        ("ab1", "smaller", None),
+        ("ab1", "as long", None),
+        ("ab2", "", bytes(13, 7)),
+        ("ab1", "", None),
+        ("ab2", "1", None),
+        ("ab2", "12", bytes(8, 7)),
+        ("ac", "", keys(3, 2)),
+        ("b", "", None),
+    ] {
+        assert_eq!(fixture.stage(put(key, value)).err(), error, "{key}={value}");
+    }
+    let create_and = |op| txn(vec![Op::RequestPut(put("ac", "")), op]);
+    let refused = fixture.run(create_and(Op::RequestDeleteRange(delete("b"))));
+    assert_eq!((refused.err(), fixture.count("b")), (keys(3, 2), 1));
+    let replace = create_and(Op::RequestDeleteRange(delete("ab1")));
+    fixture.run(replace).unwrap();
+
+    let mut fixture = fixture.reopen();
+    assert_eq!(fixture.run(put("ad", "")).err(), keys(3, 2));
+    fixture.run(quota("a", 1, 0)).unwrap();
+    assert_eq!(fixture.run(put("ad", "")).err(), keys(3, 1));
+    let prefix = "a".into();
+    fixture.run(QuotaRemoveRequest { prefix }).unwrap();
+    fixture.run(put("ad", "")).unwrap();
+    let outcomes = ["1", "2", "3", "4", "5", "6", "7", "8"].map(|it| fixture.run(quota(it, 1, 0)));
+    let too_many = CommandError::Quota(QuotaError::TooMany);
+    assert_eq!(outcomes[6..], [Ok(()), Err(too_many)]);
+}
+
+#[test]
+fn a_quota_needs_every_member_and_locks_out_earlier_releases() {
+    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let published = fixture.machine.published();
+    for (id, commands, may_propose) in [(1, 4, false), (2, 2, false), (2, 4, true)] {
+        let version = Some(Version {
+            commands,
+            ..Version::OWN
+        });
+        let member = Some(member(id, ""));
+        fixture.run(Publish { member, version }).unwrap();
+        assert_eq!(published.may_propose(&quota("a", 1, 0).into()), may_propose);
+    }
+    assert_eq!(published.cluster_version().unwrap().commands, 2);
+    fixture.run(quota("a", 1, 0)).unwrap();
+    assert_eq!(published.cluster_version(), Some(Version::QUOTAS));
 }

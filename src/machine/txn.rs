@@ -43,6 +43,7 @@ impl Machine {
         check(&staged, &self.leases, request, &mut path.iter())?;
         let mut response = execute(&mut staged, &mut attachments, request, &mut path.iter())?;
         response.header = header(staged.revision());
+        staged.check_quotas()?;
         staged.finish();
         kv::attach(&mut self.writer, &mut self.leases, attachments);
         metrics::MVCC_TXN_TOTAL.inc();

@@ -35,7 +35,13 @@ impl Version {
     pub const OWN: Version = Version {
         major: 3,
         minor: 7,
-        commands: 3,
+        commands: 4,
+    };
+
+    /// The first version that enforces quotas on prefixes.
+    pub(super) const QUOTAS: Version = Version {
+        commands: 4,
+        ..Version::FIRST
     };
 
     /// The version of the first release, which every member supports.
@@ -46,11 +52,11 @@ impl Version {
     };
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
-    /// `Downgrade`, which stores nothing that set 2 would misread. So a member with set 2 can
-    /// stay in the cluster during an upgrade.
+    /// `Downgrade`, which stores nothing that set 2 would misread. Set 4 is required only once a
+    /// quota is set. Until then a member with set 2 can stay in the cluster.
     pub(super) fn required(self) -> Version {
         match self.commands {
-            3 => Version {
+            3 | 4 => Version {
                 commands: 2,
                 ..self
             },
@@ -101,6 +107,7 @@ pub fn known_since(body: &Body) -> u32 {
         | Body::LeaseExpiry(_) => 1,
         Body::AuthChange(_) | Body::Login(_) => 2,
         Body::Downgrade(_) => 3,
+        Body::QuotaSet(_) | Body::QuotaRemove(_) => 4,
     }
 }
 
@@ -221,17 +228,17 @@ impl Versions {
                 lowest.map_or(version, |lowest| lowest.common(version)),
             ))
         });
-        let decided = match (self.cluster, lowest.flatten()) {
-            (None, None) if self.by_member.is_empty() => None,
-            (None, lowest) => Some(lowest.unwrap_or(Version::FIRST)),
-            (Some(cluster), None) => Some(cluster),
-            (Some(cluster), Some(lowest)) => Some(cluster.joint(lowest)),
-        };
-        if let Some(version) = decided
-            && self.cluster != decided
-        {
+        if !self.by_member.is_empty() {
+            self.raise(writer, lowest.flatten().unwrap_or(Version::FIRST));
+        }
+    }
+
+    /// Raises the cluster version to at least `version`.
+    pub(super) fn raise(&mut self, writer: &mut Writer, version: Version) {
+        let version = version.joint(self.cluster.unwrap_or(version));
+        if self.cluster != Some(version) {
             writer.put_meta(CLUSTER, &version.encode_to_vec());
-            let before = std::mem::replace(&mut self.cluster, decided);
+            let before = self.cluster.replace(version);
             self.show(before);
         }
     }

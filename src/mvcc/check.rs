@@ -4,6 +4,7 @@
 use super::log_row::{LogRow, Predecessor};
 use super::record::{self, current_row};
 use super::revision::Revision;
+use super::size::Size;
 use super::store::Store;
 use super::values::Values;
 use crate::storage::{Bounds, Column, Generation, Lookup as _, StorageError, keys};
@@ -31,7 +32,7 @@ impl Store {
             generation: Arc::clone(&committed.generation),
             revision: committed.revision,
             compacted_revision: committed.compacted_revision,
-            live_keys: 0,
+            live: Size::ZERO,
             checked: Checked::default(),
         };
         check.column(Column::Current, Check::current);
@@ -41,10 +42,16 @@ impl Store {
             check.column(Column::Values, Check::value);
         }
         check.column(Column::Meta, |_, _, _| Ok(()));
-        let counted = committed.counts.total();
-        if counted != check.live_keys {
-            let problem = format!("{counted} keys are counted, {} are there", check.live_keys);
+        let (counted, live) = (committed.counts.total(), check.live);
+        let has_bytes = committed.counts.bytes_revision() == committed.revision;
+        let mut differs = |unit, counted, live| {
+            let problem = format!("{counted} {unit} are counted, {live} are there");
             check.add(StorageError::corrupt(Column::Meta, b"counts", problem));
+        };
+        if counted.keys != live.keys {
+            differs("keys", counted.keys, live.keys);
+        } else if has_bytes && counted.bytes != live.bytes {
+            differs("bytes", counted.bytes, live.bytes);
         }
         check.checked
     }
@@ -54,7 +61,7 @@ struct Check {
     generation: Arc<Generation>,
     revision: i64,
     compacted_revision: i64,
-    live_keys: i64,
+    live: Size,
     checked: Checked,
 }
 
@@ -93,10 +100,10 @@ impl Check {
         if key == keys::REVISION {
             return current_row::parse_revision(value).map(drop);
         }
-        self.live_keys += 1;
         let corrupt = |problem| StorageError::corrupt(Column::Current, key, problem);
         let (sub, stored) = current_row::parse(key, value)?;
         let fields = record::parse_in(Column::Current, key, stored)?;
+        self.live += Size::of(&fields);
         if fields.is_tombstone() || fields.mod_revision > self.revision {
             return Err(corrupt(
                 "a live key was deleted, or put later than the store's revision",

@@ -1,9 +1,9 @@
-//! The count index: exact counts of key ranges without reading the keys.
+//! The count index: exact counts and sizes of key ranges without reading the keys.
 //!
 //! The live keys are divided into blocks of about 64. The index holds each block's lowest
-//! possible key (its *fence*) and its number of keys. To count a range, a reader sums the
-//! blocks inside it and reads the two partial blocks at its edges. A creation or deletion
-//! changes one number, an overwrite none.
+//! possible key (its *fence*), its number of keys and their bytes. To measure a range, a reader
+//! sums the blocks inside it and reads the two partial blocks at its edges. An overwrite that
+//! keeps the value's length changes nothing.
 //!
 //! The apply thread owns the [`CountIndex`], and every commit publishes an immutable
 //! [`Counts`]. The two share memory: a commit copies only the list of groups and the groups
@@ -16,10 +16,9 @@ mod saved;
 
 pub(super) use index::CountIndex;
 
-use super::log_row::LogRow;
 use super::range::{KeyRange, RangeEnd};
-use super::revision::Revision;
-use crate::storage::{Bounds, Column, Columns, Rows, StorageError, keys};
+use super::size::{self, Size};
+use crate::storage::{Column, Columns, StorageError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,9 +26,9 @@ use std::sync::Arc;
 /// A block above the maximum is split. A block below the minimum is merged with a neighbour
 /// if both together fit the target. Smaller blocks mean cheaper edges and a larger index:
 /// at 64, a million keys take 1.5 MB and an edge about 10 us.
-const TARGET_BLOCK_KEYS: u32 = if cfg!(test) { 4 } else { 64 };
-const MAX_BLOCK_KEYS: u32 = TARGET_BLOCK_KEYS * 3 / 2;
-const MIN_BLOCK_KEYS: u32 = TARGET_BLOCK_KEYS / 4;
+const TARGET_BLOCK_KEYS: i64 = if cfg!(test) { 4 } else { 64 };
+const MAX_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS * 3 / 2;
+const MIN_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS / 4;
 
 /// A commit that changes a block copies its whole group.
 const MAX_GROUP_BLOCKS: usize = if cfg!(test) { 3 } else { 128 };
@@ -38,6 +37,8 @@ const MAX_GROUP_BLOCKS: usize = if cfg!(test) { 3 } else { 128 };
 #[derive(Clone, Debug)]
 pub(super) struct Counts {
     revision: i64,
+    /// The bytes may be older than the counts, but only by overwrites.
+    bytes_revision: i64,
     /// Never empty. The first fence is the empty key, so every key belongs to a block.
     groups: Arc<Vec<Arc<Group>>>,
 }
@@ -47,9 +48,9 @@ pub(super) struct Counts {
 struct Group {
     /// Shared by all versions of the group until a block is split or merged.
     fences: Arc<Vec<Bytes>>,
-    block_keys: Vec<u32>,
-    /// The sum of `block_keys`.
-    total: i64,
+    sizes: Vec<Size>,
+    /// The sum of `sizes`.
+    total: Size,
 }
 
 /// The part of a range that the index can count.
@@ -60,7 +61,13 @@ pub(super) struct WholeBlocks {
     /// End of the part, exclusive, and start of the other edge. `None` when
     /// the part reaches to the end of all keys.
     pub(super) last: Option<Bytes>,
-    pub(super) keys: i64,
+    pub(super) size: Size,
+}
+
+impl WholeBlocks {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.first <= key && self.last.as_deref().is_none_or(|last| key < last)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,24 +77,24 @@ struct Position {
 }
 
 impl Group {
-    fn new(fences: Vec<Bytes>, block_keys: Vec<u32>) -> Group {
-        assert_eq!(fences.len(), block_keys.len());
-        let total = block_keys.iter().map(|&keys| i64::from(keys)).sum();
+    fn new(fences: Vec<Bytes>, sizes: Vec<Size>) -> Group {
+        assert_eq!(fences.len(), sizes.len());
+        let total = sizes.iter().copied().sum();
         Group {
             fences: Arc::new(fences),
-            block_keys,
+            sizes,
             total,
         }
     }
 
     /// Divides neighbouring blocks into groups of equal size.
-    fn many(fences: &[Bytes], block_keys: &[u32]) -> Vec<Arc<Group>> {
+    fn many(fences: &[Bytes], sizes: &[Size]) -> Vec<Arc<Group>> {
         let parts = fences.len().div_ceil(MAX_GROUP_BLOCKS).max(1);
         let len = fences.len().div_ceil(parts).max(1);
         fences
             .chunks(len)
-            .zip(block_keys.chunks(len))
-            .map(|(fences, block_keys)| Arc::new(Group::new(fences.to_vec(), block_keys.to_vec())))
+            .zip(sizes.chunks(len))
+            .map(|(fences, sizes)| Arc::new(Group::new(fences.to_vec(), sizes.to_vec())))
             .collect()
     }
 }
@@ -95,13 +102,14 @@ impl Group {
 impl Counts {
     #[cfg(test)]
     pub(super) fn empty(revision: i64) -> Counts {
-        Counts::from_blocks(revision, &[Bytes::new()], &[0])
+        Counts::from_blocks(revision, &[Bytes::new()], &[Size::ZERO])
     }
 
-    fn from_blocks(revision: i64, fences: &[Bytes], block_keys: &[u32]) -> Counts {
+    fn from_blocks(revision: i64, fences: &[Bytes], sizes: &[Size]) -> Counts {
         Counts {
             revision,
-            groups: Arc::new(Group::many(fences, block_keys)),
+            bytes_revision: revision,
+            groups: Arc::new(Group::many(fences, sizes)),
         }
     }
 
@@ -109,8 +117,42 @@ impl Counts {
         self.revision
     }
 
-    /// The number of all keys. Takes about 200 additions for a million keys.
-    pub(super) fn total(&self) -> i64 {
+    pub(super) fn bytes_revision(&self) -> i64 {
+        self.bytes_revision
+    }
+
+    /// The size of a range, and the part of it that comes from the index. The rest is read
+    /// from `columns`.
+    pub(super) fn measure(
+        &self,
+        columns: Columns<'_>,
+        range: &KeyRange<'_>,
+    ) -> Result<(Size, Option<WholeBlocks>), StorageError> {
+        if *range == KeyRange::all() {
+            let (first, last, size) = (Bytes::new(), None, self.total());
+            return Ok((size, Some(WholeBlocks { first, last, size })));
+        }
+        let whole = self.whole_blocks(range);
+        let mut size = whole.as_ref().map_or(Size::ZERO, |whole| whole.size);
+        let mut rows = columns.rows(Column::Current, range.bounds());
+        rows.seek(range.start);
+        while let Some((key, row)) = rows.row()? {
+            match whole.as_ref().filter(|whole| whole.contains(key)) {
+                Some(whole) => match &whole.last {
+                    Some(last) => rows.seek(last),
+                    None => break,
+                },
+                None => {
+                    size += Size::of_current_row(key, row)?;
+                    rows.step();
+                }
+            }
+        }
+        Ok((size, whole))
+    }
+
+    /// The size of all keys. Takes about 200 additions for a million keys.
+    pub(super) fn total(&self) -> Size {
         self.groups.iter().map(|group| group.total).sum()
     }
 
@@ -136,7 +178,7 @@ impl Counts {
         Some(WholeBlocks {
             first: first_fence,
             last,
-            keys: self.sum(first, end),
+            size: self.sum(first, end),
         })
     }
 
@@ -169,26 +211,27 @@ impl Counts {
         }
     }
 
-    /// Keys in the blocks `first..end`.
-    fn sum(&self, first: Position, end: Position) -> i64 {
-        let part = |keys: &[u32]| keys.iter().map(|&keys| i64::from(keys)).sum::<i64>();
+    /// The size of the blocks `first..end`.
+    fn sum(&self, first: Position, end: Position) -> Size {
+        let part = |sizes: &[Size]| sizes.iter().copied().sum::<Size>();
         let groups = &self.groups;
         if first.group == end.group {
-            return part(&groups[first.group].block_keys[first.block..end.block]);
+            return part(&groups[first.group].sizes[first.block..end.block]);
         }
-        let head = part(&groups[first.group].block_keys[first.block..]);
-        let between: i64 = groups[first.group + 1..end.group]
+        let head = part(&groups[first.group].sizes[first.block..]);
+        let between: Size = groups[first.group + 1..end.group]
             .iter()
             .map(|group| group.total)
             .sum();
         let tail = groups
             .get(end.group)
-            .map_or(0, |group| part(&group.block_keys[..end.block]));
+            .map_or(Size::ZERO, |group| part(&group.sizes[..end.block]));
         head + between + tail
     }
 
     /// Derives the counts of another revision from the creations and deletions between the
-    /// two. Returns `None` if a compaction has dropped a part of that log.
+    /// two. The bytes are not updated. Returns `None` if a compaction has dropped a part of
+    /// that log.
     pub(super) fn as_of(
         &self,
         revision: i64,
@@ -204,91 +247,45 @@ impl Counts {
         // Sum first: going backwards, a key that was created and deleted would make its
         // block's count negative for a moment.
         let mut growth = BTreeMap::<Position, i64>::new();
-        let log = |bounds| columns.rows(Column::Log, bounds);
-        let is_whole = life_changes(older, newer, log, |change| {
-            if change.delta != 0 {
-                *growth.entry(self.position(change.key)).or_default() += sign * change.delta;
+        let is_whole = size::visit_log(columns, (older, newer), false, |change| {
+            let keys = change.growth().keys;
+            if keys != 0 {
+                *growth.entry(self.position(change.key)).or_default() += sign * keys;
             }
+            Ok(())
         })?;
         if !is_whole {
             return Ok(None);
         }
-        for (at, delta) in growth.into_iter().filter(|(_, delta)| *delta != 0) {
-            if counts.adjust(at, delta).is_none() {
+        for (at, keys) in growth.into_iter().filter(|(_, keys)| *keys != 0) {
+            if counts.adjust(at, Size { keys, bytes: 0 }) < 0 {
                 return Ok(None);
             }
         }
         Ok(Some(counts))
     }
 
-    /// `growth` must have been collected for the same blocks.
-    fn grow(&mut self, growth: &BlockGrowth) -> Option<()> {
-        for &(at, delta) in &growth.blocks {
-            self.adjust(at, delta)?;
-        }
-        Some(())
-    }
-
-    /// Returns the block's new count. If that would be negative, changes nothing and
-    /// returns `None`.
-    fn adjust(&mut self, at: Position, delta: i64) -> Option<u32> {
+    /// Returns the block's new number of keys.
+    fn adjust(&mut self, at: Position, growth: Size) -> i64 {
         let group = Arc::make_mut(&mut Arc::make_mut(&mut self.groups)[at.group]);
-        let block_keys = &mut group.block_keys[at.block];
-        *block_keys = u32::try_from(i64::from(*block_keys) + delta).ok()?;
-        group.total += delta;
-        Some(*block_keys)
+        group.total += growth;
+        group.sizes[at.block] += growth;
+        group.sizes[at.block].keys
     }
 }
 
-/// Creations and deletions in key order, summed by block. Valid only for the counts that it
-/// was collected with, and until the next [`CountIndex::advance`].
+/// Changes of size by block. Valid only until a block is split or merged.
 #[derive(Debug, Default)]
 pub(super) struct BlockGrowth {
-    blocks: Vec<(Position, i64)>,
+    blocks: Vec<(Position, Size)>,
 }
 
 impl BlockGrowth {
-    pub(super) fn add(&mut self, counts: &Counts, key: &[u8], delta: i64) {
+    pub(super) fn add(&mut self, counts: &Counts, key: &[u8], delta: Size) {
         let at = counts.position(key);
         match self.blocks.last_mut() {
             Some((last, sum)) if *last == at => *sum += delta,
             _ => self.blocks.push((at, delta)),
         }
     }
-}
-
-/// The effect of one log row on the number of keys.
-struct LifeChange<'r> {
-    key: &'r [u8],
-    /// 1 for a creation, -1 for a deletion, 0 for an overwrite.
-    delta: i64,
-    row_bytes: usize,
-}
-
-/// Visits the changes after revision `older` up to `newer`, in order. Returns false if some
-/// are missing from the log.
-fn life_changes<'l>(
-    older: i64,
-    newer: i64,
-    log: impl FnOnce(Bounds) -> Rows<'l>,
-    mut visit: impl FnMut(LifeChange<'_>),
-) -> Result<bool, StorageError> {
-    let mut rows = log(Bounds::until(keys::log(newer + 1, 0)));
-    rows.seek(&keys::log(older + 1, 0));
-    let mut seen = older;
-    while let Some((key, value)) = rows.row()? {
-        let at = Revision::from_log_key(key)?;
-        if at.main > seen + 1 {
-            return Ok(false);
-        }
-        seen = at.main;
-        let row = LogRow::parse(at, value)?;
-        visit(LifeChange {
-            key: row.fields.key,
-            delta: i64::from(row.is_create) - i64::from(row.is_tombstone),
-            row_bytes: key.len() + value.len(),
-        });
-        rows.step();
-    }
-    Ok(seen == newer)
 }

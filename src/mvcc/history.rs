@@ -15,7 +15,7 @@ use super::shared::Shared;
 use super::shortcuts::Shortcuts;
 use super::source::{self, LiveKey, Source};
 use super::values::Values;
-use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
+use crate::storage::{Column, Rows, Snapshot, StorageError, keys};
 
 /// A count that read more keys than this is kept for the next page. With the count
 /// index it reads two blocks, which have fewer.
@@ -48,17 +48,12 @@ impl<'a> HistorySource<'a> {
         range: &KeyRange<'a>,
         counts: &'a Counts,
     ) -> HistorySource<'a> {
-        let end = range.upper_bound();
-        // Without an end, the rows by user key end where those by revision begin.
-        let deleted_end = end.map_or(keys::DELETED_BY_REVISION.to_vec(), |end| {
-            keys::deleted_by_key(&end)
-        });
         HistorySource {
             snapshot,
             shared,
             revision,
             live: snapshot.rows(Column::Current, range.bounds()),
-            deleted: snapshot.rows(Column::Deleted, Bounds::until(deleted_end)),
+            deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
             end: None,
             counts,
             shortcuts: Shortcuts::new(snapshot, revision, *range),
@@ -166,7 +161,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
             return Ok(None);
         };
         let distance = nearest.revision().abs_diff(self.revision);
-        if distance > whole.keys.unsigned_abs() {
+        if distance > whole.size.keys.unsigned_abs() {
             // Reading the keys is cheaper than reading the log.
             return Ok(None);
         }

@@ -41,6 +41,7 @@
 //! | get | `store`, `key_cache`, `select` |
 //! | list | `view`, `select`, `source`, then `current` or `history` with `shortcuts` |
 //! | count | `counts`; at old revisions `past_counts` and `counted_ranges` |
+//! | measure and limit prefixes | `size`, `usage`, `counts`, `history_sizes`, `quotas` |
 //! | write | `staged` (one command), `pending` (one batch), `writer` (the commit), `shared` |
 //! | large values and deletions | `values`, `unread`, `sweep` |
 //! | watch, compact | `events`, `compaction` |
@@ -59,6 +60,7 @@ mod error;
 mod events;
 mod hash;
 mod history;
+mod history_sizes;
 mod key_cache;
 mod key_state;
 mod load;
@@ -66,12 +68,14 @@ mod log_row;
 mod meta;
 mod past_counts;
 mod pending;
+mod quotas;
 pub mod range;
 mod record;
 mod revision;
 mod select;
 mod shared;
 mod shortcuts;
+mod size;
 mod source;
 mod staged;
 mod store;
@@ -79,6 +83,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod unread;
+mod usage;
 mod values;
 mod view;
 mod writer;
@@ -92,7 +97,9 @@ pub use hash::HashKv;
 pub use load::{Earlier, Loader};
 pub(crate) use meta::applied_in;
 pub use meta::put_applied;
-pub use range::{KeyRange, RangeEnd};
+pub use quotas::QuotaError;
+pub(crate) use quotas::{put_quota, quotas_in};
+pub use range::{KeyRange, RangeEnd, prefix_range};
 pub use select::{Progress, RangeResult};
 pub use staged::{Previous, Staged};
 pub use store::Store;

@@ -5,12 +5,14 @@
 
 use super::counts::CountIndex;
 use super::events::{Event, RevisionEvents};
+use super::history_sizes::{HistoryIndex, WriteRows};
 use super::key_cache::KeyCache;
 use super::key_state::KeyState;
 use super::revision::Revision;
+use super::size::{Size, SizeChange};
 use super::sweep::{ChangedKeys, Sweep};
 use super::values::Values;
-use crate::storage::{Batch, Column, Generation, MetaRows, keys};
+use crate::storage::{Batch, Column, Generation, MetaRows, StorageError, keys};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ pub(super) struct Pending {
     /// The entries of `keys` that the running command has replaced, in order.
     undo: Vec<(Bytes, Option<KeyState>)>,
     /// New rows of `Log`, in order.
-    log: Vec<(Revision, Bytes)>,
+    log: Vec<StagedRow>,
     /// New rows of `Values`, in order.
     values: Vec<(Revision, Bytes)>,
     /// Each change that replaced a large value, and the revision of that value.
@@ -33,6 +35,15 @@ pub(super) struct Pending {
     deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
     meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
+}
+
+/// A new row of `Log`, with the size of its key before and after.
+pub(super) struct StagedRow {
+    pub(super) at: Revision,
+    pub(super) row: Bytes,
+    pub(super) key: Bytes,
+    pub(super) before: Size,
+    pub(super) after: Size,
 }
 
 /// The start of a command, to which it can be rolled back.
@@ -80,10 +91,11 @@ impl Pending {
     }
 
     /// Adds a log row and the state in which it leaves its key.
-    pub(super) fn add_change(&mut self, at: Revision, row: Bytes, key: Bytes, state: KeyState) {
+    pub(super) fn add_change(&mut self, staged: StagedRow, state: KeyState) {
+        let key = staged.key.clone();
         // The batch has the record twice: in `Log` and in `Current`.
-        self.bytes += 2 * (row.len() + key.len());
-        self.log.push((at, row));
+        self.bytes += 2 * (staged.row.len() + key.len());
+        self.log.push(staged);
         let replaced = self.keys.insert(key.clone(), state);
         self.undo.push((key, replaced));
     }
@@ -147,10 +159,11 @@ impl Pending {
         // A little more for the revision and the applied index.
         let operations = self.log.len() + self.keys.len() + 2;
         let mut batch = Batch::with_capacity(operations, copied_bytes.sum::<usize>() + 32);
-        for (column, rows) in [(Column::Log, &self.log), (Column::Values, &self.values)] {
-            for (at, row) in rows {
-                batch.put_shared(column, &at.to_bytes(), row.clone());
-            }
+        for StagedRow { at, row, .. } in &self.log {
+            batch.put_shared(Column::Log, &at.to_bytes(), row.clone());
+        }
+        for (at, record) in &self.values {
+            batch.put_shared(Column::Values, &at.to_bytes(), record.clone());
         }
         for (by, put_at) in &self.superseded {
             let row_key = keys::superseded_value(by.main, by.sub);
@@ -193,15 +206,32 @@ impl Pending {
         self.has_sweeps() || self.keys.values().any(|state| state.growth() != 0)
     }
 
-    pub(super) fn update_counts(&self, counts: &mut CountIndex) {
-        for (key, state) in self.keys.iter().filter(|(_, state)| state.growth() != 0) {
-            counts.adjust(key, state.growth());
+    /// # Panics
+    /// If a count becomes negative. The next start then counts all keys again.
+    pub(super) fn update_indexes(
+        &self,
+        counts: &mut CountIndex,
+        history: &mut HistoryIndex,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let mut is_sound = true;
+        for staged in &self.log {
+            let change = SizeChange {
+                at: staged.at,
+                key: &staged.key,
+                before: staged.before,
+                after: staged.after,
+                row_bytes: staged.row.len(),
+            };
+            is_sound &= counts.add(change);
+            history.add(change, write)?;
         }
         for sweep in &self.sweeps {
-            counts.grow(&sweep.growth);
-            counts.note_log_bytes(sweep.log_bytes);
+            is_sound &= counts.add_sweep(&sweep.growth, sweep.log_bytes);
+            history.add_segment(sweep.history.clone());
         }
-        counts.note_log_bytes(self.log.iter().map(|(_, row)| row.len()).sum());
+        assert!(is_sound, "every deleted key was counted");
+        Ok(())
     }
 
     pub(super) fn into_events(self) -> Vec<RevisionEvents> {

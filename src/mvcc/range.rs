@@ -69,6 +69,47 @@ impl<'a> KeyRange<'a> {
     pub(super) fn bounds(&self) -> Bounds {
         self.upper_bound().map(Bounds::until).unwrap_or_default()
     }
+
+    /// The bounds of the range's rows in `Deleted`.
+    pub(super) fn deleted_bounds(&self) -> Bounds {
+        match self.upper_bound() {
+            Some(end) => Bounds::until(keys::deleted_by_key(&end)),
+            // The rows by user key end where those by revision begin.
+            None => Bounds::until(keys::DELETED_BY_REVISION),
+        }
+    }
+}
+
+/// The `key` and `range_end` of a request for all keys with a prefix.
+pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let end = keys::prefix_end(prefix).unwrap_or_else(|| OPEN_END.to_vec());
+    (prefix.max(KeyRange::all().start).to_vec(), end)
+}
+
+/// Ascending ranges that do not overlap.
+pub(super) struct DisjointRanges<'a> {
+    starts: Vec<&'a [u8]>,
+    ends: Vec<Option<Cow<'a, [u8]>>>,
+}
+
+impl<'a> DisjointRanges<'a> {
+    pub(super) fn new(ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
+        let (starts, ends) = ranges.map(|it| (it.start, it.upper_bound())).unzip();
+        DisjointRanges { starts, ends }
+    }
+
+    /// The start and the upper bound of each range.
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<&[u8]>)> {
+        let ends = self.ends.iter().map(Option::as_deref);
+        self.starts.iter().copied().zip(ends)
+    }
+
+    /// The range that contains `key`.
+    pub(super) fn position(&self, key: &[u8]) -> Option<usize> {
+        let after = self.starts.partition_point(|start| *start <= key);
+        let contains = |at: &usize| self.ends[*at].as_deref().is_none_or(|end| key < end);
+        after.checked_sub(1).filter(contains)
+    }
 }
 
 #[cfg(test)]

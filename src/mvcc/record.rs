@@ -23,7 +23,7 @@ use super::revision::Revision;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, Columns, StorageError, keys};
 use bytes::{BufMut, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 /// The first byte of a stub.
 const STUB_MARK: u8 = 0;
@@ -161,6 +161,17 @@ impl<'a> Fields<'a> {
     pub(super) fn put_at(&self) -> Revision {
         let sub = self.stub.map_or(0, |stub| stub.sub);
         Revision::new(self.mod_revision, sub)
+    }
+
+    /// The length of the value, even for a stub.
+    pub(super) fn value_len(&self) -> usize {
+        let Some(stub) = self.stub else {
+            return self.value.len();
+        };
+        // The stub lacks one field: a tag byte, the value's length, and the value.
+        let missing = stub.whole_len.saturating_sub(self.record.len() + 1);
+        let fits = |len: &usize| len + encoded_len_varint(*len as u64) <= missing;
+        (0..missing).rfind(fits).unwrap_or(0)
     }
 
     pub(super) fn is_tombstone(&self) -> bool {
@@ -353,6 +364,7 @@ mod tests {
             prop_assert!(is_stub(&stub) && !is_stub(&record));
             let (whole, fields) = (Fields::parse(&record).unwrap(), Fields::parse(&stub).unwrap());
             prop_assert_eq!(fields.stub, Some(StubHead { sub, whole_len: record.len() }));
+            prop_assert_eq!(fields.value_len(), kv.value.len());
             prop_assert_eq!(
                 (fields.key, fields.create_revision, fields.mod_revision, fields.version, fields.lease),
                 (whole.key, whole.create_revision, whole.mod_revision, whole.version, whole.lease)

@@ -2,8 +2,10 @@
 
 use super::counted_ranges::CountedRanges;
 use super::counts::Counts;
+use super::history_sizes::HistorySizes;
 use super::key_cache::KeyCache;
 use super::past_counts::PastCounts;
+use super::quotas::Quotas;
 use super::revision::NEVER_COMPACTED;
 use crate::storage::{Engine, Generation};
 use arc_swap::{ArcSwap, Guard};
@@ -33,6 +35,8 @@ pub(super) struct Committed {
     pub(super) revision: i64,
     pub(super) compacted_revision: i64,
     pub(super) counts: Counts,
+    pub(super) history: Arc<HistorySizes>,
+    pub(super) quotas: Quotas,
     /// Belongs to the generation.
     pub(super) key_cache: Arc<KeyCache>,
 }

@@ -44,13 +44,13 @@ pub(super) fn count<'a>(
 ) -> Result<i64, ReadError> {
     match source.whole_blocks(range)? {
         None => count_rows(source, range.start, None),
-        Some(WholeBlocks { first, last, keys }) => {
+        Some(WholeBlocks { first, last, size }) => {
             let before = count_rows(source, range.start, Some(&first))?;
             let after = match last {
                 Some(last) => count_rows(source, &last, None)?,
                 None => 0,
             };
-            Ok(before + keys + after)
+            Ok(before + size.keys + after)
         }
     }
 }

@@ -9,10 +9,12 @@ mod source;
 use super::events::{Event, EventKind};
 use super::key_state::{KeyState, Latest};
 use super::log_row::{self, Kv};
-use super::pending::{Mark, Pending};
+use super::pending::{Mark, Pending, StagedRow};
+use super::quotas::{QuotaError, QuotaGrowth, Quotas};
 use super::range::KeyRange;
 use super::revision::Revision;
 use super::shared::{Committed, Shared};
+use super::size::Size;
 use super::unread::Unread;
 use super::values::Values;
 use super::view::{self, Reads, View};
@@ -33,6 +35,8 @@ pub struct Staged<'a> {
     shared: &'a Arc<Shared>,
     committed: &'a Committed,
     pending: &'a mut Pending,
+    quotas: &'a mut Quotas,
+    quota_growth: QuotaGrowth,
     mark: Mark,
     /// The revision of the next change.
     next: Revision,
@@ -59,6 +63,7 @@ impl<'a> Staged<'a> {
         shared: &'a Arc<Shared>,
         committed: &'a Committed,
         pending: &'a mut Pending,
+        quotas: &'a mut Quotas,
         compacted_revision: i64,
     ) -> Staged<'a> {
         Staged {
@@ -67,6 +72,8 @@ impl<'a> Staged<'a> {
             shared,
             committed,
             pending,
+            quotas,
+            quota_growth: QuotaGrowth::new(),
             compacted_revision,
             events: Some(Vec::new()),
             last_loaded: Cell::default(),
@@ -118,12 +125,12 @@ impl<'a> Staged<'a> {
             lease,
         };
         let Some(stored) = state.stored() else {
-            self.change(&state, &kv)?;
+            self.change(&state, Size::ZERO, &kv)?;
             return Ok(None);
         };
         let old = record::parse_in(Column::Current, &kv.key, stored)?;
         (kv.create_revision, kv.version) = (old.create_revision, old.version + 1);
-        self.change(&state, &kv)?;
+        self.change(&state, Size::of(&old), &kv)?;
         Ok(Some(Previous {
             key: kv.key,
             lease: old.lease,
@@ -136,9 +143,15 @@ impl<'a> Staged<'a> {
         self.next.sub > 0
     }
 
+    /// Fails if the command as a whole makes a prefix grow beyond its quota.
+    pub fn check_quotas(&self) -> Result<(), QuotaError> {
+        self.quotas.check(&self.quota_growth)
+    }
+
     /// Keeps the command's changes for the next commit.
     pub fn finish(mut self) {
         self.is_finished = true;
+        self.quotas.grow(&self.quota_growth);
         if self.has_changed() {
             let events = self.events.take().unwrap_or_default();
             self.pending
@@ -191,8 +204,13 @@ impl<'a> Staged<'a> {
         at
     }
 
-    /// Stages a put or a tombstone for a key in `state`.
-    fn change(&mut self, state: &KeyState, kv: &KeyValue) -> Result<(), StorageError> {
+    /// Stages a put or a tombstone for a key in `state`, whose size is `before`.
+    fn change(
+        &mut self,
+        state: &KeyState,
+        before: Size,
+        kv: &KeyValue,
+    ) -> Result<(), StorageError> {
         let at = self.take_revision();
         let is_tombstone = kv.version == 0;
         let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
@@ -244,12 +262,21 @@ impl<'a> Staged<'a> {
         if let Some(put_at) = state.large_value_at() {
             self.pending.supersede_large_value(at, put_at);
         }
-        let latest = match is_tombstone {
-            true => Latest::Deleted { at },
-            false => Latest::Live { at, stored },
+        let size = Size::one(kv.key.len() + kv.value.len());
+        let (latest, after) = match is_tombstone {
+            true => (Latest::Deleted { at }, Size::ZERO),
+            false => (Latest::Live { at, stored }, size),
         };
-        let state = state.changed(at.main, latest);
-        self.pending.add_change(at, row, key, state);
+        self.quotas
+            .note(&mut self.quota_growth, &key, after - before);
+        let row = StagedRow {
+            at,
+            row,
+            key,
+            before,
+            after,
+        };
+        self.pending.add_change(row, state.changed(at.main, latest));
         Ok(())
     }
 }

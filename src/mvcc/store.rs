@@ -5,10 +5,12 @@ use super::record::current_row;
 use super::revision::FIRST_MAIN;
 use super::select::{self, OnProgress};
 use super::shared::Shared;
+use super::usage::UsageReader;
 use super::values::Values;
 use super::{EventsPage, EventsRequest, HashKv, RangeResult, ReadError, View, Writer};
-use super::{events, hash, sweep};
+use super::{events, hash};
 use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
 use crate::storage::{Batch, Bounds, Column, Engine, Figures, StorageError, keys};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -27,16 +29,15 @@ impl Store {
     /// revision 1 (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
-        let writer = Writer::open(Arc::clone(&engine))?;
         let write = |batch| engine.write(batch);
-        sweep::erase_after(&engine.generation(), writer.revision(), write)?;
+        let writer = Writer::open(engine.generation(), Arc::clone(&engine), Some(&write))?;
         let shared = writer.shared();
         Ok((Store { shared }, writer))
     }
 
     /// Opens the key space without writing to the engine.
     pub fn open_read_only(engine: Arc<Engine>) -> Result<Store, StorageError> {
-        let shared = Writer::open(engine)?.shared();
+        let shared = Writer::open(engine.generation(), engine, None)?.shared();
         Ok(Store { shared })
     }
 
@@ -62,7 +63,27 @@ impl Store {
 
     /// The number of live keys.
     pub fn keys_total(&self) -> i64 {
-        self.shared.load().counts.total()
+        self.shared.load().counts.total().keys
+    }
+
+    /// The exact size of a prefix.
+    pub fn usage(&self, prefix: &[u8]) -> Result<Usage, StorageError> {
+        Ok(self.measure(prefix)?.usage.unwrap_or_default())
+    }
+
+    /// Like [`Store::usage`], with the revisions at which it was measured.
+    pub fn measure(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {
+        UsageReader::run(&self.shared, |reader| reader.usage(prefix))
+    }
+
+    /// One page of a prefix's children with their exact sizes, but without growth.
+    pub fn children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
+        UsageReader::run(&self.shared, |reader| reader.children(request))
+    }
+
+    /// The quotas and their usage, sorted by prefix.
+    pub fn quotas(&self) -> Vec<QuotaStatus> {
+        self.shared.load().quotas.list()
     }
 
     /// The size of the state on disk and in memtables.

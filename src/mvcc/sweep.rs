@@ -13,11 +13,13 @@
 //! [`Pending`](super::pending::Pending) has a state for it.
 
 use super::counts::{BlockGrowth, Counts};
+use super::history_sizes::segment::{self, HistorySegment, SegmentBuilder};
 use super::key_state::KeyState;
 use super::log_row::{self, Kv};
 use super::range::KeyRange;
 use super::record;
 use super::revision::Revision;
+use super::size::Size;
 use crate::storage::{Batch, Bounds, Column, Engine, Generation, StorageError, WriteBehind, keys};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -34,6 +36,7 @@ const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 pub(super) struct Sweep {
     swept: Arc<SweptKeys>,
     pub(super) growth: BlockGrowth,
+    pub(super) history: HistorySegment,
     pub(super) log_bytes: usize,
 }
 
@@ -116,6 +119,8 @@ pub(super) struct SweepBuilder {
     by_key: Batch,
     superseded: Batch,
     scratch: Vec<u8>,
+    /// Its pages go to `by_key`. `None` before the first deletion.
+    history: Option<SegmentBuilder>,
     growth: BlockGrowth,
     log_bytes: usize,
     written: WriteBehind,
@@ -129,6 +134,7 @@ impl SweepBuilder {
             by_key: Batch::new(),
             superseded: Batch::new(),
             scratch: Vec::new(),
+            history: None,
             growth: BlockGrowth::default(),
             log_bytes: 0,
         }
@@ -140,6 +146,7 @@ impl SweepBuilder {
         counts: &Counts,
         key: &Bytes,
         state: &KeyState,
+        size: Size,
         at: Revision,
     ) -> Result<(), StorageError> {
         let tombstone = record::tombstone(key.clone(), at.main);
@@ -157,7 +164,9 @@ impl SweepBuilder {
             self.superseded
                 .put(Column::Deleted, &row_key, &put_at.to_bytes());
         }
-        self.growth.add(counts, key, -1);
+        self.growth.add(counts, key, Size::ZERO - size);
+        let history = self.history.get_or_insert_with(|| SegmentBuilder::new(at));
+        history.add(key, size + Size::one(key.len()), &mut self.by_key);
         self.log_bytes += row.len();
         if self.by_revision.byte_size() >= SLICE_BYTES {
             self.write()?;
@@ -178,9 +187,11 @@ impl SweepBuilder {
 
     /// Waits until all rows are written. Returns `None` if no key was deleted.
     pub(super) fn finish(mut self, swept: SweptKeys) -> Result<Option<Sweep>, StorageError> {
+        let history = self.history.take().map(|it| it.finish(&mut self.by_key));
         self.write()?;
         self.written.finish()?;
-        Ok((self.log_bytes > 0).then_some(Sweep {
+        Ok(history.map(|history| Sweep {
+            history,
             swept: Arc::new(swept),
             growth: self.growth,
             log_bytes: self.log_bytes,
@@ -231,5 +242,6 @@ pub(super) fn erase_after(
     );
     batch.delete_range(Column::Deleted, &first_value, &last_value);
     batch.delete_range(Column::Log, &keys::log(revision + 1, 0), &end);
+    segment::delete(&mut batch, revision + 1..i64::MAX);
     write(batch)
 }

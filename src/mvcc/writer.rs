@@ -3,12 +3,15 @@
 use super::compaction::Compaction;
 use super::counts::CountIndex;
 use super::events::RevisionEvents;
+use super::history_sizes::{HistoryIndex, WriteRows};
 use super::key_cache::KeyCache;
 use super::pending::Pending;
+use super::quotas::{self, QuotaError, Quotas};
 use super::record::current_row;
 use super::shared::{Committed, Shared};
 use super::staged::Staged;
 use super::{CompactError, meta, sweep};
+use crate::proto::space::Quota;
 use crate::storage::{Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
 use std::sync::Arc;
 
@@ -20,6 +23,9 @@ pub struct Writer {
     committed: Committed,
     applied: (u64, u64),
     counts: CountIndex,
+    history: HistoryIndex,
+    /// Includes the staged commands.
+    quotas: Quotas,
     compaction: Compaction,
     /// Includes a compaction that is only staged.
     compacted_revision: i64,
@@ -27,21 +33,30 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(super) fn open(engine: Arc<Engine>) -> Result<Writer, StorageError> {
-        Writer::load(engine.generation(), engine)
-    }
-
-    fn load(generation: Arc<Generation>, engine: Arc<Engine>) -> Result<Writer, StorageError> {
+    /// Without `write` the state is not repaired, and may only be read.
+    pub(super) fn open(
+        generation: Arc<Generation>,
+        engine: Arc<Engine>,
+        write: Option<WriteRows<'_>>,
+    ) -> Result<Writer, StorageError> {
         let revision = current_row::read_revision(generation.columns())?;
         let compaction = Compaction::open(&generation)?;
         let compacted_revision = compaction.scheduled_revision();
         let counts = CountIndex::open(&generation, revision, compacted_revision)?;
+        let mut history = HistoryIndex::load(generation.columns())?;
+        if let Some(write) = write {
+            sweep::erase_after(&generation, revision, write)?;
+            history.replay(generation.columns(), revision, compacted_revision, write)?;
+        }
+        let quotas = Quotas::open(&generation, counts.counts())?;
         let applied = meta::applied_in(&*generation)?;
         let committed = Committed {
             generation,
             revision,
             compacted_revision,
             counts: counts.counts().clone(),
+            history: history.sizes(),
+            quotas: quotas.clone(),
             key_cache: Arc::new(KeyCache::new(engine.key_cache_bytes())),
         };
         let shared = Arc::new(Shared::new(engine, committed.clone()));
@@ -51,6 +66,8 @@ impl Writer {
             committed,
             applied,
             counts,
+            history,
+            quotas,
             compaction,
             compacted_revision,
             pending: Pending::default(),
@@ -65,7 +82,9 @@ impl Writer {
     pub(crate) fn switch(&mut self, next: NextState) -> Result<(), StorageError> {
         assert!(self.is_clean(), "a commit comes before a switch");
         let (shared, engine) = (self.shared(), &self.shared.engine);
-        let loaded = Writer::load(Arc::clone(next.generation()), Arc::clone(engine))?;
+        let write = |batch| engine.write_next(&next, batch);
+        let generation = Arc::clone(next.generation());
+        let loaded = Writer::open(generation, Arc::clone(engine), Some(&write))?;
         let (theirs, ours) = (loaded.revision(), self.revision());
         if theirs < ours || loaded.applied < self.applied {
             let problem = format!(
@@ -78,8 +97,6 @@ impl Writer {
                 problem,
             ));
         }
-        let write = |batch| engine.write_next(&next, batch);
-        sweep::erase_after(next.generation(), theirs, write)?;
         engine.switch(next)?;
         shared.publish(loaded.committed.clone());
         shared.set_finished_revision(loaded.compaction.finished_revision());
@@ -111,7 +128,13 @@ impl Writer {
     /// Starts a command.
     pub fn begin(&mut self) -> Staged<'_> {
         let compacted = self.compacted_revision;
-        Staged::new(&self.shared, &self.committed, &mut self.pending, compacted)
+        Staged::new(
+            &self.shared,
+            &self.committed,
+            &mut self.pending,
+            &mut self.quotas,
+            compacted,
+        )
     }
 
     /// The approximate size of the next commit.
@@ -139,6 +162,18 @@ impl Writer {
         Ok(())
     }
 
+    /// Creates or replaces a quota. The writer must be clean. The outer error is fatal.
+    pub fn set_quota(&mut self, quota: &Quota) -> Result<Result<(), QuotaError>, StorageError> {
+        assert!(self.is_clean(), "only committed keys can be measured");
+        self.counts.update_bytes();
+        let used = quotas::measure(quota, &self.committed.generation, self.counts.counts())?;
+        Ok(self.quotas.set(&mut self.pending, quota, used))
+    }
+
+    pub fn remove_quota(&mut self, prefix: &[u8]) -> Result<(), QuotaError> {
+        self.quotas.remove(&mut self.pending, prefix)
+    }
+
     /// Removes about `max_rows` compacted rows. Returns whether there is more to do.
     pub fn compaction_step(&mut self, max_rows: usize) -> Result<bool, StorageError> {
         let generation = &self.committed.generation;
@@ -162,16 +197,25 @@ impl Writer {
 
         self.applied = (index, term);
         self.committed.revision = revision;
-        self.committed.compacted_revision = self.compacted_revision;
+        let compacted = self.compacted_revision;
+        let has_compacted = self.committed.compacted_revision != compacted;
+        self.committed.compacted_revision = compacted;
+        self.committed.quotas = self.quotas.clone();
         if pending.changes_counts() {
             // Updating the counts takes a while. Readers correct the old ones from the log.
             self.shared.publish(self.committed.clone());
         }
-        pending.update_counts(&mut self.counts);
+        let write = |batch| self.shared.engine.write(batch);
+        pending.update_indexes(&mut self.counts, &mut self.history, &write)?;
+        self.history.advance(revision, &write)?;
         self.counts.advance(&self.committed.generation, revision)?;
         self.committed.counts = self.counts.counts().clone();
+        self.committed.history = self.history.sizes();
         self.shared.publish(self.committed.clone());
-        self.compaction.schedule(self.compacted_revision);
+        if has_compacted {
+            self.history.compact(revision, compacted, &write)?;
+            self.compaction.schedule(compacted);
+        }
         Ok(pending.into_events())
     }
 }

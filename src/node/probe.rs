@@ -110,5 +110,6 @@ impl http::MemberProbe for Probe {
         metrics::DEBUGGING_MVCC_KEYS_TOTAL.set(self.store.keys_total());
         metrics::DEBUGGING_MVCC_CURRENT_REVISION.set(self.store.revision());
         metrics::DEBUGGING_MVCC_COMPACT_REVISION.set(self.store.compacted_revision());
+        super::size_metrics::refresh(&self.store);
     }
 }

@@ -21,6 +21,7 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::maintenance::MaintenanceService;
 use super::reflection::ReflectionService;
+use super::space::SpaceService;
 use super::watch::WatchService;
 use crate::consensus::Consensus;
 use crate::traces::Tracer;
@@ -107,6 +108,13 @@ methods! {
         ServerStream "Observe" Keys => observe;
         Unary "Resign" Keys => resign;
     }
+    "stele.space.Space" space {
+        Unary "Usage" Keys => usage;
+        Unary "Children" Keys => children;
+        Unary "QuotaSet" RootAtApply => quota_set;
+        Unary "QuotaRemove" RootAtApply => quota_remove;
+        Unary "QuotaList" InMethod => quota_list; // any login; lists only readable prefixes
+    }
     "grpc.health.v1.Health" health {
         Unary "Check" Anybody => check;
         Unary "List" Anybody => list;
@@ -131,6 +139,7 @@ pub(super) struct Api {
     pub(super) maintenance: MaintenanceService,
     pub(super) auth: AuthService,
     pub(super) contenders: Arc<Contenders>,
+    pub(super) space: SpaceService,
     pub(super) health: HealthService,
     pub(super) reflection: ReflectionService,
     pub(super) alpha_reflection: ReflectionService,

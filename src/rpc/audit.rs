@@ -18,6 +18,7 @@ use super::caller::Caller;
 use super::contenders;
 use super::status::code_name;
 use crate::logging::{AuditClass, AuditLog, timestamp};
+use crate::mvcc::prefix_range;
 use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request as Op;
@@ -30,6 +31,7 @@ use crate::proto::etcdserverpb::{
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest,
 };
+use crate::proto::space::{ChildrenRequest, QuotaRemoveRequest, QuotaSetRequest, UsageRequest};
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
@@ -38,7 +40,7 @@ use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRes
 
 /// Methods that change nothing. `Snapshot` copies the whole database out, so it is logged as
 /// admin instead.
-const READS: [&str; 11] = [
+const READS: [&str; 14] = [
     "Range",
     "RangeStream",
     "Watch",
@@ -50,6 +52,9 @@ const READS: [&str; 11] = [
     "Status",
     "Hash",
     "HashKV",
+    "Usage",
+    "Children",
+    "QuotaList",
 ];
 
 fn class(path: &str) -> AuditClass {
@@ -57,7 +62,9 @@ fn class(path: &str) -> AuditClass {
     match service {
         "etcdserverpb.Auth" => AuditClass::Auth,
         _ if READS.contains(&method) => AuditClass::Read,
-        "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" => AuditClass::Admin,
+        "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" | "stele.space.Space" => {
+            AuditClass::Admin
+        }
         _ => AuditClass::Write,
     }
 }
@@ -224,6 +231,11 @@ impl<'a> AuditedFields<'a> {
             .push((access, Cow::Owned(key.into()), Cow::Owned(range_end.into())));
     }
 
+    fn uses_prefix(&mut self, access: &'static str, prefix: &[u8]) {
+        let (key, range_end) = prefix_range(prefix);
+        self.keys.push((access, key.into(), range_end.into()));
+    }
+
     fn reads(&mut self, key: &'a [u8], range_end: &'a [u8]) {
         self.uses("read", key, range_end);
     }
@@ -285,6 +297,12 @@ fn describe<'a>(message: &'a dyn Any, subject: &mut AuditedFields<'a>) {
         ResignRequest(resign) => if let Some(leader) = &resign.leader {
             subject.writes(&leader.key, b"");
         };
+        UsageRequest(usage) => subject.uses_prefix("read", &usage.prefix);
+        ChildrenRequest(children) => subject.uses_prefix("read", &children.prefix);
+        QuotaSetRequest(set) => if let Some(quota) = &set.quota {
+            subject.uses_prefix("quota", &quota.prefix);
+        };
+        QuotaRemoveRequest(quota) => subject.uses_prefix("quota", &quota.prefix);
         LeaseGrantRequest(lease) => subject.id = Some(lease.id as u64);
         LeaseRevokeRequest(lease) => subject.id = Some(lease.id as u64);
         LeaseTimeToLiveRequest(lease) => subject.id = Some(lease.id as u64);

@@ -41,6 +41,7 @@ mod range_stream;
 mod reader;
 mod reflection;
 mod snapshot;
+mod space;
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -90,6 +91,7 @@ use quota::Quota;
 use reader::KvReader;
 use reflection::ReflectionService;
 use snapshot::Snapshots;
+use space::SpaceService;
 use watch::WatchService;
 use watches::Watches;
 pub use watches::end_denied;
@@ -281,6 +283,14 @@ impl Wiring {
                 tokens: handles.tokens.clone(),
             },
             contenders,
+            space: SpaceService {
+                consensus: handles.consensus.clone(),
+                store: handles.store.clone(),
+                header: self.header.clone(),
+                authorizer: self.authorizer.clone(),
+                turns: Arc::new(Semaphore::new(max_readers())),
+                samples: Default::default(),
+            },
             health: HealthService {
                 shutdown: handles.shutdown.clone(),
             },

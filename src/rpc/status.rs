@@ -12,7 +12,7 @@ use crate::auth::{AuthError, Denied, PasswordError};
 use crate::consensus::ProposeError;
 use crate::machine::CommandError;
 use crate::machine::txn::ReadOnlyError;
-use crate::mvcc::ReadError;
+use crate::mvcc::{QuotaError, ReadError};
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
 use crate::storage::StorageError;
 
@@ -136,6 +136,22 @@ pub const RECORD_DAMAGED: Refusal = Refusal {
     code: Code::Unknown,
     text: "stele: a stored record does not decode",
 };
+pub const INVALID_QUOTA: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: a quota needs a positive max_keys or max_bytes, and neither may be negative",
+};
+pub const QUOTA_PREFIX_TOO_LONG: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: the prefix of a quota can have at most 1024 bytes",
+};
+pub const SEPARATOR_TOO_LONG: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: a separator can have at most 16 bytes",
+};
+pub const QUOTAS_NOT_SUPPORTED: Refusal = Refusal {
+    code: Code::FailedPrecondition,
+    text: "stele: not every member supports quotas; start or upgrade all members first",
+};
 
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Status {
@@ -181,11 +197,28 @@ impl From<CommandError> for Status {
             CommandError::Denied(denied) => denied.into(),
             CommandError::LeaderChanged => LEADER_CHANGED,
             CommandError::Auth(error) => return error.into(),
+            CommandError::Quota(error) => return error.into(),
             CommandError::AuthNotEnabled => AUTH_NOT_ENABLED,
             // `Authenticate` retries on this error.
             CommandError::LoginOutdated => AUTH_FAILED,
         }
         .into()
+    }
+}
+
+impl From<QuotaError> for Status {
+    fn from(error: QuotaError) -> Status {
+        let (code, advice) = match error {
+            QuotaError::Keys { .. } | QuotaError::Bytes { .. } => {
+                // Counted here, so that only the member that responds counts it.
+                crate::metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
+                (Code::ResourceExhausted, "delete keys or raise the limit")
+            }
+            QuotaError::TooMany => (Code::FailedPrecondition, "remove one first"),
+            QuotaError::NotFound => (Code::NotFound, "the prefix must match exactly"),
+        };
+        let text = format!("stele: {error}; {advice} (see `stele quota list`)");
+        Status::new(code, text)
     }
 }
 

@@ -24,7 +24,7 @@ mod tests;
 pub use cluster::{ClusterRows, parse_version};
 pub use file::{CHECKSUM_LEN, Checksum, FileError, SnapshotFile, Status};
 pub use hash::{HashError, hash_kv};
-pub use restore::{Founding, RestoreError, Restored, check, load, restore};
+pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
 pub use schema::{Member as JsonMember, STORAGE_VERSION};
 pub use stream::{Piece, stream};

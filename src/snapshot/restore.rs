@@ -13,9 +13,10 @@ use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
 use crate::lease::table::{Checkpoint, Table};
 use crate::machine::members::{Identity, Start};
-use crate::machine::put_alarm;
+use crate::machine::{put_alarm, put_quota};
 use crate::mvcc::{Earlier, FoundChange, Loader};
 use crate::proto::etcdserverpb::{AlarmMember, Member};
+use crate::proto::space::Quota;
 use crate::storage::{Batch, Engine, NewDataDir, OpenError, Settings, StorageError};
 use bytes::Bytes;
 use prost::Message;
@@ -84,6 +85,12 @@ pub fn restore(
     let new = NewDataDir::begin(dir)?;
     let engine = Engine::open(&new.state_dir(), &Settings::default())?;
     let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
+    // Not in `load`: an import replays writes that etcd has accepted regardless of quotas.
+    let mut rows = Batch::new();
+    for quota in quotas(file)? {
+        put_quota(&mut rows, &quota);
+    }
+    engine.write(rows)?;
     founding
         .identity
         .bootstrap(&engine, &founding.members, Start::NewCluster)?;
@@ -208,7 +215,13 @@ pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     all_of::<Lease>(file, schema::LEASE)?;
     alarms(file)?;
     accounts(file)?;
+    quotas(file)?;
     Ok(())
+}
+
+/// The quotas of prefixes in the file.
+pub fn quotas(file: &SnapshotFile) -> Result<Vec<Quota>, FileError> {
+    all_of(file, schema::QUOTAS)
 }
 
 fn load_leases(

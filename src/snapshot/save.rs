@@ -47,7 +47,13 @@ pub(super) fn save<F: Write>(
     open: impl FnOnce(u64) -> F,
     go_on: impl FnMut() -> bool,
 ) -> Result<F, SaveError> {
-    let small_buckets = small_buckets(changes, &Contents::read(changes)?);
+    let contents = Contents::read(changes)?;
+    let mut small_buckets = Vec::from(small_buckets(changes, &contents));
+    if !contents.quotas.is_empty() {
+        let quotas = (0_u64..).zip(&contents.quotas);
+        let pairs = quotas.map(|(at, quota)| (at.to_be_bytes().to_vec(), quota.encode_to_vec()));
+        small_buckets.push((schema::QUOTAS, pairs.collect()));
+    }
     let (rows, go_on) = (Cell::new(0_u64), RefCell::new(go_on));
     let pace = || {
         let is_due = rows.replace(rows.get() + 1).is_multiple_of(ROWS_PER_STEP);

@@ -10,6 +10,7 @@
 //! | `members` | id in hexadecimal | [`Member`] in JSON |
 //! | `members_removed` | id in hexadecimal | `removed` |
 //! | `cluster` | `clusterVersion`, `downgrade` | the version, [`Downgrade`] in JSON |
+//! | `steleQuotas` | position (8, big-endian) | `stele.space.Quota`; only if there are any, and etcd ignores it |
 //! | `meta` | names | applied index and term, members of the consensus group, compacted revisions, version of the schema |
 
 use crate::machine::Conf;
@@ -26,6 +27,7 @@ pub(super) const MEMBERS: &[u8] = b"members";
 pub(super) const MEMBERS_REMOVED: &[u8] = b"members_removed";
 pub(super) const CLUSTER: &[u8] = b"cluster";
 pub(super) const META: &[u8] = b"meta";
+pub(super) const QUOTAS: &[u8] = b"steleQuotas";
 
 pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 pub(super) const DOWNGRADE: &[u8] = b"downgrade";

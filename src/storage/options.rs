@@ -180,7 +180,13 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // Deleted values are freed only when their tombstones are compacted.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
-        Column::Meta => table.set_block_size(4 << 10),
+        Column::Meta => {
+            table.set_block_size(4 << 10);
+            // Every flush overlaps the whole column. Small upper levels keep compactions from
+            // rewriting the segments of the history index again and again.
+            options.set_max_bytes_for_level_base(8 << 20);
+            options.set_target_file_size_base(4 << 20);
+        }
     }
     if column == Column::Current {
         // Format 1 kept large values in blob files of this column. Compactions move the

@@ -15,7 +15,7 @@ fn stele(line: &str) -> (i32, String) {
     output_of(Command::new(Program::Stele.path()).args(line.split(' ')))
 }
 
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 16] = [
     "snapshot",
     "snapshot save",
     "snapshot status",
@@ -23,6 +23,11 @@ const COMMANDS: [&str; 11] = [
     "hashkv",
     "inspect",
     "restore-range",
+    "top",
+    "quota",
+    "quota set",
+    "quota list",
+    "quota remove",
     "defrag",
     "completion",
     "man",

@@ -15,6 +15,8 @@ mod command_line;
 mod first_start;
 mod health;
 mod metrics;
+mod quotas;
+mod sizes;
 mod start;
 mod stop;
 #[path = "../support/mod.rs"]

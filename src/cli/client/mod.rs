@@ -1,8 +1,10 @@
 //! Connection and login for the tools that call a running stele or etcd. The options and
 //! environment variables are those of etcdctl.
 
+mod quota;
 mod restore_range;
 mod save;
+mod top;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,8 +13,10 @@ use clap::{ArgAction, Args};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
+pub(super) use self::quota::{QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
+pub(super) use self::top::TopOptions;
 use super::tools::{EXIT_INTERRUPTED, Failure};
 use crate::config::parse_duration;
 use crate::http::Url;

@@ -18,9 +18,11 @@ use clap::{Args, Subcommand};
 use serde::{Serialize, Serializer};
 
 use self::subject::Subject;
-use super::print::{Form, printable};
-use super::tools::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
+use super::client::quota_table;
+use super::print::printable;
+use super::tools::{EXIT_ERROR, Failure};
 use crate::mvcc::FoundChange;
+use crate::proto::client::space::{Quota, QuotaStatus};
 
 #[derive(Debug, Args)]
 pub(super) struct InspectOptions {
@@ -56,20 +58,14 @@ enum View {
         #[arg(long, default_value_t = 0)]
         to: i64,
     },
+    /// Lists the quotas of prefixes and how much of each is used
+    Quotas,
     /// Reads everything and says what is wrong
     Check,
 }
 
 /// Streams the output, since it may be long.
-pub(super) fn run(options: InspectOptions, form: Form) -> Result<(), Failure> {
-    let is_json = match form {
-        Form::Simple => false,
-        Form::Json => true,
-        Form::Table | Form::Fields => {
-            let text = "unsupported output format: inspect has simple and json";
-            return Err(Failure::new(EXIT_BAD_FEATURE, text));
-        }
-    };
+pub(super) fn run(options: InspectOptions, is_json: bool) -> Result<(), Failure> {
     let subject = Subject::open(&options.path)?;
     let mut printer = Printer {
         out: BufWriter::new(io::stdout().lock()),
@@ -81,6 +77,7 @@ pub(super) fn run(options: InspectOptions, form: Form) -> Result<(), Failure> {
         Some(View::List { prefix, revision }) => printer.list(&subject, &bytes(prefix), revision),
         Some(View::History { key }) => printer.history(&subject, &key.into_vec()),
         Some(View::Diff { prefix, from, to }) => printer.diff(&subject, &bytes(prefix), from, to),
+        Some(View::Quotas) => printer.quotas(&subject),
         Some(View::Check) => printer.check(&subject),
     };
     match shown.and_then(|()| Ok(printer.out.flush()?)) {
@@ -323,6 +320,27 @@ impl<W: Write> Printer<W> {
             }
         }
         Ok(())
+    }
+
+    fn quotas(&mut self, subject: &Subject) -> Result<(), Stopped> {
+        let live = live(subject, b"", subject.revision())?;
+        let quotas = subject.quotas()?.into_iter().map(|quota| {
+            let sizes = live
+                .range(Box::<[u8]>::from(&quota.prefix[..])..)
+                .take_while(|(key, _)| key.starts_with(&quota.prefix))
+                .map(|(key, found)| (key.len() + found.value_bytes) as i64);
+            QuotaStatus {
+                keys: sizes.clone().count() as i64,
+                bytes: sizes.sum(),
+                quota: Some(Quota {
+                    prefix: quota.prefix,
+                    max_keys: quota.max_keys,
+                    max_bytes: quota.max_bytes,
+                }),
+            }
+        });
+        let table = quota_table(quotas.collect(), self.is_json);
+        Ok(self.out.write_all(table.as_bytes())?)
     }
 
     fn check(&mut self, subject: &Subject) -> Result<(), Stopped> {

@@ -7,6 +7,7 @@ use crate::cli::tools::{EXIT_ERROR, Failure, check_exists};
 use crate::lease::table::attached_keys;
 use crate::machine::Contents;
 use crate::mvcc::{FoundChange, ReadError, Store};
+use crate::proto::space::Quota;
 use crate::snapshot::{self, SnapshotFile};
 use crate::storage::data_dir::{Content, etcd_database};
 use crate::storage::{DataDir, Engine, Settings, look_into};
@@ -61,6 +62,13 @@ impl Subject {
             Subject::Directory { store, .. } => store.compacted_revision(),
             Subject::File(file) => file.compacted_revision(),
         }
+    }
+
+    pub(super) fn quotas(&self) -> Result<Vec<Quota>, Failure> {
+        Ok(match self {
+            Subject::Directory { store, .. } => Contents::read(&store.changes()?)?.quotas,
+            Subject::File(file) => snapshot::quotas(file)?,
+        })
     }
 
     /// 0 stands for the last one.

@@ -3,8 +3,9 @@
 use super::saved::SavedCounts;
 use super::{
     BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
-    TARGET_BLOCK_KEYS, life_changes,
+    TARGET_BLOCK_KEYS,
 };
+use crate::mvcc::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
 use crate::storage::{Batch, Bounds, Column, Generation, Rows, StorageError};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -15,14 +16,18 @@ pub(in crate::mvcc) struct CountIndex {
     counts: Counts,
     /// Fences of blocks that may have become too large or too small.
     unbalanced: BTreeSet<Bytes>,
+    /// Growth from overwrites that is not in `counts` yet.
+    deferred: BlockGrowth,
+    /// The changes since the bytes in `counts` were exact.
+    unpublished_changes: usize,
     saved: SavedCounts,
     log_bytes_since_save: usize,
 }
 
 /// A start replays the log since the last save: about 0.1 s for this many bytes.
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 32 << 20 };
-/// Limits saves of a large index to a twelfth of the written bytes. A block takes about 48.
-const SAVE_EVERY_LOG_BYTES_PER_BLOCK: usize = if cfg!(test) { 1 } else { 12 * 48 };
+/// Limits saves of a large index to a twelfth of the written bytes. A block takes about 56.
+const SAVE_EVERY_LOG_BYTES_PER_BLOCK: usize = if cfg!(test) { 1 } else { 12 * 56 };
 
 impl CountIndex {
     pub(in crate::mvcc) fn counts(&self) -> &Counts {
@@ -33,6 +38,8 @@ impl CountIndex {
         CountIndex {
             counts,
             unbalanced: BTreeSet::new(),
+            deferred: BlockGrowth::default(),
+            unpublished_changes: 0,
             saved,
             log_bytes_since_save: 0,
         }
@@ -61,49 +68,60 @@ impl CountIndex {
 
     /// Returns false if the log is incomplete or contradicts the index.
     fn replay(&mut self, generation: &Generation, revision: i64) -> Result<bool, StorageError> {
-        let log = |bounds: Bounds| generation.rows(Column::Log, bounds.bulk());
-        let mut is_sound = true;
-        let is_whole = life_changes(self.counts.revision, revision, log, |change| {
-            if change.delta != 0 {
-                is_sound &= self.try_adjust(change.key, change.delta);
-            }
-            self.log_bytes_since_save += change.row_bytes;
+        let (revisions, mut is_sound) = ((self.counts.revision, revision), true);
+        let is_whole = size::visit_log(generation.columns(), revisions, true, |change| {
+            is_sound &= self.add(change);
+            Ok(())
         })?;
         if is_whole && is_sound {
             self.advance(generation, revision)?;
+            self.update_bytes();
         }
         Ok(is_whole && is_sound)
     }
 
-    /// Counts a creation (1) or deletion (-1). The engine must contain the change by the
-    /// next [`CountIndex::advance`].
-    ///
-    /// # Panics
-    /// If a count would become negative. The next start then counts all keys again.
-    pub(in crate::mvcc) fn adjust(&mut self, key: &[u8], delta: i64) {
-        assert!(self.try_adjust(key, delta), "a key that goes was counted");
-    }
-
-    /// Returns false and changes nothing if a count would become negative.
-    fn try_adjust(&mut self, key: &[u8], delta: i64) -> bool {
-        let at = self.counts.position(key);
-        let Some(block_keys) = self.counts.adjust(at, delta) else {
-            return false;
-        };
-        if !(MIN_BLOCK_KEYS..=MAX_BLOCK_KEYS).contains(&block_keys) {
-            let fence = self.counts.groups[at.group].fences[at.block].clone();
-            self.unbalanced.insert(fence);
+    /// Counts a change, which the engine must contain by the next [`CountIndex::advance`].
+    /// Returns false if a count has become negative.
+    #[must_use]
+    pub(in crate::mvcc) fn add(&mut self, change: SizeChange<'_>) -> bool {
+        self.log_bytes_since_save += change.row_bytes;
+        self.unpublished_changes += 1;
+        let growth = change.growth();
+        if growth.keys != 0 {
+            return self.adjust(self.counts.position(change.key), growth);
+        }
+        if growth.bytes != 0 {
+            self.deferred.add(&self.counts, change.key, growth);
         }
         true
     }
 
-    /// [`CountIndex::adjust`] for many keys.
-    pub(in crate::mvcc) fn grow(&mut self, growth: &BlockGrowth) {
-        self.counts.grow(growth).expect("keys that go were counted");
-        for (at, _) in &growth.blocks {
+    /// [`CountIndex::add`] for many deletions.
+    #[must_use]
+    pub(in crate::mvcc) fn add_sweep(&mut self, growth: &BlockGrowth, log_bytes: usize) -> bool {
+        self.log_bytes_since_save += log_bytes;
+        let mut blocks = growth.blocks.iter();
+        blocks.all(|&(at, growth)| self.adjust(at, growth))
+    }
+
+    fn adjust(&mut self, at: Position, growth: Size) -> bool {
+        // Only overwrites may be deferred, so the next `advance` must update all bytes.
+        self.unpublished_changes = MAX_UNPUBLISHED_CHANGES;
+        let keys = self.counts.adjust(at, growth);
+        if !(MIN_BLOCK_KEYS..=MAX_BLOCK_KEYS).contains(&keys) {
             let fence = self.counts.groups[at.group].fences[at.block].clone();
             self.unbalanced.insert(fence);
         }
+        keys >= 0
+    }
+
+    /// Applies the deferred growth.
+    pub(in crate::mvcc) fn update_bytes(&mut self) {
+        for (at, growth) in std::mem::take(&mut self.deferred).blocks {
+            self.counts.adjust(at, growth);
+        }
+        self.counts.bytes_revision = self.counts.revision;
+        self.unpublished_changes = 0;
     }
 
     /// Moves the index to `revision`, which must be the engine's, and rebalances its
@@ -114,15 +132,18 @@ impl CountIndex {
         revision: i64,
     ) -> Result<(), StorageError> {
         self.counts.revision = revision;
+        if self.deferred.blocks.is_empty() || self.unpublished_changes >= MAX_UNPUBLISHED_CHANGES {
+            self.update_bytes();
+        }
         while let Some(fence) = self.unbalanced.pop_first() {
             let at = self.counts.position(&fence);
             let group = &self.counts.groups[at.group];
             if group.fences[at.block] != fence {
                 continue; // Merged away meanwhile.
             }
-            if group.block_keys[at.block] > MAX_BLOCK_KEYS {
+            if group.sizes[at.block].keys > MAX_BLOCK_KEYS {
                 self.split(generation, at)?;
-            } else if group.block_keys[at.block] < MIN_BLOCK_KEYS {
+            } else if group.sizes[at.block].keys < MIN_BLOCK_KEYS {
                 self.merge(at);
             }
         }
@@ -141,17 +162,18 @@ impl CountIndex {
                 .map(|group| &group.fences[0]),
         };
         let start = &group.fences[at.block];
-        let expected = group.block_keys[at.block];
+        let expected = group.sizes[at.block];
         // Equal sizes avoid a small last block.
-        let block_len = expected.div_ceil(expected.div_ceil(TARGET_BLOCK_KEYS));
+        let keys = expected.keys.unsigned_abs();
+        let block_len = keys.div_ceil(keys.div_ceil(TARGET_BLOCK_KEYS.unsigned_abs())) as i64;
         let bounds = Bounds {
             end: end.map(|fence| fence.to_vec()),
             is_bulk: false,
         };
         let blocks = count_blocks(generation.rows(Column::Current, bounds), start, block_len)?;
-        let counted: u32 = blocks.iter().map(|(_, keys)| keys).sum();
+        let counted: Size = blocks.iter().map(|(_, size)| *size).sum();
         if counted != expected {
-            let problem = format!("{counted} keys follow, {expected} were counted");
+            let problem = format!("the block has {counted:?}, but the index has {expected:?}");
             return Err(StorageError::corrupt(Column::Current, start, problem));
         }
         self.replace(at.group, at.block..at.block + 1, blocks);
@@ -167,10 +189,10 @@ impl CountIndex {
             0 => 0..2,
             block => block - 1..block + 1,
         };
-        let keys = group.block_keys[pair.start] + group.block_keys[pair.start + 1];
-        if keys <= TARGET_BLOCK_KEYS {
+        let size = group.sizes[pair.start] + group.sizes[pair.start + 1];
+        if size.keys <= TARGET_BLOCK_KEYS {
             let fence = group.fences[pair.start].clone();
-            self.replace(at.group, pair, vec![(fence, keys)]);
+            self.replace(at.group, pair, vec![(fence, size)]);
         }
     }
 
@@ -182,26 +204,22 @@ impl CountIndex {
         let removed = groups.remove(group);
         let previous = &groups[group - 1];
         let mut fences = previous.fences.to_vec();
-        let mut block_keys = previous.block_keys.clone();
+        let mut sizes = previous.sizes.clone();
         fences.extend_from_slice(&removed.fences);
-        block_keys.extend_from_slice(&removed.block_keys);
+        sizes.extend_from_slice(&removed.sizes);
         // The small block now has a neighbour.
         self.unbalanced.extend(removed.fences.iter().cloned());
-        groups.splice(group - 1..group, Group::many(&fences, &block_keys));
+        groups.splice(group - 1..group, Group::many(&fences, &sizes));
     }
 
-    fn replace(&mut self, group: usize, blocks: std::ops::Range<usize>, by: Vec<(Bytes, u32)>) {
+    fn replace(&mut self, group: usize, blocks: std::ops::Range<usize>, by: Vec<(Bytes, Size)>) {
         let groups = Arc::make_mut(&mut self.counts.groups);
-        let (new_fences, new_keys): (Vec<_>, Vec<_>) = by.into_iter().unzip();
+        let (new_fences, new_sizes): (Vec<_>, Vec<_>) = by.into_iter().unzip();
         let mut fences = groups[group].fences.to_vec();
-        let mut block_keys = groups[group].block_keys.clone();
+        let mut sizes = groups[group].sizes.clone();
         fences.splice(blocks.clone(), new_fences);
-        block_keys.splice(blocks, new_keys);
-        groups.splice(group..=group, Group::many(&fences, &block_keys));
-    }
-
-    pub(in crate::mvcc) fn note_log_bytes(&mut self, bytes: usize) {
-        self.log_bytes_since_save = self.log_bytes_since_save.saturating_add(bytes);
+        sizes.splice(blocks, new_sizes);
+        groups.splice(group..=group, Group::many(&fences, &sizes));
     }
 
     /// A save is also due before a compaction drops the log that a start would replay.
@@ -213,6 +231,7 @@ impl CountIndex {
 
     /// Adds the index to a batch. Its revision may be older than the rest of the batch.
     pub(in crate::mvcc) fn save(&mut self, batch: &mut Batch) {
+        self.update_bytes();
         self.saved.replace(&self.counts, batch);
         self.log_bytes_since_save = 0;
     }
@@ -220,10 +239,10 @@ impl CountIndex {
 
 fn count_all(generation: &Generation, revision: i64) -> Result<Counts, StorageError> {
     let rows = generation.rows(Column::Current, Bounds::default().bulk());
-    let (fences, block_keys): (Vec<_>, Vec<_>) = count_blocks(rows, b"", TARGET_BLOCK_KEYS)?
+    let (fences, sizes): (Vec<_>, Vec<_>) = count_blocks(rows, b"", TARGET_BLOCK_KEYS)?
         .into_iter()
         .unzip();
-    Ok(Counts::from_blocks(revision, &fences, &block_keys))
+    Ok(Counts::from_blocks(revision, &fences, &sizes))
 }
 
 /// Reads the keys from `start` on and cuts them into blocks of `block_len`,
@@ -231,15 +250,16 @@ fn count_all(generation: &Generation, revision: i64) -> Result<Counts, StorageEr
 fn count_blocks(
     mut rows: Rows<'_>,
     start: &[u8],
-    block_len: u32,
-) -> Result<Vec<(Bytes, u32)>, StorageError> {
+    block_len: i64,
+) -> Result<Vec<(Bytes, Size)>, StorageError> {
     // The empty key is the store's revision, not a key.
     rows.seek(if start.is_empty() { b"\0" } else { start });
-    let mut blocks = vec![(Bytes::copy_from_slice(start), 0)];
-    while let Some((key, _)) = rows.row()? {
+    let mut blocks = vec![(Bytes::copy_from_slice(start), Size::ZERO)];
+    while let Some((key, row)) = rows.row()? {
+        let size = Size::of_current_row(key, row)?;
         match blocks.last_mut() {
-            Some((_, keys)) if *keys < block_len => *keys += 1,
-            _ => blocks.push((Bytes::copy_from_slice(key), 1)),
+            Some((_, block)) if block.keys < block_len => *block += size,
+            _ => blocks.push((Bytes::copy_from_slice(key), size)),
         }
         rows.step();
     }

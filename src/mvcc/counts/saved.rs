@@ -2,18 +2,22 @@
 //!
 //! There is one row for each group. A save writes only the groups that have changed.
 //!
-//! The rows are only a cache. If they cannot be decoded, as in format 1, the keys are
+//! The rows are only a cache. If they are missing or cannot be decoded, the keys are
 //! counted again and the next save replaces them.
 
 use super::{Counts, Group};
+use crate::mvcc::size::Size;
 use crate::storage::{Batch, Column, Generation, Lookup as _, StorageError};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
 
 /// The row with the revision (i64) and the number of groups (u32).
-const HEAD_ROW: &[u8] = b"counts";
+const HEAD_ROW: &[u8] = b"sizes";
 /// The key of a group's row is this prefix and the group's first fence.
-const GROUP_ROW_PREFIX: &[u8] = b"counts/";
+const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
+/// The rows of earlier releases, which have no bytes. Ours need other names, because a member
+/// of such a release may receive this state. It counts again if its own rows are missing.
+const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.
 const NEVER_SAVED: i64 = -1;
@@ -35,11 +39,15 @@ impl SavedCounts {
         let rows = generation.scan_prefix(Column::Meta, GROUP_ROW_PREFIX)?;
         let (row_keys, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
         let decoded = head.and_then(|head| SavedCounts::decode(&head, &row_keys, rows));
-        Ok(decoded.unwrap_or(SavedCounts {
+        let mut saved = decoded.unwrap_or(SavedCounts {
             revision: NEVER_SAVED,
             groups: Vec::new(),
             unusable_rows: row_keys,
-        }))
+        });
+        for (row_key, _) in generation.scan_prefix(Column::Meta, EARLIER_ROW_PREFIX)? {
+            saved.unusable_rows.push(row_key);
+        }
+        Ok(saved)
     }
 
     fn decode(mut head: &[u8], row_keys: &[Vec<u8>], rows: Vec<Vec<u8>>) -> Option<SavedCounts> {
@@ -68,6 +76,7 @@ impl SavedCounts {
     pub(super) fn counts(&self) -> Option<Counts> {
         (!self.groups.is_empty()).then(|| Counts {
             revision: self.revision,
+            bytes_revision: self.revision,
             groups: Arc::new(self.groups.clone()),
         })
     }
@@ -112,8 +121,8 @@ impl SavedCounts {
     }
 }
 
-/// A group's row has, for each block: the length of the fence (u32), the fence, and the
-/// number of keys (u32).
+/// A group's row has, for each block: the length of the fence (u32), the fence, the number
+/// of keys (u32), and their bytes (i64).
 impl Group {
     fn row_key(&self) -> Vec<u8> {
         [GROUP_ROW_PREFIX, &self.fences[0]].concat()
@@ -121,25 +130,27 @@ impl Group {
 
     fn encode(&self) -> Vec<u8> {
         let mut row = Vec::new();
-        for (fence, keys) in self.fences.iter().zip(&self.block_keys) {
+        for (fence, size) in self.fences.iter().zip(&self.sizes) {
             row.extend_from_slice(&(fence.len() as u32).to_be_bytes());
             row.extend_from_slice(fence);
-            row.extend_from_slice(&keys.to_be_bytes());
+            row.extend_from_slice(&(size.keys as u32).to_be_bytes());
+            row.extend_from_slice(&size.bytes.to_be_bytes());
         }
         row
     }
 
     fn decode(row: Vec<u8>) -> Option<Group> {
-        let (mut fences, mut block_keys) = (Vec::new(), Vec::new());
+        let (mut fences, mut sizes) = (Vec::new(), Vec::new());
         let mut row = Bytes::from(row);
         while row.has_remaining() {
             let fence_len = row.try_get_u32().ok()? as usize;
-            if row.len() < fence_len + size_of::<u32>() {
+            if row.len() < fence_len {
                 return None;
             }
             fences.push(row.split_to(fence_len));
-            block_keys.push(row.get_u32());
+            let (keys, bytes) = (row.try_get_u32().ok()?.into(), row.try_get_i64().ok()?);
+            sizes.push(Size { keys, bytes });
         }
-        (!fences.is_empty()).then(|| Group::new(fences, block_keys))
+        (!fences.is_empty()).then(|| Group::new(fences, sizes))
     }
 }

@@ -6,6 +6,7 @@
 use super::{Previous, Staged};
 use crate::mvcc::buffer::Buffer;
 use crate::mvcc::key_state::KeyState;
+use crate::mvcc::size::Size;
 use crate::mvcc::sweep::{SWEEP_AFTER, SweepBuilder, SweptKeys};
 use crate::mvcc::{KeyRange, record};
 use crate::storage::{Column, StorageError, keys};
@@ -126,13 +127,16 @@ impl Staged<'_> {
         let Some(stored) = state.stored().cloned() else {
             return Ok(());
         };
-        let lease = record::parse_in(Column::Current, &key, &stored)?.lease;
+        let fields = record::parse_in(Column::Current, &key, &stored)?;
+        let (lease, size) = (fields.lease, Size::of(&fields));
         match sweep {
             Some(sweep) if !self.pending.keys().contains_key(&key) => {
                 self.events = None;
-                sweep.delete(&self.committed.counts, &key, state, self.take_revision())?;
+                let (at, growth) = (self.take_revision(), Size::ZERO - size);
+                self.quotas.note(&mut self.quota_growth, &key, growth);
+                sweep.delete(&self.committed.counts, &key, state, size, at)?;
             }
-            _ => self.change(state, &record::tombstone(key.clone(), self.next.main))?,
+            _ => self.change(state, size, &record::tombstone(key.clone(), self.next.main))?,
         }
         visit(Previous { key, lease, stored });
         Ok(())

@@ -149,10 +149,10 @@ impl<'a> Source<'a> for StagedSource<'a> {
             return Ok(None);
         };
         for (key, state) in self.pending.keys().range::<Bytes, _>(&whole.first..) {
-            if whole.last.as_ref().is_some_and(|last| key >= last) {
+            if !whole.contains(key) {
                 break;
             }
-            whole.keys += state.growth();
+            whole.size.keys += state.growth();
         }
         Ok(Some(whole))
     }

@@ -129,10 +129,15 @@ fn a_check_misses_what_is_gone() {
 fn saved_counts_that_cannot_be_decoded_are_replaced() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
-    let row_key = b"counts/\0\0\0\0";
-    overwrite(&fixture, Column::Meta, row_key, b"another layout");
+    // The second is a row of an earlier release.
+    let row_keys = [&b"sizes/a"[..], b"counts/\0\0\0\0"];
+    for row_key in row_keys {
+        overwrite(&fixture, Column::Meta, row_key, b"another layout");
+    }
     let mut fixture = fixture.reopen();
     fixture.put("b", "2");
     assert_eq!(fixture.store.keys_total(), 2);
-    assert_eq!(fixture.engine.get(Column::Meta, row_key), Ok(None));
+    for row_key in row_keys {
+        assert_eq!(fixture.engine.get(Column::Meta, row_key), Ok(None));
+    }
 }

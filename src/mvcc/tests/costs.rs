@@ -203,3 +203,21 @@ fn a_compaction_starts_where_the_last_one_ended() {
     assert_touches_at_most(10, || fixture.compact(104));
     assert_eq!(values(), 0);
 }
+
+#[test]
+fn sizes_are_updated_and_queried_without_a_scan() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 1000, 1);
+    // One look-up for each key, which a put needs anyway.
+    assert_touches_at_most(20, || fill(&mut fixture, "a", 20, 3));
+    fixture.delete("a/05", "a0");
+    let store = fixture.store.clone();
+    assert_touches_at_most(30, || assert_eq!(store.usage(b"a/00").unwrap().keys, 100));
+    assert_touches_at_most(5, || assert_eq!(store.usage(b"").unwrap().keys, 500));
+
+    let engine = fixture.engine.clone();
+    let segment_rows = || engine.scan_prefix(Column::Meta, b"history/").unwrap().len();
+    assert_ne!(segment_rows(), 0);
+    fixture.compact(store.revision());
+    assert_eq!(segment_rows(), 0);
+}

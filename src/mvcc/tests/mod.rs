@@ -11,6 +11,7 @@ mod costs;
 mod model;
 mod random;
 mod recorded;
+mod sizes;
 mod vectors;
 
 use super::{Store, Writer};

@@ -5,6 +5,7 @@ use crate::mvcc::{EventKind, KeyRange, RangeResult, ReadError};
 use crate::proto::client::mvccpb::{Event, event::EventType};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
+use crate::proto::space::Usage;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +85,33 @@ impl Model {
             .filter_map(|key| self.get(key, revision))
             .cloned()
             .collect()
+    }
+
+    /// The usage of the chosen keys.
+    pub(super) fn usage(&self, is_chosen: impl Fn(&[u8]) -> bool) -> Usage {
+        let mut usage = Usage::default();
+        for (key, history) in self.histories.iter().filter(|(key, _)| is_chosen(key)) {
+            for (position, (main, kv)) in history.iter().enumerate() {
+                let bytes = (key.len() + kv.as_ref().map_or(0, |kv| kv.value.len())) as i64;
+                let replaced_at = history.get(position + 1).map(|(main, _)| main);
+                match if kv.is_some() {
+                    replaced_at
+                } else {
+                    Some(main)
+                } {
+                    None => {
+                        usage.keys += 1;
+                        usage.bytes += bytes;
+                    }
+                    Some(&old_since) if old_since > self.compacted_revision => {
+                        usage.history_versions += 1;
+                        usage.history_bytes += bytes;
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+        usage
     }
 
     /// The answer to a range request whose header shows `revision`.

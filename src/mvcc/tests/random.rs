@@ -4,12 +4,14 @@ use super::Fixture;
 use super::model::Model;
 use crate::mvcc::sweep::SWEEP_AFTER;
 use crate::mvcc::{
-    CompactError, EventKind, EventsRequest, HashKv, KeyRange, ReadError, Reads, RevisionEvents,
-    View,
+    CompactError, EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads,
+    RevisionEvents, View,
 };
 use crate::proto::client::mvccpb::Event;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
+use crate::proto::space::Quota;
+use crate::storage::{Batch, Column};
 use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
@@ -40,6 +42,9 @@ enum Step {
     /// Continues from the files that a kill would leave.
     Crash,
     PinView,
+    SetQuota(Bytes),
+    /// Reopens without the size indexes, as after a restore or an upgrade.
+    DropIndexes,
 }
 
 #[derive(Clone, Debug)]
@@ -135,6 +140,8 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Reopen),
         1 => Just(Step::Crash),
         1 => Just(Step::PinView),
+        2 => any_key().prop_map(|key| Step::SetQuota(key.slice(1..))),
+        1 => Just(Step::DropIndexes),
     ]
 }
 
@@ -186,6 +193,26 @@ impl Pair {
                 self.check_views();
                 let fixture = self.fixture.take().expect("open").reopen();
                 self.fixture = Some(fixture);
+            }
+            Step::SetQuota(prefix) => {
+                self.commit();
+                let writer = &mut self.fixture().writer;
+                if writer.remove_quota(prefix).is_err() {
+                    let quota = Quota {
+                        prefix: prefix.clone(),
+                        ..Quota::default()
+                    };
+                    let outcome = writer.set_quota(&quota).unwrap();
+                    assert!(matches!(outcome, Ok(()) | Err(QuotaError::TooMany)));
+                }
+            }
+            Step::DropIndexes => {
+                self.commit();
+                let mut batch = Batch::new();
+                batch.delete(Column::Meta, b"history");
+                batch.delete(Column::Meta, b"sizes");
+                self.fixture().engine.write(batch).unwrap();
+                self.step(&Step::Reopen);
             }
             Step::Crash => self.crash(),
             Step::PinView => {
@@ -529,6 +556,7 @@ proptest! {
         let mut pair = Pair::new(large_value_bytes, is_previous_wanted);
         for step in &steps {
             pair.step(step);
+            super::sizes::check(&pair.fixture().store.clone(), &pair.committed);
         }
         pair.check(&requests);
         // And once more when everything is removed and reopened.

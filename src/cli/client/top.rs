@@ -1,0 +1,210 @@
+//! `top`: shows the largest and the fastest growing prefixes of a running member.
+//!
+//! Like `du`, it lists a prefix together with the prefixes inside it. It reads the member's own
+//! state, so it also works without a quorum.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::os::unix::ffi::OsStringExt as _;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+use tonic::Status;
+
+use super::{ClientOptions, Link, status_text};
+use crate::cli::print;
+use crate::cli::print::{printable_prefix, rounded_bytes};
+use crate::cli::tools::Failure;
+use crate::config::parse_duration;
+use crate::proto::client::space::space_client::SpaceClient;
+use crate::proto::client::space::{ChildrenRequest, Growth, Usage, UsageRequest};
+
+/// These bound the server's work for one refresh, however many keys a level has.
+const PAGE_CHILDREN: i64 = 500;
+const MAX_CHILDREN: usize = 5000;
+const MAX_REQUESTS: usize = 200;
+
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct TopOptions {
+    /// Only keys with this prefix
+    prefix: Option<OsString>,
+    /// Levels to show below the prefix
+    #[arg(long, default_value_t = 2)]
+    depth: usize,
+    /// The text that ends a level
+    #[arg(long, default_value = "/")]
+    separator: String,
+    /// The order of the lines; size and growth include the history
+    #[arg(long, value_enum, default_value = "size")]
+    sort: TopOrder,
+    /// The number of lines
+    #[arg(long, default_value_t = 20)]
+    limit: usize,
+    /// Time between two measurements
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
+    interval: Duration,
+    /// Print one table after one interval; the default for JSON and without a terminal
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum TopOrder {
+    Size,
+    Keys,
+    Growth,
+}
+
+#[derive(Serialize)]
+struct Table {
+    /// False if some children were not measured on their own.
+    is_complete: bool,
+    prefixes: Vec<Line>,
+}
+
+#[derive(Serialize)]
+struct Line {
+    #[serde(skip)]
+    name: String,
+    /// In base64.
+    prefix: String,
+    keys: i64,
+    bytes: i64,
+    history_versions: i64,
+    history_bytes: i64,
+    bytes_per_second: Option<i64>,
+}
+
+impl TopOptions {
+    /// Returns the text to print. In a terminal it runs until it is interrupted.
+    pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
+        let is_live = !self.once && !is_json && std::io::stdout().is_terminal();
+        self.client.run(async |link| {
+            let mut client = SpaceClient::new(link);
+            let mut table = self.measure(&mut client).await.map_err(status_text)?;
+            loop {
+                if is_live {
+                    print(&format!("{CLEAR_SCREEN}{}", table.text()));
+                }
+                tokio::time::sleep(self.interval).await;
+                table = self.measure(&mut client).await.map_err(status_text)?;
+                if is_json {
+                    return Ok(format!("{}\n", serde_json::json!(table)));
+                } else if !is_live {
+                    return Ok(table.text());
+                }
+            }
+        })
+    }
+
+    async fn measure(&self, client: &mut SpaceClient<Link>) -> Result<Table, Status> {
+        let root = Bytes::from(self.prefix.clone().unwrap_or_default().into_vec());
+        let request = UsageRequest {
+            prefix: root.clone(),
+            serializable: true,
+        };
+        let total = client.usage(request).await?.into_inner();
+        let mut lines = vec![Line::new(&root, total.usage, total.growth)];
+        // The pages to read. The one with the most bytes that are not listed yet comes first.
+        let mut pages = BinaryHeap::new();
+        pages.extend((self.depth > 0).then(|| (lines[0].size(), root, Bytes::new(), self.depth)));
+        let mut requests = 0;
+        while lines.len() < MAX_CHILDREN
+            && requests < MAX_REQUESTS
+            && let Some((mut unlisted_bytes, prefix, start, depth)) = pages.pop()
+        {
+            requests += 1;
+            let request = ChildrenRequest {
+                prefix: prefix.clone(),
+                serializable: true,
+                separator: self.separator.clone().into(),
+                start,
+                limit: PAGE_CHILDREN,
+                include_deleted: true,
+            };
+            let page = client.children(request).await?.into_inner();
+            for child in page.children {
+                let line = Line::new(&child.key, child.usage, child.growth);
+                // A separator right after the prefix, such as a leading slash, is not a level.
+                let depth = depth - usize::from(child.key.slice(prefix.len()..) != self.separator);
+                if child.is_prefix && depth > 0 {
+                    pages.push((line.size(), child.key, Bytes::new(), depth));
+                }
+                unlisted_bytes -= line.size();
+                lines.push(line);
+            }
+            if !page.next.is_empty() {
+                pages.push((unlisted_bytes, prefix, page.next, depth));
+            }
+        }
+        lines[1..].sort_by_key(|line| match self.sort {
+            TopOrder::Size => Reverse(line.size()),
+            TopOrder::Keys => Reverse(line.keys),
+            TopOrder::Growth => Reverse(line.bytes_per_second.unwrap_or(0)),
+        });
+        lines.truncate(self.limit);
+        Ok(Table {
+            is_complete: pages.is_empty(),
+            prefixes: lines,
+        })
+    }
+}
+
+impl Table {
+    fn text(&self) -> String {
+        let row = |[keys, bytes, history, growth, name]: [String; 5]| {
+            format!("{keys:>10} {bytes:>9} {history:>9} {growth:>11}  {name}\n")
+        };
+        let size = |bytes: i64| rounded_bytes(bytes.unsigned_abs());
+        let mut text = row(["KEYS", "BYTES", "HISTORY", "GROWTH", "PREFIX"].map(String::from));
+        for line in &self.prefixes {
+            let growth = match line.bytes_per_second {
+                None => "?".to_owned(),
+                Some(0) => "0".to_owned(),
+                Some(rate @ 1..) => format!("+{}/s", size(rate)),
+                Some(rate) => format!("-{}/s", size(rate)),
+            };
+            let (bytes, history) = (size(line.bytes), size(line.history_bytes));
+            let (keys, name) = (line.keys.to_string(), line.name.clone());
+            text += &row([keys, bytes, history, growth, name]);
+        }
+        if !self.is_complete {
+            text +=
+                "Too many children to rank them all; give a longer prefix or a lower --depth.\n";
+        }
+        text
+    }
+}
+
+impl Line {
+    fn new(prefix: &[u8], usage: Option<Usage>, growth: Option<Growth>) -> Line {
+        let usage = usage.unwrap_or_default();
+        let rate = |growth: Growth| {
+            let change = growth.change?;
+            ((change.bytes + change.history_bytes) * 1000).checked_div(growth.milliseconds)
+        };
+        Line {
+            name: printable_prefix(prefix),
+            prefix: BASE64_STANDARD.encode(prefix),
+            keys: usage.keys,
+            bytes: usage.bytes,
+            history_versions: usage.history_versions,
+            history_bytes: usage.history_bytes,
+            bytes_per_second: growth.and_then(rate),
+        }
+    }
+
+    fn size(&self) -> i64 {
+        self.bytes + self.history_bytes
+    }
+}

@@ -1,0 +1,28 @@
+//! Sets quotas on prefixes. [`mvcc`] stores them and tracks their usage.
+//!
+//! A member without quotas would accept writes that the others refuse. So the first quota
+//! raises the cluster version, which keeps earlier releases from joining.
+
+use prost::Message as _;
+
+use super::version::{self, Version};
+use super::{ApplyError, Machine};
+use crate::mvcc;
+use crate::proto::space::Quota;
+use crate::storage::{Batch, MetaRows as _};
+
+impl Machine {
+    pub(super) fn set_quota(&mut self, quota: &Quota) -> Result<(), ApplyError> {
+        self.commit_staged()?;
+        self.writer.set_quota(quota)??;
+        self.versions.raise(&mut self.writer, Version::QUOTAS);
+        self.publish_members();
+        Ok(())
+    }
+}
+
+/// Adds a quota to the first state of a new cluster.
+pub fn put_quota(batch: &mut Batch, quota: &Quota) {
+    mvcc::put_quota(batch, quota);
+    batch.put_meta(version::CLUSTER, &Version::QUOTAS.encode_to_vec());
+}

@@ -1,0 +1,221 @@
+//! The history index: the exact size of the old versions in any key range.
+//!
+//! An overwrite adds one old version to the history. A deletion adds two: the deleted pair and
+//! the tombstone. A compaction to the revision of that change, or beyond, removes them.
+//!
+//! ```text
+//!           compacted revision
+//!                   v
+//! [ deleted ] [ segment ] [ segment ] [ segment ] [ tail ] [ log ]
+//!             on disk, sorted by key, with sums   in memory
+//! ```
+//!
+//! A change only appends to the [`tail`]. A full tail is sorted once and becomes a
+//! [`segment`]. A query seeks twice in each segment and scans the tail. A compaction deletes
+//! whole segments. The blocks of [`counts`](super::counts) cannot do this job: the history of
+//! one block has no bound, and a compaction would have to read all the log that it drops.
+//!
+//! The index is derived from the log. A start replays the log since the last save, or all of
+//! it in a state without the index.
+
+pub(super) mod segment;
+mod tail;
+
+use super::range::DisjointRanges;
+use super::revision::FIRST_MAIN;
+use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
+use crate::storage::{Batch, Column, Columns, StorageError};
+use bytes::Bytes;
+use prost::Message;
+use segment::{HistorySegment, SegmentBuilder};
+use std::sync::Arc;
+use tail::HistoryTail;
+
+/// Applies a batch to the state that is being opened or changed.
+pub(super) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;
+
+/// The row of `Meta` with the [`SavedHistory`].
+const ROW: &[u8] = b"history";
+
+/// A save is due after this much log, plus a multiple of the save's own size. That keeps
+/// saves below 3 % of the written bytes.
+const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
+const LOG_BYTES_PER_SAVED_BYTE: usize = if cfg!(test) { 1 } else { 32 };
+
+#[derive(Message)]
+struct SavedHistory {
+    #[prost(int64, tag = "1")]
+    revision: i64,
+    #[prost(message, repeated, tag = "2")]
+    segments: Vec<HistorySegment>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    tail: Vec<Bytes>,
+}
+
+/// The index as of one revision, for readers.
+pub(super) struct HistorySizes {
+    pub(super) revision: i64,
+    segments: Arc<Vec<HistorySegment>>,
+    tail: Vec<Bytes>,
+}
+
+impl HistorySizes {
+    /// The history in each of the ranges.
+    pub(super) fn measure(
+        &self,
+        columns: Columns<'_>,
+        ranges: &DisjointRanges<'_>,
+        compacted_revision: i64,
+    ) -> Result<Vec<Size>, StorageError> {
+        let mut sizes = segment::measure(columns, &self.segments, ranges, compacted_revision)?;
+        for version in tail::versions(&self.tail) {
+            if version.revision > compacted_revision
+                && let Some(range) = ranges.position(version.key)
+            {
+                sizes[range] += Size::one(version.bytes as usize);
+            }
+        }
+        Ok(sizes)
+    }
+}
+
+/// The apply thread's side of the index.
+pub(super) struct HistoryIndex {
+    segments: Arc<Vec<HistorySegment>>,
+    tail: HistoryTail,
+    published: Arc<HistorySizes>,
+    unpublished_changes: usize,
+    log_bytes_since_save: usize,
+}
+
+impl HistoryIndex {
+    /// Loads the index as it was last saved.
+    pub(super) fn load(columns: Columns<'_>) -> Result<HistoryIndex, StorageError> {
+        let row = columns.get(Column::Meta, ROW)?;
+        let saved = SavedHistory::decode(row.as_deref().unwrap_or_default())
+            .map_err(|error| StorageError::corrupt(Column::Meta, ROW, error.to_string()))?;
+        let published = HistorySizes {
+            revision: saved.revision.max(FIRST_MAIN),
+            segments: Arc::new(saved.segments),
+            tail: saved.tail,
+        };
+        Ok(HistoryIndex {
+            segments: Arc::clone(&published.segments),
+            tail: HistoryTail::from_chunks(&published.tail),
+            published: Arc::new(published),
+            unpublished_changes: 0,
+            log_bytes_since_save: 0,
+        })
+    }
+
+    /// Brings a loaded index up to the engine's `revision`.
+    pub(super) fn replay(
+        &mut self,
+        columns: Columns<'_>,
+        revision: i64,
+        compacted_revision: i64,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let saved_revision = self.published.revision;
+        // A crash may have left segments that the saved index does not list.
+        if segment::any_after(columns, saved_revision)? {
+            let mut batch = Batch::new();
+            segment::delete(&mut batch, saved_revision + 1..i64::MAX);
+            write(batch)?;
+        }
+        let revisions = (saved_revision.max(compacted_revision), revision);
+        if !size::visit_log(columns, revisions, true, |change| self.add(change, write))? {
+            tracing::warn!("some revisions are missing; run `stele inspect DATA_DIR check`");
+        }
+        self.advance(revision, write)?;
+        self.compact(revision, compacted_revision, write)
+    }
+
+    pub(super) fn sizes(&self) -> Arc<HistorySizes> {
+        Arc::clone(&self.published)
+    }
+
+    /// Adds a committed change. Revisions must ascend.
+    pub(super) fn add(
+        &mut self,
+        change: SizeChange<'_>,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        self.unpublished_changes += 1;
+        self.log_bytes_since_save += change.row_bytes;
+        self.tail.add(change);
+        if self.tail.is_full() {
+            let chunks = std::mem::take(&mut self.tail).chunks();
+            let (segment, rows) = SegmentBuilder::build(change.at, &tail::sorted(&chunks));
+            write(rows)?;
+            self.add_segment(segment);
+        }
+        Ok(())
+    }
+
+    /// The segment's rows must already be written.
+    pub(super) fn add_segment(&mut self, segment: HistorySegment) {
+        Arc::make_mut(&mut self.segments).push(segment);
+    }
+
+    /// Saves and publishes the index if that is due. It must have all changes up to `revision`.
+    pub(super) fn advance(
+        &mut self,
+        revision: i64,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let saved_bytes = self.tail.bytes() + size_of_val(self.segments.as_slice());
+        let max_log_bytes = SAVE_EVERY_LOG_BYTES + saved_bytes * LOG_BYTES_PER_SAVED_BYTE;
+        let has_new_segments = !Arc::ptr_eq(&self.segments, &self.published.segments);
+        if has_new_segments || self.log_bytes_since_save > max_log_bytes {
+            return self.save(revision, Batch::new(), write);
+        }
+        if self.unpublished_changes >= MAX_UNPUBLISHED_CHANGES {
+            self.publish(revision);
+        }
+        Ok(())
+    }
+
+    /// Deletes compacted segments. Readers must already know the compacted revision.
+    pub(super) fn compact(
+        &mut self,
+        revision: i64,
+        compacted_revision: i64,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let is_kept = |segment: &HistorySegment| segment.last_revision > compacted_revision;
+        if self.segments.iter().all(is_kept) {
+            return Ok(());
+        }
+        Arc::make_mut(&mut self.segments).retain(is_kept);
+        let mut batch = Batch::new();
+        segment::delete(&mut batch, 0..compacted_revision + 1);
+        self.save(revision, batch, write)
+    }
+
+    fn save(
+        &mut self,
+        revision: i64,
+        mut batch: Batch,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        self.publish(revision);
+        self.log_bytes_since_save = 0;
+        let saved = SavedHistory {
+            revision,
+            segments: self.segments.to_vec(),
+            tail: self.published.tail.clone(),
+        };
+        batch.put_shared(Column::Meta, ROW, saved.encode_to_vec().into());
+        write(batch)
+    }
+
+    fn publish(&mut self, revision: i64) {
+        self.unpublished_changes = 0;
+        self.published = Arc::new(HistorySizes {
+            revision,
+            segments: Arc::clone(&self.segments),
+            tail: self.tail.chunks(),
+        });
+    }
+}

@@ -1,0 +1,272 @@
+//! A segment holds the sizes of the old versions of some revisions, sorted by key.
+//!
+//! Its rows are in `Meta` and never change. Its id is a change (main, sub) of its last revision.
+//!
+//! | row | value |
+//! |---|---|
+//! | `history/pages/`, id, the page's last key | the size of all earlier pages; then for each key: the length that it shares with the previous key, the length of the rest, the rest, its size |
+//! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
+//!
+//! Numbers in a page are varints, and a size is versions and bytes. The row of versions is read
+//! only while the segment is partly compacted, so a sweep's segment does not need one.
+
+use super::tail::OldVersion;
+use crate::mvcc::range::DisjointRanges;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::size::Size;
+use crate::storage::{Batch, Bounds, Column, Columns, Rows, StorageError, keys};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use prost::encoding::{decode_varint, encode_varint};
+use std::ops::Range;
+
+const PAGES: &[u8] = b"history/pages/";
+const VERSIONS: &[u8] = b"history/versions/";
+const VERSION_BYTES: usize = 8;
+
+/// About 100 keys, of which a query decodes half.
+const PAGE_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
+
+/// The lowest and highest key stay in memory, cut to this length.
+const MAX_BOUND_BYTES: usize = if cfg!(test) { 2 } else { 64 };
+
+#[derive(Clone, prost::Message)]
+pub(in crate::mvcc) struct HistorySegment {
+    #[prost(int64, tag = "1")]
+    first_revision: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) last_revision: i64,
+    #[prost(uint32, tag = "3")]
+    sub: u32,
+    #[prost(int64, tag = "4")]
+    versions: i64,
+    #[prost(int64, tag = "5")]
+    bytes: i64,
+    #[prost(bytes = "bytes", tag = "6")]
+    lowest_key: Bytes,
+    #[prost(bytes = "bytes", tag = "7")]
+    highest_key: Bytes,
+}
+
+impl HistorySegment {
+    fn row_key(&self, prefix: &[u8], key: &[u8]) -> Vec<u8> {
+        [prefix, &keys::log(self.last_revision, self.sub), key].concat()
+    }
+
+    fn total(&self) -> Size {
+        let (keys, bytes) = (self.versions, self.bytes);
+        Size { keys, bytes }
+    }
+
+    /// The size of the uncompacted versions among those at these positions in key order.
+    fn uncompacted(&self, row: &[u8], positions: Range<i64>, compacted: i64) -> Option<Size> {
+        let offset = |position: i64| position as usize * VERSION_BYTES;
+        let versions = row.get(offset(positions.start)..offset(positions.end))?;
+        let size = |mut version: &[u8]| {
+            let revision = self.last_revision - i64::from(version.get_u32());
+            (revision > compacted).then(|| Size::one(version.get_u32() as usize))
+        };
+        Some(versions.chunks(VERSION_BYTES).filter_map(size).sum())
+    }
+
+    fn corrupt(&self, prefix: &[u8]) -> StorageError {
+        let problem = "the row is missing or malformed";
+        StorageError::corrupt(Column::Meta, &self.row_key(prefix, b""), problem)
+    }
+}
+
+/// The uncompacted history that the segments have in each of the ranges.
+pub(super) fn measure(
+    columns: Columns<'_>,
+    segments: &[HistorySegment],
+    ranges: &DisjointRanges<'_>,
+    compacted: i64,
+) -> Result<Vec<Size>, StorageError> {
+    let mut sizes = vec![Size::ZERO; ranges.iter().len()];
+    let mut rows = columns.rows(Column::Meta, Bounds::until(VERSIONS));
+    for segment in segments.iter().filter(|it| it.last_revision > compacted) {
+        let mut versions = None;
+        if segment.first_revision <= compacted {
+            let row = columns.get(Column::Meta, &segment.row_key(VERSIONS, b""))?;
+            versions = Some(row.ok_or_else(|| segment.corrupt(VERSIONS))?);
+        }
+        let mut cursor = PageCursor::default();
+        for (size, (start, end)) in sizes.iter_mut().zip(ranges.iter()) {
+            let below = cursor.size_below(start, segment, &mut rows)?;
+            let until = match end {
+                Some(end) => cursor.size_below(end, segment, &mut rows)?,
+                None => segment.total(),
+            };
+            *size += match &versions {
+                None => until - below,
+                Some(row) => segment
+                    .uncompacted(row, below.keys..until.keys, compacted)
+                    .ok_or_else(|| segment.corrupt(VERSIONS))?,
+            };
+        }
+    }
+    Ok(sizes)
+}
+
+/// Whether a segment ends after `revision`.
+pub(super) fn any_after(columns: Columns<'_>, revision: i64) -> Result<bool, StorageError> {
+    let mut rows = columns.rows(Column::Meta, Bounds::until(VERSIONS));
+    rows.seek(&[PAGES, &keys::log(revision + 1, 0)].concat());
+    Ok(rows.row()?.is_some())
+}
+
+/// Deletes the segments that end in these revisions.
+pub(in crate::mvcc) fn delete(batch: &mut Batch, revisions: Range<i64>) {
+    for prefix in [PAGES, VERSIONS] {
+        let key = |main| [prefix, &keys::log(main, 0)].concat();
+        batch.delete_range(Column::Meta, &key(revisions.start), &key(revisions.end));
+    }
+}
+
+/// Moves forward through the keys of one segment.
+#[derive(Default)]
+struct PageCursor {
+    key: Vec<u8>,
+    size: Size,
+    /// The size of all keys before `key`.
+    below: Size,
+    /// The page's entries after `key`.
+    rest: Bytes,
+    last_key_of_page: Vec<u8>,
+}
+
+impl PageCursor {
+    /// The size of all keys below `bound`, which must not be lower than in the last call.
+    fn size_below(
+        &mut self,
+        bound: &[u8],
+        segment: &HistorySegment,
+        rows: &mut Rows<'_>,
+    ) -> Result<Size, StorageError> {
+        if bound <= &segment.lowest_key[..] {
+            return Ok(Size::ZERO);
+        }
+        if cut(bound) > &segment.highest_key[..] {
+            return Ok(segment.total());
+        }
+        let corrupt = || segment.corrupt(PAGES);
+        if bound > &self.last_key_of_page[..] {
+            let target = segment.row_key(PAGES, bound);
+            let prefix = &target[..target.len() - bound.len()];
+            rows.seek(&target);
+            let Some((row_key, mut page)) = rows.row()?.filter(|row| row.0.starts_with(prefix))
+            else {
+                return Ok(segment.total());
+            };
+            *self = PageCursor {
+                below: take_size(&mut page).ok_or_else(corrupt)?,
+                rest: Bytes::copy_from_slice(page),
+                last_key_of_page: row_key[prefix.len()..].to_vec(),
+                ..PageCursor::default()
+            };
+        }
+        self.advance_to(bound).ok_or_else(corrupt)
+    }
+
+    fn advance_to(&mut self, bound: &[u8]) -> Option<Size> {
+        let mut rest = &self.rest[..];
+        while &self.key[..] < bound {
+            self.key.truncate(decode_varint(&mut rest).ok()? as usize);
+            let suffix_len = decode_varint(&mut rest).ok()? as usize;
+            self.key.extend_from_slice(rest.split_off(..suffix_len)?);
+            self.below += std::mem::replace(&mut self.size, take_size(&mut rest)?);
+        }
+        self.rest.advance(self.rest.len() - rest.len());
+        Some(self.below)
+    }
+}
+
+pub(in crate::mvcc) struct SegmentBuilder {
+    segment: HistorySegment,
+    page: Vec<u8>,
+    last_key: Vec<u8>,
+}
+
+impl SegmentBuilder {
+    /// Starts a segment of the single revision `id.main`.
+    pub(in crate::mvcc) fn new(id: Revision) -> SegmentBuilder {
+        SegmentBuilder {
+            segment: HistorySegment {
+                first_revision: id.main,
+                last_revision: id.main,
+                sub: id.sub,
+                ..HistorySegment::default()
+            },
+            page: Vec::new(),
+            last_key: Vec::new(),
+        }
+    }
+
+    /// Makes a segment and its rows from versions in key order.
+    pub(super) fn build(id: Revision, versions: &[OldVersion<'_>]) -> (HistorySegment, Batch) {
+        let (mut builder, mut rows) = (SegmentBuilder::new(id), Batch::new());
+        for of_key in versions.chunk_by(|a, b| a.key == b.key) {
+            let sizes = of_key.iter().map(|it| Size::one(it.bytes as usize));
+            builder.add(of_key[0].key, sizes.sum(), &mut rows);
+        }
+        let mut segment = builder.finish(&mut rows);
+        let mut row = Vec::with_capacity(versions.len() * VERSION_BYTES);
+        for version in versions {
+            // Each revision without an old version has created a key.
+            row.put_u32(u32::try_from(id.main - version.revision).expect("fewer than 2^32 keys"));
+            row.put_u32(version.bytes);
+            segment.first_revision = segment.first_revision.min(version.revision);
+        }
+        rows.put_shared(Column::Meta, &segment.row_key(VERSIONS, b""), row.into());
+        (segment, rows)
+    }
+
+    /// Keys must ascend strictly. Full pages go to `rows`.
+    pub(in crate::mvcc) fn add(&mut self, key: &[u8], size: Size, rows: &mut Batch) {
+        if self.page.is_empty() {
+            self.segment.lowest_key = Bytes::copy_from_slice(cut(key));
+            put_size(&mut self.page, Size::ZERO);
+        } else if self.page.len() >= PAGE_BYTES {
+            self.write_page(rows);
+            self.page.clear();
+            self.last_key.clear();
+            put_size(&mut self.page, self.segment.total());
+        }
+        let pairs = key.iter().zip(&self.last_key);
+        let shared = pairs.take_while(|(a, b)| a == b).count();
+        encode_varint(shared as u64, &mut self.page);
+        encode_varint((key.len() - shared) as u64, &mut self.page);
+        self.page.put_slice(&key[shared..]);
+        put_size(&mut self.page, size);
+        key.clone_into(&mut self.last_key);
+        self.segment.versions += size.keys;
+        self.segment.bytes += size.bytes;
+    }
+
+    /// At least one key must have been added.
+    pub(in crate::mvcc) fn finish(mut self, rows: &mut Batch) -> HistorySegment {
+        self.write_page(rows);
+        self.segment.highest_key = Bytes::copy_from_slice(cut(&self.last_key));
+        self.segment
+    }
+
+    fn write_page(&self, rows: &mut Batch) {
+        let row_key = self.segment.row_key(PAGES, &self.last_key);
+        rows.put(Column::Meta, &row_key, &self.page);
+    }
+}
+
+fn cut(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(MAX_BOUND_BYTES)]
+}
+
+fn put_size(page: &mut Vec<u8>, size: Size) {
+    encode_varint(size.keys as u64, page);
+    encode_varint(size.bytes as u64, page);
+}
+
+fn take_size(page: &mut &[u8]) -> Option<Size> {
+    Some(Size {
+        keys: decode_varint(page).ok()? as i64,
+        bytes: decode_varint(page).ok()? as i64,
+    })
+}

@@ -1,0 +1,199 @@
+//! Answers queries for the size of a prefix and of its children.
+//!
+//! Live sizes come from [`counts`](super::counts), and old versions from
+//! [`history_sizes`](super::history_sizes). Both may be a few changes behind the snapshot, and
+//! the log supplies those.
+
+use super::range::{DisjointRanges, KeyRange, prefix_range};
+use super::record::current_row;
+use super::shared::{Committed, Shared};
+use super::size;
+use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::space::{Child, ChildrenRequest, ChildrenResponse, Usage, UsageResponse};
+use crate::storage::{Column, Columns, Rows, StorageError, keys};
+use bytes::Bytes;
+
+/// A child costs a seek and up to two blocks of keys, so a full page takes about 50 ms.
+const MAX_CHILDREN: i64 = 1000;
+const DEFAULT_CHILDREN: i64 = 100;
+
+/// Keeps a page of long keys below the 4 MB that gRPC clients accept by default.
+const MAX_PAGE_KEY_BYTES: usize = 512 << 10;
+
+/// One snapshot, and the indexes as they were just before it.
+pub(super) struct UsageReader<'a> {
+    committed: &'a Committed,
+    columns: Columns<'a>,
+    revision: i64,
+}
+
+impl UsageReader<'_> {
+    /// Runs `read` on a snapshot that has all rows which the indexes refer to.
+    pub(super) fn run<T>(
+        shared: &Shared,
+        read: impl FnOnce(UsageReader<'_>) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        loop {
+            let committed = shared.load();
+            let snapshot = committed.generation.snapshot_with_log();
+            // A compaction publishes its revision before it removes anything.
+            if shared.load().compacted_revision != committed.compacted_revision {
+                continue;
+            }
+            let revision = current_row::read_revision(snapshot.columns())?;
+            shared.raise_viewed_revision(revision);
+            return read(UsageReader {
+                committed: &committed,
+                columns: snapshot.columns(),
+                revision,
+            });
+        }
+    }
+
+    pub(super) fn usage(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {
+        Ok(UsageResponse {
+            header: self.header(),
+            usage: self.measure(&[prefix_range(prefix)])?.pop(),
+            growth: None,
+            compact_revision: self.committed.compacted_revision.max(0),
+        })
+    }
+
+    pub(super) fn children(
+        &self,
+        request: &ChildrenRequest,
+    ) -> Result<ChildrenResponse, StorageError> {
+        let mut page = self.find_children(request)?;
+        let range = |child: &Child| match child.is_prefix {
+            true => prefix_range(&child.key),
+            false => (child.key.to_vec(), Vec::new()),
+        };
+        let ranges: Vec<_> = page.children.iter().map(range).collect();
+        for (child, usage) in page.children.iter_mut().zip(self.measure(&ranges)?) {
+            child.usage = Some(usage);
+        }
+        // A running compaction has not removed all rows of its deletions yet.
+        let unused = Some(Usage::default());
+        page.children.retain(|child| child.usage != unused);
+        Ok(page)
+    }
+
+    /// Reads only the first key of each child.
+    fn find_children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
+        let limit = match request.limit {
+            ..=0 => DEFAULT_CHILDREN,
+            limit => limit.min(MAX_CHILDREN),
+        };
+        let (first, end) = prefix_range(&request.prefix);
+        let range = KeyRange::new(&first, &end);
+        let mut live = self.columns.rows(Column::Current, range.bounds());
+        let mut deleted = self.columns.rows(Column::Deleted, range.deleted_bounds());
+        let mut page = ChildrenResponse {
+            header: self.header(),
+            ..ChildrenResponse::default()
+        };
+        let (mut from, mut key_bytes) = (Some(range.start.max(&request.start).to_vec()), 0);
+        while let Some(start) = from {
+            let is_first = page.children.is_empty();
+            let mut next = advance(&mut live, &start, is_first)?;
+            if request.include_deleted
+                && let Some(row_key) =
+                    advance(&mut deleted, &keys::deleted_by_key(&start), is_first)?
+            {
+                let key = keys::parse_deleted_by_key(row_key)?;
+                next = Some(next.map_or(key, |live| live.min(key)));
+            }
+            let Some(child) = next.map(|key| child_of(key, request)) else {
+                break;
+            };
+            if page.children.len() as i64 == limit || key_bytes > MAX_PAGE_KEY_BYTES {
+                page.next = child.key;
+                break;
+            }
+            from = match child.is_prefix {
+                true => keys::prefix_end(&child.key),
+                false => Some(keys::successor(&child.key)),
+            };
+            key_bytes += child.key.len();
+            page.children.push(child);
+        }
+        Ok(page)
+    }
+
+    /// Each range is a `key` and a `range_end`. They must ascend and not overlap.
+    fn measure(&self, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Usage>, StorageError> {
+        let (counts, history) = (&self.committed.counts, &self.committed.history);
+        let compacted = self.committed.compacted_revision;
+        let ranges = ranges.iter().map(|(key, end)| KeyRange::new(key, end));
+        let live = ranges.clone().map(|it| counts.measure(self.columns, &it));
+        let mut live = live.collect::<Result<Vec<_>, _>>()?;
+        let ranges = DisjointRanges::new(ranges);
+        let mut old = history.measure(self.columns, &ranges, compacted)?;
+
+        let history_revision = history.revision.max(compacted);
+        let revisions = (history_revision.min(counts.bytes_revision()), self.revision);
+        let is_whole = size::visit_log(self.columns, revisions, false, |change| {
+            let Some(range) = ranges.position(change.key) else {
+                return Ok(());
+            };
+            // The keys outside the whole blocks were read from the snapshot.
+            if let (size, Some(blocks)) = &mut live[range]
+                && change.at.main > counts.bytes_revision()
+                && blocks.contains(change.key)
+            {
+                *size += change.growth();
+            }
+            if change.at.main > history_revision {
+                old[range] += change.old_versions().sum();
+            }
+            Ok(())
+        })?;
+        if !is_whole {
+            let (after, problem) = (keys::log(revisions.0, 0), "a later row is missing");
+            return Err(StorageError::corrupt(Column::Log, &after, problem));
+        }
+        let usages = live.iter().zip(old).map(|((live, _), old)| Usage {
+            keys: live.keys,
+            bytes: live.bytes,
+            history_versions: old.keys,
+            history_bytes: old.bytes,
+        });
+        Ok(usages.collect())
+    }
+
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            revision: self.revision,
+            ..ResponseHeader::default()
+        })
+    }
+}
+
+/// Returns the first row key `>= start`. An iterator that is already there does not seek,
+/// because it would step over the same removed rows again.
+fn advance<'r>(
+    rows: &'r mut Rows<'_>,
+    start: &[u8],
+    is_new: bool,
+) -> Result<Option<&'r [u8]>, StorageError> {
+    if is_new || rows.row()?.is_some_and(|(key, _)| key < start) {
+        rows.seek(start);
+    }
+    Ok(rows.row()?.map(|(key, _)| key))
+}
+
+/// The child of the requested prefix that contains `key`.
+fn child_of(key: &[u8], request: &ChildrenRequest) -> Child {
+    let separator = match &request.separator[..] {
+        [] => b"/",
+        separator => separator,
+    };
+    let mut parts = key[request.prefix.len()..].windows(separator.len());
+    let found = parts.position(|part| part == separator);
+    let len = found.map_or(key.len(), |at| request.prefix.len() + at + separator.len());
+    Child {
+        key: Bytes::copy_from_slice(&key[..len]),
+        is_prefix: found.is_some(),
+        ..Child::default()
+    }
+}

@@ -1,0 +1,53 @@
+//! Updates the gauges of sizes and quotas for a scrape.
+
+use std::collections::HashMap;
+
+use prometheus::IntGaugeVec;
+use prometheus::core::Collector as _;
+use prometheus::proto::MetricFamily;
+
+use crate::metrics;
+use crate::mvcc::Store;
+use crate::proto::space::{Quota, QuotaStatus};
+
+pub(super) fn refresh(store: &Store) {
+    match store.usage(b"") {
+        Ok(usage) => {
+            metrics::STELE_DATA_LIVE_BYTES.set(usage.bytes);
+            metrics::STELE_DATA_HISTORY_BYTES.set(usage.history_bytes);
+        }
+        Err(error) => tracing::error!(%error, "failed to measure the store"),
+    }
+    let quotas = store.quotas();
+    let show = |gauges: &IntGaugeVec, value: fn(&Quota, &QuotaStatus) -> Option<i64>| {
+        let values = quotas.iter().filter_map(|status| {
+            let quota = status.quota.as_ref()?;
+            let label = quota.prefix.escape_ascii().to_string();
+            Some((label, value(quota, status)?))
+        });
+        replace(gauges, &values.collect());
+    };
+    show(&metrics::STELE_QUOTA_USED_KEYS, |_, it| Some(it.keys));
+    show(&metrics::STELE_QUOTA_USED_BYTES, |_, it| Some(it.bytes));
+    show(&metrics::STELE_QUOTA_MAX_KEYS, |it, _| limit(it.max_keys));
+    show(&metrics::STELE_QUOTA_MAX_BYTES, |it, _| limit(it.max_bytes));
+}
+
+/// "Unlimited" has no series, so that alerts can divide by the limit.
+fn limit(max: i64) -> Option<i64> {
+    (max > 0).then_some(max)
+}
+
+/// Does not reset the gauges, because a concurrent scrape would then miss them.
+fn replace(gauges: &IntGaugeVec, values: &HashMap<String, i64>) {
+    for series in gauges.collect().iter().flat_map(MetricFamily::get_metric) {
+        let prefix = series.get_label()[0].value();
+        if !values.contains_key(prefix) {
+            // An error only means that another scrape has removed it first.
+            let _ = gauges.remove_label_values(&[prefix]);
+        }
+    }
+    for (prefix, value) in values {
+        gauges.with_label_values(&[prefix]).set(*value);
+    }
+}

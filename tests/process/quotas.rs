@@ -1,0 +1,153 @@
+//! Sizes and quotas of prefixes, through the tools, the gateway and the metrics.
+
+use std::process::Command;
+
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::{delete_request, put_request};
+use crate::support::web::Web;
+
+/// Returns stdout, or stderr if the tool fails. The words of a line are joined by single spaces.
+fn stele(server: &Server, line: &str) -> Result<String, String> {
+    let mut command = Command::new(Program::Stele.path());
+    command.env("ETCDCTL_ENDPOINTS", server.url());
+    let output = command.args(line.split(' ')).output().unwrap();
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
+    let text = |bytes| String::from_utf8_lossy(bytes).lines().map(words).collect();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(text(&output.stderr)),
+    }
+}
+
+async fn put(server: &Server, key: &'static str) -> tonic::Result<()> {
+    let request = put_request(&key.into(), &"value".into(), 0);
+    server.clients().kv.put(request).await.map(drop)
+}
+
+async fn http(server: &Server, method: &str, path: &str, body: String) -> String {
+    let address = server.url().replace("http://", "");
+    let mut web = Web::connect(&address).await.unwrap();
+    let response = web.send(method, path, &[], body).await.unwrap();
+    String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+async fn post(server: &Server, path: &str, body: Value) -> Value {
+    let response = http(server, "POST", &format!("/v3/{path}"), body.to_string()).await;
+    serde_json::from_str(&response).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_refuses_only_its_prefix_and_survives_a_kill_and_a_restore() {
+    let mut server = Server::start(Settings::new(Program::Stele)).await;
+    put(&server, "/a/1").await.unwrap();
+    stele(&server, "quota set /a/ --keys 2 --bytes 2GB").unwrap();
+    put(&server, "/a/2").await.unwrap();
+    server.kill();
+    server.restart().await;
+    let refused = put(&server, "/a/3").await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+    let text = "stele: prefix quota exceeded: the prefix would have 3 keys, but its limit is 2;";
+    assert!(refused.message().starts_with(text), "{refused}");
+    put(&server, "/b/1").await.unwrap();
+    let delete = delete_request(&"/a/1".into(), &"".into());
+    server.clients().kv.delete_range(delete).await.unwrap();
+    put(&server, "/a/3").await.unwrap();
+
+    let list = "KEYS MAX KEYS BYTES MAX BYTES PREFIX\n2 2 18 B 2.0 GB /a/\n";
+    assert_eq!(stele(&server, "quota list").unwrap(), list);
+    let metrics = http(&server, "GET", "/metrics", String::new()).await;
+    for line in [
+        "stele_quota_used_bytes{prefix=\"/a/\"} 18\n",
+        "stele_quota_max_keys{prefix=\"/a/\"} 2\n",
+        "stele_quota_refusals_total 1\n",
+        "stele_data_live_bytes 27\n",
+        "stele_data_history_bytes 13\n",
+    ] {
+        assert!(metrics.contains(line), "{line}");
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("snapshot.db").display().to_string();
+    stele(&server, &format!("snapshot save {file}")).unwrap();
+    let mut restored = Server::create(Settings::new(Program::Stele));
+    let data = restored.data_dir().display().to_string();
+    stele(
+        &server,
+        &format!("snapshot restore {file} --data-dir {data}"),
+    )
+    .unwrap();
+    for path in [file, data] {
+        let inspected = stele(&server, &format!("inspect {path} quotas"));
+        assert_eq!(inspected.unwrap(), list);
+    }
+    restored.restart().await;
+    let again = put(&restored, "/a/4").await.unwrap_err();
+    assert_eq!(again.message(), refused.message());
+
+    stele(&server, "quota remove /a/").unwrap();
+    put(&server, "/a/4").await.unwrap();
+    let metrics = http(&server, "GET", "/metrics", String::new()).await;
+    assert!(!metrics.contains("prefix=\"/a/\""));
+    for (line, error) in [
+        ("quota remove /a/", "this prefix has no quota"),
+        ("quota set /a/", "required arguments"),
+        ("quota set /a/ --bytes much", "expected a positive size"),
+        (&format!("quota set {:01025} --keys 1", 0), "at most 1024"),
+        (&format!("top --separator {:017}", 0), "at most 16"),
+    ] {
+        assert!(stele(&server, line).unwrap_err().contains(error), "{line}");
+    }
+    for quota in [json!({}), json!({"max_keys": 1, "max_bytes": -1})] {
+        let response = post(&server, "stele/quota/set", json!({"quota": quota})).await;
+        assert_eq!(response["code"], 3, "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    for key in ["/a/1", "/b/1", "/b/1", "/b/2"] {
+        put(&server, key).await.unwrap();
+    }
+    assert_eq!(
+        stele(&server, "top --depth 1 --interval 0s").unwrap(),
+        "KEYS BYTES HISTORY GROWTH PREFIX\n\
+         3 27 B 9 B 0 (all keys)\n3 27 B 9 B 0 /\n2 18 B 9 B 0 /b/\n1 9 B 0 B 0 /a/\n"
+    );
+    put(&server, "/a/2").await.unwrap();
+    // "/a/" and "/a0" in base64.
+    let (key, range_end) = ("L2Ev", "L2Ew");
+    let response = post(&server, "stele/usage", json!({"prefix": key})).await;
+    assert_eq!(response["usage"], json!({"keys": "2", "bytes": "18"}));
+    assert_eq!(response["growth"]["change"]["bytes"], "9");
+
+    let perm = json!({"permType": "READWRITE", "key": key, "range_end": range_end});
+    for (path, body) in [
+        ("user/add", json!({"name": "root", "password": "p"})),
+        ("user/grant", json!({"user": "root", "role": "root"})),
+        ("user/add", json!({"name": "a", "password": "p"})),
+        ("role/add", json!({"name": "a"})),
+        ("role/grant", json!({"name": "a", "perm": perm})),
+        ("user/grant", json!({"user": "a", "role": "a"})),
+        ("enable", json!({})),
+    ] {
+        let response = post(&server, &format!("auth/{path}"), body).await;
+        assert!(response["header"].is_object(), "{response}");
+    }
+    let by = |user, line| stele(&server, &format!("{line} --user {user}:p"));
+    by("root", "quota set /a/ --keys 5").unwrap();
+    by("root", "quota set /b/ --keys 5").unwrap();
+    by("a", "top /a/ --interval 0s").unwrap();
+    let listed: Value = serde_json::from_str(&by("a", "quota list -w json").unwrap()).unwrap();
+    assert_eq!(listed["prefix"], key);
+    for line in ["top /a", "quota set /a/ --keys 9", "quota remove /a/"] {
+        assert!(by("a", line).unwrap_err().contains("permission denied"));
+    }
+    for path in ["stele/usage", "stele/children", "stele/quota/list"] {
+        let response = post(&server, path, json!({})).await;
+        assert_eq!(response["message"], "etcdserver: user name is empty");
+    }
+}
