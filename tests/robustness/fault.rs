@@ -132,31 +132,24 @@ pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usi
 
 /// Injects a fault and then repairs it.
 pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: &mut StdRng) {
-    let timeout = cluster.election_timeout();
+    let timeout = cluster.election_timeout;
     let time = timeout.mul_f64(random.random_range(2.0..6.0));
     match fault {
         Fault::KillLeader | Fault::KillFollower => {
-            cluster.kill(victim);
+            cluster.server(victim).kill();
             tokio::time::sleep(time).await;
-            cluster.spawn(victim);
+            cluster.spawn(victim, None);
         }
-        Fault::KillAll => {
-            for number in cluster.present() {
-                cluster.kill(number);
-            }
-            for number in cluster.present() {
-                cluster.spawn(number);
-            }
-        }
+        Fault::KillAll => cluster.restart_all().await,
         Fault::TerminateLeader => {
-            cluster.terminate(victim).await;
+            cluster.server(victim).terminate().await;
             tokio::time::sleep(time).await;
-            cluster.spawn(victim);
+            cluster.spawn(victim, None);
         }
         Fault::PauseLeader | Fault::PauseFollower => {
-            cluster.pause(victim);
+            cluster.server(victim).pause();
             tokio::time::sleep(time).await;
-            cluster.resume(victim);
+            cluster.server(victim).resume();
         }
         Fault::LoseLeader | Fault::LoseFollower => {
             links(cluster, victim, Mode::Hold, Mode::Hold, time).await;
@@ -177,7 +170,7 @@ pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: 
                 cluster.set_links(number, delay, delay);
             }
             tokio::time::sleep(time).await;
-            cluster.heal_links();
+            cluster.network.heal();
         }
         Fault::MoveLeader => move_leader(cluster, victim).await,
         Fault::ReplaceLeader | Fault::ReplaceFollower => {
@@ -199,7 +192,7 @@ pub async fn inject(fault: Fault, victim: usize, cluster: &mut Cluster, random: 
 async fn links(cluster: &Cluster, victim: usize, outgoing: Mode, incoming: Mode, time: Duration) {
     cluster.set_links(victim, outgoing, incoming);
     tokio::time::sleep(time).await;
-    cluster.heal_links();
+    cluster.network.heal();
 }
 
 async fn flap(cluster: &Cluster, random: &mut StdRng) {
@@ -214,20 +207,19 @@ async fn flap(cluster: &Cluster, random: &mut StdRng) {
             };
             let others: Vec<usize> = present.iter().copied().filter(|to| to != from).collect();
             if let Some(to) = others.choose(random) {
-                cluster.set_link(*from, *to, mode);
+                cluster.network.set(*from, *to, mode);
             }
         }
-        let pause = cluster.election_timeout().mul_f64(random.random());
+        let pause = cluster.election_timeout.mul_f64(random.random());
         tokio::time::sleep(pause).await;
     }
-    cluster.heal_links();
+    cluster.network.heal();
 }
 
 /// Requests a leader transfer. A refusal is acceptable, because the follower may be lagging.
 async fn move_leader(cluster: &Cluster, to: usize) {
     let leader = cluster.leader().await;
-    let listed = cluster.list(leader).await;
-    let Some(target_id) = cluster.id_of(to, &listed).filter(|_| to != leader) else {
+    let Some(target_id) = cluster.id_of(to, leader).await.filter(|_| to != leader) else {
         return;
     };
     let request = MoveLeaderRequest { target_id };
@@ -257,25 +249,18 @@ async fn shrink_and_grow(cluster: &mut Cluster, random: &mut StdRng, time: Durat
 
 /// Makes the victim the leader, with a failpoint that stalls 1% of its log writes.
 async fn stall_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
-    let stall = 4 * cluster.election_timeout();
+    let stall = 4 * cluster.election_timeout;
     let point = format!("raft_before_save=1%sleep({})", stall.as_millis());
-    cluster.kill(victim);
-    cluster.set_environment(victim, &[("FAILPOINTS", &point)]);
-    cluster.restart(victim).await;
+    cluster.restart(victim, Some(&point)).await;
     move_leader(cluster, victim).await;
     tokio::time::sleep(time + stall).await;
-    cluster.kill(victim);
-    cluster.set_environment(victim, &[]);
-    cluster.restart(victim).await;
+    cluster.restart(victim, None).await;
 }
 
 /// One write in twenty takes a tenth of a second, in one member.
 async fn slow_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
-    let point = [("FAILPOINTS", "raft_before_save=5%sleep(100)")];
-    for environment in [&point[..], &[]] {
-        cluster.kill(victim);
-        cluster.set_environment(victim, environment);
-        cluster.restart(victim).await;
+    for point in [Some("raft_before_save=5%sleep(100)"), None] {
+        cluster.restart(victim, point).await;
         tokio::time::sleep(time).await;
     }
 }
@@ -295,5 +280,5 @@ async fn jump_clock(cluster: &Cluster, victim: usize, random: &mut StdRng, time:
         cluster.outlive_lease(victim).await;
         tokio::time::sleep(time).await;
     }
-    cluster.set_clock(victim, 0);
+    cluster.clock(victim).set(0).unwrap();
 }

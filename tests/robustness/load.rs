@@ -5,16 +5,18 @@
 //! responses, which shows when writes work again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use tokio::task::JoinSet;
 
-use crate::record::{Clock, Operation, Outcome, Read, Request};
-use crate::request::{self, Answer};
+use crate::plan::Shared;
+use crate::record::{Operation, Outcome, Read, Request};
+use crate::request;
 use crate::support::client::{Clients, channel};
 use crate::support::operation::{Change, Intent};
 use crate::support::read_back::EVERYTHING;
@@ -23,160 +25,108 @@ use crate::support::settings::random;
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// There are few shared keys, so that clients conflict.
-const KEYS: usize = 12;
-
-/// The TTL of all leases. It exceeds etcd's minimum for the election timeouts used here.
-pub const TTL_SECONDS: i64 = 3;
-
-/// The parameters of the load.
-#[derive(Clone, Copy, Debug)]
-pub struct Orders {
-    pub seed: u64,
-    pub clients: usize,
-    /// The mean pause of a client between two requests.
-    pub pause: Duration,
-    /// The share of requests that only read.
-    pub reads: f64,
-    /// The share of requests that concern leases.
-    pub leases: f64,
-    pub compacts: bool,
-    /// The approximate maximum size of a value.
-    pub value_bytes: usize,
-    /// Sends linearizable reads as serializable ones, to test that the checker notices.
-    pub is_sabotaged: bool,
-}
-
-/// State shared by all clients of a trial.
-#[derive(Clone)]
-pub struct Shared {
-    pub urls: Arc<[String]>,
-    pub clock: Clock,
-    pub collected: Arc<AtomicI64>,
-    pub is_over: Arc<AtomicBool>,
-}
-
-pub struct Load {
-    tasks: JoinSet<Vec<Operation>>,
-    shared: Shared,
-}
-
-impl Load {
-    pub fn start(shared: Shared, orders: Orders) -> Load {
-        let mut tasks = JoinSet::new();
-        for number in 0..orders.clients {
-            tasks.spawn(Client::new(number, &shared, orders).run());
-        }
-        tasks.spawn(probe(Client::new(orders.clients, &shared, orders)));
-        tasks.spawn(keep_lease(Client::new(orders.clients + 2, &shared, orders)));
-        if orders.compacts {
-            tasks.spawn(compact(Client::new(orders.clients + 1, &shared, orders)));
-        }
-        Load { tasks, shared }
+/// Starts all clients. They run until the returned tasks are dropped.
+pub fn start(shared: &Arc<Shared>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    for number in 0..shared.plan.clients {
+        tasks.spawn(Client::new(number, shared).run());
     }
-
-    /// Stops the clients, waits for requests in flight, and returns all operations.
-    pub async fn finish(mut self) -> Vec<Operation> {
-        self.shared.is_over.store(true, Ordering::Relaxed);
-        let mut operations = Vec::new();
-        while let Some(result) = self.tasks.join_next().await {
-            operations.extend(result.expect("a client does not panic"));
-        }
-        operations
+    tasks.spawn(probe(Client::new(tasks.len(), shared)));
+    tasks.spawn(keep_lease(Client::new(tasks.len(), shared)));
+    if shared.plan.compacts {
+        tasks.spawn(compact(Client::new(tasks.len(), shared)));
     }
+    tasks
 }
 
 struct Client {
     number: usize,
-    shared: Shared,
-    orders: Orders,
+    shared: Arc<Shared>,
     members: Vec<Clients>,
     random: StdRng,
     written: u64,
     /// The client's current lease, which may have expired.
     lease: Option<i64>,
     granted: i64,
-    operations: Vec<Operation>,
 }
 
 impl Client {
-    fn new(number: usize, shared: &Shared, orders: Orders) -> Client {
-        let seed = orders.seed ^ (u64::try_from(number).expect("few clients") << 32);
+    fn new(number: usize, shared: &Arc<Shared>) -> Client {
+        let urls = shared.urls.iter();
         Client {
             number,
             shared: shared.clone(),
-            orders,
-            members: shared
-                .urls
-                .iter()
-                .map(|url| Clients::new(channel(url)))
-                .collect(),
-            random: random(seed),
+            members: urls.map(|url| Clients::new(channel(url))).collect(),
+            random: random(shared.plan.seed ^ ((number as u64) << 32)),
             written: 0,
             lease: None,
             granted: 0,
-            operations: Vec::new(),
         }
     }
 
-    async fn run(mut self) -> Vec<Operation> {
-        while !self.shared.is_over.load(Ordering::Relaxed) {
-            let pause = self.orders.pause.mul_f64(2.0 * self.random.random::<f64>());
-            tokio::time::sleep(pause).await;
-            if self.random.random_bool(self.orders.reads) {
+    async fn run(mut self) {
+        let plan = self.shared.plan.clone();
+        loop {
+            tokio::time::sleep(plan.pause.mul_f64(self.random.random_range(0.0..2.0))).await;
+            if self.random.random_bool(plan.reads) {
                 let read = self.read();
                 self.call(Request::Read(read)).await;
-            } else if self.random.random_bool(self.orders.leases) {
+            } else if self.random.random_bool(plan.leases) {
                 self.use_lease().await;
             } else {
                 self.write().await;
             }
         }
-        self.operations
     }
 
-    /// Sends the request to a random member and records it.
-    async fn call(&mut self, request: Request) -> &Outcome {
+    async fn call(&mut self, request: Request) -> Outcome {
         let member = self.random.random_range(0..self.members.len());
+        self.send(member, request).await
+    }
+
+    /// Sends a request and records it.
+    fn send(&self, member: usize, request: Request) -> impl Future<Output = Outcome> + use<> {
+        let (client, shared) = (self.number, self.shared.clone());
         let clients = self.members[member].clone();
-        let invoked = self.shared.clock.now();
-        let mut sent = request.clone();
-        if let Request::Read(read) = &mut sent
-            && self.orders.is_sabotaged
-        {
-            read.is_serializable = true;
+        async move {
+            let _running = shared.gate.read().await;
+            let invoked = shared.start.elapsed();
+            let call = request::send(clients, &request, &shared.plan);
+            let outcome = match tokio::time::timeout(TIMEOUT, call).await {
+                Ok(Ok(outcome)) => outcome,
+                Ok(Err(status)) if request::is_refusal(&status) => {
+                    Outcome::Refused(status.to_string())
+                }
+                Ok(Err(status)) => Outcome::Unknown(status.to_string()),
+                Err(_) => Outcome::Unknown("timed out".to_owned()),
+            };
+            shared.operations.lock().push(Operation {
+                client,
+                member,
+                outcome: outcome.clone(),
+                request,
+                invoked,
+                returned: shared.start.elapsed(),
+            });
+            outcome
         }
-        let answer = tokio::time::timeout(TIMEOUT, request::send(clients, &sent)).await;
-        let operation = Operation {
-            client: self.number,
-            member,
-            outcome: outcome(answer),
-            request,
-            invoked,
-            returned: self.shared.clock.now(),
-        };
-        self.operations.push(operation);
-        &self.operations[self.operations.len() - 1].outcome
     }
 
     fn key(&mut self) -> Bytes {
-        format!("k/{:02}", self.random.random_range(0..KEYS)).into()
+        shared_key(self.random.random_range(0..self.shared.plan.keys))
+    }
+
+    /// One of the keys that this client attaches to its leases.
+    fn own_key(&mut self) -> String {
+        format!("l/{}/{}", self.number, self.random.random_range(0..3))
     }
 
     /// Returns a unique value, which identifies its request.
     fn value(&mut self) -> Bytes {
         self.written += 1;
-        let length = self.random.random_range(0..self.orders.value_bytes);
-        let padding = "~".repeat(length);
+        let limit = self.shared.plan.max_value_bytes;
+        let padding = "~".repeat(self.random.random_range(0..limit));
         format!("{}.{} {padding}", self.number, self.written).into()
-    }
-
-    fn put(&mut self) -> Change {
-        Change::Put {
-            key: self.key(),
-            value: self.value(),
-            lease: 0,
-        }
     }
 
     fn read(&mut self) -> Read {
@@ -190,44 +140,36 @@ impl Client {
         Read {
             key,
             end,
-            revision: if is_past {
-                self.random.random_range((newest - 100).max(2)..=newest)
-            } else {
-                0
-            },
+            revision: is_past.then(|| self.random.random_range((newest - 100).max(2)..=newest)),
             is_serializable: self.random.random_bool(0.4),
         }
     }
 
     async fn write(&mut self) {
         let intent = match self.random.random_range(0..10) {
-            0..4 => Intent::Write(vec![self.put()]),
-            4..6 => Intent::Write(vec![Change::Delete {
-                key: self.key(),
-                end: Bytes::new(),
-            }]),
+            0..4 => Intent::Write(vec![Change::put(self.key(), self.value(), 0)]),
+            4..6 => Intent::Write(vec![Change::delete(self.key(), "")]),
             6..8 => self.txn(),
             _ => return self.increment().await,
         };
         self.call(Request::Write(intent)).await;
     }
 
-    /// Puts of several keys, sometimes with a delete among them.
+    /// Several changes in random order. At least one is a put, whose value identifies the txn.
     fn txn(&mut self) -> Intent {
-        let first = self.random.random_range(0..KEYS);
-        let count = self.random.random_range(2..5);
-        let deleted = self.random.random_range(1..8);
-        let changes = (0..count).map(|index| {
-            let key = Bytes::from(format!("k/{:02}", (first + index) % KEYS));
-            if index == deleted {
-                let end = Bytes::new();
-                Change::Delete { key, end }
-            } else {
-                let (value, lease) = (self.value(), 0);
-                Change::Put { key, value, lease }
-            }
+        let first = self.random.random_range(0..self.shared.plan.keys);
+        let end = first + self.random.random_range(1..5);
+        let put = |number| Change::put(shared_key(number), self.value(), 0);
+        let mut changes: Vec<_> = (first..end).map(put).collect();
+        changes.push(match self.random.random_range(0..8) {
+            0 => Change::delete(shared_key(end), ""),
+            1 => Change::delete(shared_key(end), shared_key(end + 5)),
+            2 => Change::delete(self.own_key(), ""),
+            3 => Change::put(self.own_key(), self.value(), 0),
+            _ => Change::put(shared_key(end), self.value(), 0),
         });
-        Intent::Write(changes.collect())
+        changes.shuffle(&mut self.random);
+        Intent::Write(changes)
     }
 
     /// Reads a key and updates it with a compare-and-swap.
@@ -236,7 +178,7 @@ impl Client {
         let read = Read {
             key: key.clone(),
             end: Bytes::new(),
-            revision: 0,
+            revision: None,
             is_serializable: self.random.random_bool(0.5),
         };
         let Outcome::Shown { kvs, .. } = self.call(Request::Read(read)).await else {
@@ -265,9 +207,7 @@ impl Client {
             _ => self.lease = None,
         }
     }
-}
 
-impl Client {
     async fn take_lease(&mut self) {
         self.granted += 1;
         let owner = i64::try_from(self.number + 1).expect("few clients");
@@ -280,11 +220,7 @@ impl Client {
 
     async fn put_with_lease(&mut self) {
         let Some(lease) = self.lease else { return };
-        let put = Change::Put {
-            key: format!("l/{}/{}", self.number, self.random.random_range(0..3)).into(),
-            value: self.value(),
-            lease,
-        };
+        let put = Change::put(self.own_key(), self.value(), lease);
         self.call(Request::Write(Intent::Write(vec![put]))).await;
     }
 
@@ -296,61 +232,30 @@ impl Client {
     }
 }
 
-fn outcome(answer: Result<Answer, tokio::time::error::Elapsed>) -> Outcome {
-    match answer {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(status)) if request::is_refusal(&status) => Outcome::Refused(status.to_string()),
-        Ok(Err(status)) => Outcome::Unknown(status.to_string()),
-        Err(_) => Outcome::Unknown("no answer in time".to_owned()),
-    }
+fn shared_key(number: usize) -> Bytes {
+    format!("k/{number:03}").into()
 }
 
 /// Sends puts at a fixed rate to each member in turn, without waiting for responses.
-async fn probe(mut client: Client) -> Vec<Operation> {
+async fn probe(mut client: Client) {
     const PERIOD: Duration = Duration::from_millis(25);
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut puts = JoinSet::new();
-    let mut operations = Vec::new();
     for member in (0..client.members.len()).cycle() {
         ticks.tick().await;
-        if client.shared.is_over.load(Ordering::Relaxed) {
-            break;
-        }
-        let put = Change::Put {
-            key: "probe".into(),
-            value: client.value(),
-            lease: 0,
-        };
-        let request = Request::Write(Intent::Write(vec![put]));
-        let (clients, clock) = (client.members[member].clone(), client.shared.clock);
-        let number = client.number;
-        puts.spawn(async move {
-            let invoked = clock.now();
-            let answer = tokio::time::timeout(TIMEOUT, request::send(clients, &request)).await;
-            Operation {
-                client: number,
-                member,
-                outcome: outcome(answer),
-                request,
-                invoked,
-                returned: clock.now(),
-            }
-        });
+        let put = Intent::Write(vec![Change::put("probe", client.value(), 0)]);
+        puts.spawn(client.send(member, Request::Write(put)));
         while let Some(done) = puts.try_join_next() {
-            operations.push(done.expect("a put does not panic"));
+            done.expect("a put does not panic");
         }
     }
-    while let Some(done) = puts.join_next().await {
-        operations.push(done.expect("a put does not panic"));
-    }
-    operations
 }
 
 /// Keeps a lease with a key alive, through random members.
-async fn keep_lease(mut client: Client) -> Vec<Operation> {
+async fn keep_lease(mut client: Client) {
     const PERIOD: Duration = Duration::from_millis(300);
-    while !client.shared.is_over.load(Ordering::Relaxed) {
+    loop {
         match client.lease {
             None => {
                 client.take_lease().await;
@@ -360,13 +265,12 @@ async fn keep_lease(mut client: Client) -> Vec<Operation> {
         }
         tokio::time::sleep(PERIOD).await;
     }
-    client.operations
 }
 
 /// Compacts at random intervals, but never past the collector's revision.
-async fn compact(mut client: Client) -> Vec<Operation> {
-    while !client.shared.is_over.load(Ordering::Relaxed) {
-        let pause = client.random.random_range(50..500);
+async fn compact(mut client: Client) {
+    loop {
+        let pause = client.random.random_range(5..300);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let newest = client.shared.collected.load(Ordering::Relaxed);
         if newest > 2 {
@@ -381,5 +285,4 @@ async fn compact(mut client: Client) -> Vec<Operation> {
             client.call(Request::Compact { revision }).await;
         }
     }
-    client.operations
 }

@@ -5,17 +5,17 @@
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number.
 //!
-//! Trials take minutes, so `cargo test` ignores them and runs only the tests of the
-//! checks. `make robustness` runs them.
+//! `make test` runs the [`crash`] faults and the tests of the checks. The other trials take
+//! minutes; `make robustness` runs them, one at a time.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_ROBUSTNESS | `short`: fewer random faults, and no changes of membership or jumps of clocks among them | unset |
 //! | STELE_ROBUSTNESS_ROUNDS | faults drawn at random | 8, short: 5 |
-//! | STELE_ROBUSTNESS_SEED | to draw the same again (the processes' timing is not repeatable) | by the clock |
-//! | STELE_ROBUSTNESS_FAULT | draw only this one, by its name in [`fault::Fault`] | all |
-//! | STELE_ROBUSTNESS_LOSSES | how often the leader is killed, paused and cut off in turn, with 64 clients and an election timeout of a second unless the last rows say otherwise | 4 |
-//! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), which tests the test | `stele` |
+//! | STELE_ROBUSTNESS_SEED | repeats the random choices, but not the timing | from the clock |
+//! | STELE_ROBUSTNESS_FAULT | inject only this [`fault::Fault`] | all |
+//! | STELE_ROBUSTNESS_LOSSES | faults in `losses_of_the_leader` | 4 |
+//! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), to validate the checks | `stele` |
 //! | STELE_ROBUSTNESS_MEMBERS | members of a cluster | 3 |
 //! | STELE_ROBUSTNESS_CLIENTS | clients at a time | 8 |
 //! | STELE_ROBUSTNESS_PAUSE_MS | a client's mean pause between two requests | 15 |
@@ -24,14 +24,15 @@
 //! No timing is asserted. The write outage after each loss of the leader is printed, in election
 //! timeouts.
 
-// `pub` only shares items between the files of this test.
-#![allow(unreachable_pub)]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod check;
 mod clock;
 mod cluster;
+mod crash;
 mod fault;
 mod load;
+mod plan;
 mod proxy;
 mod record;
 mod request;
@@ -47,32 +48,24 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use tokio::sync::Mutex;
 
-use self::cluster::Layout;
 use self::fault::Fault;
-use self::load::Orders;
-use self::support::process::Program;
-use self::support::settings::{random, seed, setting};
-use self::trial::{Plan, Recovery, Trial};
+use self::plan::{Plan, first_seed};
+use self::support::settings::{random, setting};
+use self::trial::{Recovery, Trial};
 
 /// A new cluster starts after this many faults. That keeps checks fast and failures easy to trace.
 const ROUNDS_PER_CLUSTER: u64 = 8;
 
-/// Trials run one at a time, so that two cores are enough.
-static TURN: Mutex<()> = Mutex::const_new(());
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn random_faults() {
-    let _turn = TURN.lock().await;
     let rounds: u64 = setting("STELE_ROBUSTNESS_ROUNDS", if is_short() { 5 } else { 8 });
-    let first = seed("STELE_ROBUSTNESS_SEED");
+    let first = first_seed();
     let mut recoveries = Vec::new();
     for trial in 0..rounds.div_ceil(ROUNDS_PER_CLUSTER) {
         let seed = first + trial;
         let rounds = ROUNDS_PER_CLUSTER.min(rounds - trial * ROUNDS_PER_CLUSTER);
-        println!("STELE_ROBUSTNESS_SEED={seed} STELE_ROBUSTNESS_ROUNDS={rounds}");
         recoveries.extend(draw(seed, rounds).await);
     }
     print_recoveries(&recoveries);
@@ -80,7 +73,7 @@ async fn random_faults() {
 
 /// Repeated losses of the leader must cause no lost write and no stale read. Prints the outages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn losses_of_the_leader() {
     const KINDS: [Fault; 4] = [
         Fault::KillLeader,
@@ -89,25 +82,17 @@ async fn losses_of_the_leader() {
         Fault::CutLeader,
     ];
     let losses = setting("STELE_ROBUSTNESS_LOSSES", KINDS.len());
-    let _turn = TURN.lock().await;
-    let seeds = seed("STELE_ROBUSTNESS_SEED")..;
+    let seeds = first_seed()..;
     let kinds: Vec<Fault> = KINDS.into_iter().cycle().take(losses).collect();
     let mut recoveries = Vec::new();
     for (seed, faults) in seeds.zip(kinds.chunks(ROUNDS_PER_CLUSTER as usize)) {
-        println!(
-            "STELE_ROBUSTNESS_SEED={seed} STELE_ROBUSTNESS_LOSSES={}",
-            faults.len()
-        );
-        let mut plan = plan(seed);
-        let election_ms = setting("STELE_ROBUSTNESS_ELECTION_MS", 1_000);
-        plan.layout.election_ms = election_ms;
-        plan.layout.heartbeat_ms = election_ms / 10;
-        plan.lease_tolerance = Duration::from_millis(2 * election_ms);
-        plan.orders.clients = setting("STELE_ROBUSTNESS_CLIENTS", 64);
-        plan.orders.pause = Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 100));
+        let mut plan = Plan::new(seed);
+        plan.election_ms = setting("STELE_ROBUSTNESS_ELECTION_MS", 1_000);
+        plan.clients = setting("STELE_ROBUSTNESS_CLIENTS", 64);
+        plan.pause = Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 100));
         let mut trial = Trial::start(plan).await;
         for fault in faults {
-            trial.suffer(*fault).await;
+            trial.inject(*fault).await;
         }
         recoveries.extend(trial.finish().await);
         print_recoveries(&recoveries);
@@ -116,17 +101,16 @@ async fn losses_of_the_leader() {
 
 /// Tests the harness end to end: it must detect reads that skip ReadIndex.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn stale_reads_are_found() {
-    let _turn = TURN.lock().await;
-    let mut plan = plan(seed("STELE_ROBUSTNESS_SEED"));
+    let mut plan = Plan::new(first_seed());
     // A smaller cluster cannot make progress without the partitioned member.
-    plan.layout.members = plan.layout.members.max(3);
-    plan.orders.reads = 0.6;
-    plan.orders.is_sabotaged = true;
+    plan.members = plan.members.max(3);
+    plan.reads = 0.6;
+    plan.is_sabotaged = true;
     let mut trial = Trial::start(plan).await;
-    trial.suffer(Fault::LoseFollower).await;
-    let reason = trial.end().await.expect_err("no stale read is found");
+    trial.inject(Fault::LoseFollower).await;
+    let reason = trial.check().await.expect_err("no stale read is found");
     assert!(reason.contains("had been seen before"), "{reason}");
 }
 
@@ -138,66 +122,29 @@ fn is_short() -> bool {
 /// Runs a trial whose plan and faults are derived from `seed`.
 async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     let mut random = random(seed);
-    let mut plan = plan(seed);
-    plan.layout.snapshot = random.random_bool(0.5).then_some((50, 10));
-    plan.orders.compacts = random.random_bool(0.5);
+    let mut plan = Plan::new(seed);
+    if random.random() {
+        plan.arguments = vec!["--snapshot-count=50", "--snapshot-catchup-entries=10"];
+    }
+    plan.compacts = random.random_bool(0.5);
     if random.random_bool(0.3) {
         // Large values and a small limit make watches use fragments.
-        plan.orders.value_bytes = 3_000;
-        plan.layout
-            .arguments
-            .push("--max-request-bytes=20000".to_owned());
+        plan.max_value_bytes = 3_000;
+        plan.arguments.push("--max-request-bytes=20000");
     }
     let is_short = is_short();
     let chosen: String = setting("STELE_ROBUSTNESS_FAULT", String::new());
-    let mut faults = Fault::possible(plan.layout.program, plan.layout.members);
+    let mut faults = Fault::possible(plan.program, plan.members);
     faults.retain(|fault| chosen.is_empty() || format!("{fault:?}") == chosen);
     faults.retain(|fault| !is_short || !fault.is_slow());
-    plan.layout.has_clocks = faults.contains(&Fault::JumpClock);
+    plan.has_clocks = faults.contains(&Fault::JumpClock);
     let mut trial = Trial::start(plan).await;
     for _ in 0..rounds {
         let fault = faults.choose(&mut random);
         let fault = *fault.unwrap_or_else(|| panic!("STELE_ROBUSTNESS_FAULT={chosen} is unknown"));
-        trial.suffer(fault).await;
+        trial.inject(fault).await;
     }
     trial.finish().await
-}
-
-/// The default plan.
-fn plan(seed: u64) -> Plan {
-    let election_ms = setting("STELE_ROBUSTNESS_ELECTION_MS", 500);
-    Plan {
-        layout: Layout {
-            program: subject(),
-            members: setting("STELE_ROBUSTNESS_MEMBERS", 3),
-            heartbeat_ms: election_ms / 10,
-            election_ms,
-            arguments: Vec::new(),
-            snapshot: None,
-            has_clocks: false,
-        },
-        orders: Orders {
-            seed,
-            clients: setting("STELE_ROBUSTNESS_CLIENTS", 8),
-            pause: Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 15)),
-            reads: 0.3,
-            leases: 0.25,
-            compacts: false,
-            value_bytes: 100,
-            is_sabotaged: false,
-        },
-        watchers: 12,
-        progress_requests: Duration::from_millis(150),
-        lease_tolerance: Duration::from_millis(2 * election_ms),
-    }
-}
-
-fn subject() -> Program {
-    match setting("STELE_ROBUSTNESS_SUBJECT", "stele".to_owned()).as_str() {
-        "stele" => Program::Stele,
-        "etcd" => Program::Etcd,
-        other => panic!("STELE_ROBUSTNESS_SUBJECT={other} is neither stele nor etcd"),
-    }
 }
 
 fn print_recoveries(recoveries: &[Recovery]) {

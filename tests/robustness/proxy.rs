@@ -12,10 +12,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -45,7 +47,7 @@ type Modes = BTreeMap<Link, Mode>;
 #[derive(Clone)]
 pub struct Network {
     modes: watch::Sender<Modes>,
-    /// The process of each member while it runs.
+    /// The latest process id of each member.
     processes: Arc<Mutex<BTreeMap<usize, u32>>>,
 }
 
@@ -68,12 +70,8 @@ impl Network {
         self.modes.send_modify(BTreeMap::clear);
     }
 
-    pub fn set_process(&self, member: usize, process_id: Option<u32>) {
-        let mut processes = self.processes.lock().expect("nobody panics with it");
-        match process_id {
-            Some(id) => processes.insert(member, id),
-            None => processes.remove(&member),
-        };
+    pub fn register(&self, member: usize, process_id: u32) {
+        self.processes.lock().insert(member, process_id);
     }
 
     /// The member that opened the connection from `peer`. Returns `None` if the connection is
@@ -83,11 +81,7 @@ impl Network {
         const ATTEMPTS: usize = 50;
         const PAUSE: Duration = Duration::from_millis(5);
         for _ in 0..ATTEMPTS {
-            let processes = self
-                .processes
-                .lock()
-                .expect("nobody panics with it")
-                .clone();
+            let processes = self.processes.lock().clone();
             if let Ok(Some(inode)) = inode_of(peer, local)
                 && let Some((member, _)) = processes
                     .iter()
@@ -186,67 +180,31 @@ async fn connect(
 
 /// Copies bytes in one direction according to the link's mode.
 async fn pump(
-    from: OwnedReadHalf,
-    to: OwnedWriteHalf,
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
     link: Link,
     mut modes: watch::Receiver<Modes>,
 ) -> io::Result<()> {
+    let mode = |modes: &Modes| modes.get(&link).copied().unwrap_or_default();
     let mut buffer = vec![0; 64 << 10];
     loop {
-        tokio::select! {
-            readable = from.readable() => readable?,
-            () = until_cut(&mut modes, link) => return Ok(()),
-        }
-        let length = match from.try_read(&mut buffer) {
-            Ok(0) => return Ok(()),
-            Ok(length) => length,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
-            Err(error) => return Err(error),
+        let length = tokio::select! {
+            length = from.read(&mut buffer) => length?,
+            _ = modes.wait_for(|modes| mode(modes) == Mode::Cut) => return Ok(()),
         };
-        if !passes(&mut modes, link).await {
+        if length == 0 {
             return Ok(());
         }
-        let mut rest = &buffer[..length];
-        while !rest.is_empty() {
-            to.writable().await?;
-            match to.try_write(rest) {
-                Ok(written) => rest = &rest[written..],
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
+        let released = modes.wait_for(|modes| mode(modes) != Mode::Hold);
+        // An error means that the network was dropped, which also cuts the link.
+        let released = released.await.map_or(Mode::Cut, |modes| mode(&modes));
+        match released {
+            Mode::Cut => return Ok(()),
+            Mode::Delay(time) => tokio::time::sleep(time).await,
+            Mode::Pass | Mode::Hold => {}
         }
+        to.write_all(&buffer[..length]).await?;
     }
-}
-
-/// Waits until the link lets data pass. Returns false if the connection must be closed.
-async fn passes(modes: &mut watch::Receiver<Modes>, link: Link) -> bool {
-    loop {
-        let mode = modes
-            .borrow_and_update()
-            .get(&link)
-            .copied()
-            .unwrap_or_default();
-        match mode {
-            Mode::Pass => return true,
-            Mode::Delay(time) => {
-                tokio::time::sleep(time).await;
-                return true;
-            }
-            Mode::Cut => return false,
-            // An error means that the network was dropped.
-            Mode::Hold => {
-                if modes.changed().await.is_err() {
-                    return false;
-                }
-            }
-        }
-    }
-}
-
-async fn until_cut(modes: &mut watch::Receiver<Modes>, link: Link) {
-    let cut = modes.wait_for(|modes| modes.get(&link) == Some(&Mode::Cut));
-    // An error means that the network was dropped, which also cuts the link.
-    drop(cut.await);
 }
 
 /// The inode of the socket from `local` to `remote`, both on 127.0.0.1.
@@ -282,7 +240,7 @@ mod tests {
 
     /// This process plays both members. It is registered as the caller, member 0.
     async fn pair(network: &Network) -> (Proxy, std::net::TcpListener) {
-        network.set_process(0, Some(std::process::id()));
+        network.register(0, std::process::id());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target = listener.local_addr().unwrap();
         let proxy = Proxy::start(network, 1, free_port(), target).await.unwrap();

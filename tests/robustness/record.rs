@@ -3,29 +3,13 @@
 //! All times come from one monotonic clock that starts with the trial, so they are comparable
 //! across clients.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use stele::proto::client::mvccpb::{Event, KeyValue};
 
 use crate::support::operation::Intent;
-
-#[derive(Clone, Copy, Debug)]
-pub struct Clock {
-    start: Instant,
-}
-
-impl Clock {
-    pub fn start() -> Clock {
-        Clock {
-            start: Instant::now(),
-        }
-    }
-
-    pub fn now(&self) -> Duration {
-        self.start.elapsed()
-    }
-}
+use crate::support::read_back::EVERYTHING;
 
 /// A request, its outcome, and the times at which it was sent and its client stopped waiting.
 #[derive(Clone, Debug)]
@@ -58,25 +42,10 @@ pub struct Read {
     pub key: Bytes,
     /// Empty for a single key.
     pub end: Bytes,
-    /// 0 for the latest revision.
-    pub revision: i64,
+    /// `None` for the latest revision.
+    pub revision: Option<i64>,
     /// A serializable read may be stale.
     pub is_serializable: bool,
-}
-
-impl Read {
-    pub fn contains(&self, key: &Bytes) -> bool {
-        is_in_range(key, &self.key, &self.end)
-    }
-}
-
-/// As in etcd's API, an empty `end` means just `first`, and a zero byte means no upper bound.
-pub fn is_in_range(key: &Bytes, first: &Bytes, end: &Bytes) -> bool {
-    if end.is_empty() {
-        key == first
-    } else {
-        key >= first && (key < end || end.as_ref() == [0])
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -97,8 +66,19 @@ pub enum Outcome {
     Unknown(#[expect(dead_code, reason = "shown when something is wrong")] String),
 }
 
+impl Outcome {
+    pub fn revision(&self) -> Option<i64> {
+        match self {
+            Outcome::Wrote { revision }
+            | Outcome::Unchanged { revision }
+            | Outcome::Shown { revision, .. } => Some(*revision),
+            _ => None,
+        }
+    }
+}
+
 /// The options of a watch.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Spec {
     pub key: Bytes,
     pub end: Bytes,
@@ -107,6 +87,18 @@ pub struct Spec {
     pub is_without_deletes: bool,
     pub is_fragmented: bool,
     pub is_notified: bool,
+}
+
+impl Spec {
+    /// All events of all keys, with their previous values.
+    pub fn all() -> Spec {
+        Spec {
+            key: EVERYTHING,
+            end: EVERYTHING,
+            has_previous: true,
+            ..Spec::default()
+        }
+    }
 }
 
 /// One watch, from its creation until its stream ended. A watcher that resumes

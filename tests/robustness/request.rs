@@ -5,18 +5,20 @@ use stele::proto::client::etcdserverpb::request_op::Request as Op;
 use stele::proto::client::etcdserverpb::response_op::Response as Shown;
 use stele::proto::client::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest,
-    RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    RequestOp, ResponseHeader, TxnRequest,
 };
 use tonic::{Code, Status};
 
-use crate::load::TTL_SECONDS;
-use crate::record::{Outcome, Read, Request};
+use crate::plan::Plan;
+use crate::record::{Outcome, Request};
 use crate::support::client::Clients;
 use crate::support::operation::{Change, Intent};
-use crate::support::requests::{delete_request, op, put_if_unchanged, put_request};
+use crate::support::requests::{
+    delete_request, get_request, op, put_if_unchanged, put_request, txn_request,
+};
 
 /// The outcome, or the error that the call returned.
-pub type Answer = Result<Outcome, Status>;
+type Answer = Result<Outcome, Status>;
 
 /// Whether the error guarantees that the request never takes effect.
 pub fn is_refusal(status: &Status) -> bool {
@@ -31,17 +33,47 @@ pub fn is_refusal(status: &Status) -> bool {
     )
 }
 
-pub async fn send(clients: Clients, request: &Request) -> Answer {
+pub async fn send(mut clients: Clients, request: &Request, plan: &Plan) -> Answer {
     match request {
         Request::Write(Intent::Write(changes)) => write(clients, changes).await,
         Request::Write(Intent::Increment { key, seen, value }) => {
             increment(clients, key, *seen, value).await
         }
-        Request::Write(Intent::Grant { lease }) => grant(clients, *lease).await,
-        Request::Write(Intent::Revoke { lease }) => revoke(clients, *lease).await,
-        Request::Read(read) => range(clients, read).await,
-        Request::KeepAlive { lease } => keep_alive(clients, *lease).await,
-        Request::Compact { revision } => compact(clients, *revision).await,
+        &Request::Write(Intent::Grant { lease: id }) => {
+            let ttl = plan.ttl_seconds;
+            let grant = clients.lease.lease_grant(LeaseGrantRequest { id, ttl });
+            let ttl_seconds = grant.await?.into_inner().ttl;
+            Ok(Outcome::Lives { ttl_seconds })
+        }
+        &Request::Write(Intent::Revoke { lease: id }) => {
+            let revoke = clients.lease.lease_revoke(LeaseRevokeRequest { id });
+            let revision = revision_of(revoke.await?.into_inner().header)?;
+            Ok(Outcome::Wrote { revision })
+        }
+        Request::Read(read) => {
+            let request = RangeRequest {
+                range_end: read.end.clone(),
+                revision: read.revision.unwrap_or(0),
+                serializable: read.is_serializable || plan.is_sabotaged,
+                ..get_request(read.key.clone())
+            };
+            let reply = clients.kv.range(request).await?.into_inner();
+            let (revision, kvs) = (revision_of(reply.header)?, reply.kvs);
+            Ok(Outcome::Shown { revision, kvs })
+        }
+        &Request::KeepAlive { lease: id } => {
+            let request = tokio_stream::once(LeaseKeepAliveRequest { id });
+            let stream = clients.lease.lease_keep_alive(request).await?;
+            let reply = stream.into_inner().message().await?;
+            let ttl_seconds = reply.ok_or(Status::unavailable("the stream ended"))?.ttl;
+            Ok(Outcome::Lives { ttl_seconds })
+        }
+        &Request::Compact { revision } => {
+            let physical = revision % 2 == 0;
+            let request = CompactionRequest { revision, physical };
+            clients.kv.compact(request).await?;
+            Ok(Outcome::Compacted)
+        }
     }
 }
 
@@ -62,10 +94,7 @@ async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
             revision
         }
         changes => {
-            let txn = TxnRequest {
-                success: changes.iter().map(op).collect(),
-                ..TxnRequest::default()
-            };
+            let txn = txn_request(changes.iter().map(op));
             revision_of(clients.kv.txn(txn).await?.into_inner().header)?
         }
     };
@@ -74,13 +103,9 @@ async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
 
 /// Puts the key if its mod_revision is still `seen`, and reads it otherwise.
 async fn increment(mut clients: Clients, key: &Bytes, seen: i64, value: &Bytes) -> Answer {
-    let range = RangeRequest {
-        key: key.clone(),
-        ..RangeRequest::default()
-    };
     let txn = TxnRequest {
         failure: vec![RequestOp {
-            request: Some(Op::RequestRange(range)),
+            request: Some(Op::RequestRange(get_request(key.clone()))),
         }],
         ..put_if_unchanged(key, seen, value)
     };
@@ -89,65 +114,11 @@ async fn increment(mut clients: Clients, key: &Bytes, seen: i64, value: &Bytes) 
     if reply.succeeded {
         return Ok(Outcome::Wrote { revision });
     }
-    let kvs = kvs_of(reply).ok_or_else(|| Status::internal("no range in the answer"))?;
+    let kvs = match reply.responses.first().and_then(|op| op.response.as_ref()) {
+        Some(Shown::ResponseRange(range)) => range.kvs.clone(),
+        _ => return Err(Status::internal("no range in the response")),
+    };
     Ok(Outcome::Shown { revision, kvs })
-}
-
-fn kvs_of(reply: TxnResponse) -> Option<Vec<stele::proto::client::mvccpb::KeyValue>> {
-    match reply.responses.into_iter().next()?.response? {
-        Shown::ResponseRange(range) => Some(range.kvs),
-        _ => None,
-    }
-}
-
-async fn range(mut clients: Clients, read: &Read) -> Answer {
-    let request = RangeRequest {
-        key: read.key.clone(),
-        range_end: read.end.clone(),
-        revision: read.revision,
-        serializable: read.is_serializable,
-        ..RangeRequest::default()
-    };
-    let reply = clients.kv.range(request).await?.into_inner();
-    let revision = revision_of(reply.header)?;
-    let kvs = reply.kvs;
-    Ok(Outcome::Shown { revision, kvs })
-}
-
-async fn grant(mut clients: Clients, lease: i64) -> Answer {
-    let request = LeaseGrantRequest {
-        id: lease,
-        ttl: TTL_SECONDS,
-    };
-    let reply = clients.lease.lease_grant(request).await?.into_inner();
-    let ttl_seconds = reply.ttl;
-    Ok(Outcome::Lives { ttl_seconds })
-}
-
-async fn revoke(mut clients: Clients, lease: i64) -> Answer {
-    let request = LeaseRevokeRequest { id: lease };
-    let reply = clients.lease.lease_revoke(request).await?.into_inner();
-    let revision = revision_of(reply.header)?;
-    Ok(Outcome::Wrote { revision })
-}
-
-async fn keep_alive(mut clients: Clients, lease: i64) -> Answer {
-    let request = LeaseKeepAliveRequest { id: lease };
-    let stream = clients.lease.lease_keep_alive(tokio_stream::once(request));
-    let reply = stream.await?.into_inner().message().await?;
-    let reply = reply.ok_or_else(|| Status::unavailable("the stream ended without an answer"))?;
-    let ttl_seconds = reply.ttl;
-    Ok(Outcome::Lives { ttl_seconds })
-}
-
-async fn compact(mut clients: Clients, revision: i64) -> Answer {
-    let request = CompactionRequest {
-        revision,
-        // Use both kinds. A physical compaction waits until the data is removed.
-        physical: revision % 2 == 0,
-    };
-    clients.kv.compact(request).await?;
-    Ok(Outcome::Compacted)
 }
 
 fn revision_of(header: Option<ResponseHeader>) -> Result<i64, Status> {

@@ -19,7 +19,7 @@ use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use stele::proto::client::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    AuthenticateRequest, PutRequest,
+    AuthenticateRequest,
 };
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -28,11 +28,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::cluster::Cluster;
+use crate::plan::{Plan, first_seed};
 use crate::proxy::Mode;
 use crate::support::client::channel;
 use crate::support::read_back;
-use crate::support::settings::{random, seed};
-use crate::{TURN, plan};
+use crate::support::requests::put_request;
+use crate::support::settings::random;
 
 const ROOT: &str = "root";
 const USERS: [&str; 3] = ["ann", "ben", "cid"];
@@ -48,18 +49,13 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
-async fn rights_hold_from_their_acknowledgement_on() {
-    let _turn = TURN.lock().await;
-    let seed = seed("STELE_ROBUSTNESS_SEED");
-    println!("rights: STELE_ROBUSTNESS_SEED={seed}");
-    let mut random = random(seed);
-    let mut layout = plan(seed).layout;
-    layout.arguments.push("--bcrypt-cost=4".to_owned());
-    let mut cluster = Cluster::start(layout).await;
-    let members = cluster.present();
-    let channels = members.iter().map(|number| channel(&cluster.url(*number)));
-    let channels: Arc<[Channel]> = channels.collect();
+#[ignore = "slow; `make robustness` runs it"]
+async fn an_acknowledged_permission_change_applies_everywhere() {
+    let mut plan = Plan::new(first_seed());
+    let mut random = random(plan.seed);
+    plan.arguments.push("--bcrypt-cost=4");
+    let mut cluster = Cluster::start(&plan).await;
+    let channels: Arc<[Channel]> = cluster.urls().iter().map(|url| channel(url)).collect();
     set_up(&channels[0]).await.expect("the cluster is healthy");
     let is_over = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
@@ -78,25 +74,18 @@ async fn rights_hold_from_their_acknowledgement_on() {
     }
     is_over.store(true, Ordering::Relaxed);
     let mut seen = Seen::default();
-    while let Some(result) = tasks.join_next().await {
-        let one = result.expect("a user does not panic");
-        let one = one.unwrap_or_else(|reason| {
-            panic!("STELE_ROBUSTNESS_SEED={seed}: {reason}\n{}", cluster.logs())
-        });
+    for one in tasks.join_all().await {
+        let one = one.unwrap_or_else(|reason| panic!("{reason}\n{}", cluster.logs()));
         seen.written.extend(one.written);
         seen.refused.extend(one.refused);
     }
     Session::new(ROOT, &channels, 0).disable().await;
-    for number in members {
+    for number in cluster.present() {
         cluster.wait_until_ready(number).await;
         let values = history(&cluster, number).await;
-        let lost: Vec<_> = seen.written.difference(&values).collect();
-        let leaked: Vec<_> = seen.refused.intersection(&values).collect();
-        assert!(
-            lost.is_empty() && leaked.is_empty(),
-            "STELE_ROBUSTNESS_SEED={seed}: member {number} has lost {lost:?}, and has {leaked:?}, \
-             which was refused"
-        );
+        let (lost, leaked) = (&seen.written - &values, &seen.refused & &values);
+        assert!(lost.is_empty(), "member {number} has lost {lost:?}");
+        assert!(leaked.is_empty(), "member {number} has applied {leaked:?}");
     }
     let (written, refused) = (seen.written.len(), seen.refused.len());
     println!("  {written} writes done, {refused} refused");
@@ -111,14 +100,14 @@ async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
     let length = Duration::from_millis(random.random_range(100..2_500));
     if random.random() {
         println!("  member {member} is killed");
-        cluster.kill(member);
+        cluster.server(member).kill();
         sleep(length).await;
-        cluster.spawn(member);
+        cluster.spawn(member, None);
     } else {
         println!("  member {member} is cut off");
         cluster.set_links(member, Mode::Hold, Mode::Hold);
         sleep(length).await;
-        cluster.heal_links();
+        cluster.network.heal();
     }
     sleep(Duration::from_millis(random.random_range(500..2_000))).await;
 }
@@ -202,12 +191,12 @@ impl Session {
         request
     }
 
-    /// Classifies a response. Returns `None` if the outcome is unknown.
-    fn learn<T>(
+    /// Waits for a call. Returns `None` if the outcome is unknown.
+    async fn outcome<T>(
         &mut self,
-        answer: Result<Result<T, Status>, tokio::time::error::Elapsed>,
+        call: impl Future<Output = Result<T, Status>>,
     ) -> Option<Result<(), Code>> {
-        let status = match answer {
+        let status = match timeout(TIMEOUT, call).await {
             Err(_) => return None,
             Ok(Ok(_)) => return Some(Ok(())),
             Ok(Err(status)) => status,
@@ -222,15 +211,10 @@ impl Session {
     }
 
     async fn put(&mut self, key: &str, value: &str) -> Option<Result<(), Code>> {
-        let request = PutRequest {
-            key: key.to_owned().into(),
-            value: value.to_owned().into(),
-            ..PutRequest::default()
-        };
+        let request = put_request(&key.to_owned().into(), &value.to_owned().into(), 0);
         let request = self.sign(request).await;
         let mut kv = KvClient::new(self.member());
-        let answer = timeout(TIMEOUT, kv.put(request)).await;
-        self.learn(answer)
+        self.outcome(kv.put(request)).await
     }
 
     async fn grant(&mut self, role: &str, key: &str) -> Option<Result<(), Code>> {
@@ -244,8 +228,7 @@ impl Session {
         };
         let request = self.sign(request).await;
         let mut auth = AuthClient::new(self.member());
-        let answer = timeout(TIMEOUT, auth.role_grant_permission(request)).await;
-        self.learn(answer)
+        self.outcome(auth.role_grant_permission(request)).await
     }
 
     async fn revoke(&mut self, role: &str, key: &str) -> Option<Result<(), Code>> {
@@ -256,16 +239,14 @@ impl Session {
         };
         let request = self.sign(request).await;
         let mut auth = AuthClient::new(self.member());
-        let answer = timeout(TIMEOUT, auth.role_revoke_permission(request)).await;
-        self.learn(answer)
+        self.outcome(auth.role_revoke_permission(request)).await
     }
 
     async fn disable(&mut self) {
         loop {
             let request = self.sign(AuthDisableRequest {}).await;
             let mut auth = AuthClient::new(self.member());
-            let answer = timeout(TIMEOUT, auth.auth_disable(request)).await;
-            if self.learn(answer) == Some(Ok(())) {
+            if self.outcome(auth.auth_disable(request)).await == Some(Ok(())) {
                 return;
             }
             sleep(PAUSE).await;
@@ -297,11 +278,11 @@ impl User {
             let key = format!("{}/{round}", self.session.name);
             self.is_doubtful = false;
             self.change(&key, true).await;
-            self.write_at_last(&key, "granted").await?;
+            self.write_permitted(&key, "granted").await?;
             self.change(&key, false).await;
-            self.try_in_vain(&key).await?;
+            self.write_forbidden(&key).await?;
             self.change(&key, true).await;
-            self.write_at_last(&key, "granted again").await?;
+            self.write_permitted(&key, "granted again").await?;
         }
         Ok(self.seen)
     }
@@ -335,7 +316,7 @@ impl User {
     }
 
     /// Retries a write until it succeeds. `PermissionDenied` is a failure unless `is_doubtful`.
-    async fn write_at_last(&mut self, key: &str, when: &str) -> Result<(), String> {
+    async fn write_permitted(&mut self, key: &str, when: &str) -> Result<(), String> {
         for number in 0.. {
             match self.put(key, number, when).await {
                 Some(Ok(())) => break,
@@ -351,7 +332,7 @@ impl User {
         Ok(())
     }
 
-    async fn try_in_vain(&mut self, key: &str) -> Result<(), String> {
+    async fn write_forbidden(&mut self, key: &str) -> Result<(), String> {
         const ATTEMPTS: usize = 3;
         for number in 0..ATTEMPTS {
             let known = self.put(key, number, "revoked").await;

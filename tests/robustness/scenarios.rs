@@ -13,85 +13,72 @@
 use std::time::{Duration, Instant};
 
 use rand::Rng;
-use stele::proto::client::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest,
-};
+use stele::proto::client::etcdserverpb::{AlarmRequest, AlarmType};
 use stele::proto::client::mvccpb::event::EventType;
 
-use crate::check::timeline::revision_of;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::fault::Fault;
-use crate::load::TTL_SECONDS;
+use crate::plan::{Plan, first_seed};
 use crate::proxy::Mode;
 use crate::support::client::Clients;
+use crate::support::history::revision_of;
 use crate::support::process::Program;
 use crate::support::read_back;
-use crate::support::settings::{random, seed};
-use crate::trial::{Plan, Trial};
-use crate::{TURN, plan};
+use crate::support::settings::random;
+use crate::trial::Trial;
 
 /// A log so short that a member needs a snapshot after even a brief absence.
-const TINY_SNAPSHOTS: Option<(u64, u64)> = Some((10, 5));
+const TINY_SNAPSHOTS: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
 
 /// Runs a plan with these faults and checks it.
 async fn run(plan: Plan, faults: &[Fault]) {
     let mut trial = Trial::start(plan).await;
     for fault in faults {
-        trial.suffer(*fault).await;
+        trial.inject(*fault).await;
     }
     trial.finish().await;
-}
-
-fn drawn_plan(name: &str) -> Plan {
-    let seed = seed("STELE_ROBUSTNESS_SEED");
-    println!("{name}: STELE_ROBUSTNESS_SEED={seed}");
-    plan(seed)
 }
 
 /// Under load, the applied index reached the disk before the entry's data. After a crash the entry
 /// was skipped, and the member diverged permanently. The final comparison of members detects this.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_13766_members_agree_after_crashes_under_load() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("13766");
-    plan.orders.pause = Duration::from_millis(4);
-    plan.orders.reads = 0.1;
+    let mut plan = Plan::new(first_seed());
+    plan.pause = Duration::from_millis(4);
+    plan.reads = 0.1;
     run(plan, &[Fault::KillAll; 4]).await;
 }
 
 /// A single member responded before its log was synced, so a crash lost acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_14370_a_single_member_keeps_what_it_acknowledged() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("14370");
-    plan.layout.members = 1;
-    plan.orders.pause = Duration::from_millis(4);
+    let mut plan = Plan::new(first_seed());
+    plan.members = 1;
+    plan.pause = Duration::from_millis(4);
     run(plan, &[Fault::KillAll; 6]).await;
 }
 
 /// A requested progress response overtook queued events. The test sends many progress requests
 /// while events flow and watchers fall behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_15220_progress_is_never_ahead_of_events() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("15220");
+    let mut plan = Plan::new(first_seed());
     plan.watchers = 18;
     plan.progress_requests = Duration::from_millis(7);
-    plan.orders.reads = 0.0;
+    plan.reads = 0.0;
     run(plan, &[Fault::PauseFollower, Fault::Delay]).await;
 }
 
 /// After a member installed a snapshot, its watchers got old events again. The test keeps watchers
 /// on a member that is partitioned until it needs a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_15271_watches_do_not_travel_back_in_time() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("15271");
-    plan.layout.snapshot = TINY_SNAPSHOTS;
+    let mut plan = Plan::new(first_seed());
+    plan.arguments.extend(TINY_SNAPSHOTS);
     let faults = [
         Fault::LoseFollower,
         Fault::CutFollower,
@@ -104,11 +91,10 @@ async fn issue_15271_watches_do_not_travel_back_in_time() {
 /// Events were sent twice because of the read transaction cache, on a member that had just saved a
 /// snapshot or joined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_17247_no_event_comes_twice_around_snapshots() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("17247");
-    plan.layout.snapshot = TINY_SNAPSHOTS;
+    let mut plan = Plan::new(first_seed());
+    plan.arguments.extend(TINY_SNAPSHOTS);
     let faults = [
         Fault::KillFollower,
         Fault::ReplaceFollower,
@@ -120,21 +106,17 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
 /// Compacting at the revision of a deletion removed that deletion, although a watch may start
 /// there. The watch missed the event, either after the compaction (18089) or during it (19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
-    let _turn = TURN.lock().await;
-    let plan = drawn_plan("18089");
-    let mut cluster = Cluster::start(plan.layout).await;
+    let plan = Plan::new(first_seed());
+    let mut cluster = Cluster::start(&plan).await;
     for round in 0..4 {
         let clients = cluster.clients(round % cluster.present().len());
         let deleted = put_and_delete(&clients, round).await;
-        put(&clients, "after").await;
-        compact(&clients, deleted).await.expect("it is compacted");
+        clients.put("after", "value").await;
+        clients.compact(deleted).await;
         if round % 2 == 1 {
-            for number in cluster.present() {
-                cluster.kill(number);
-                cluster.spawn(number);
-            }
+            cluster.restart_all().await;
         }
         for number in cluster.present() {
             cluster.wait_until_ready(number).await;
@@ -151,27 +133,20 @@ async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
 /// After a crash during a compaction whose newest revision was a deletion, the store restarted at a
 /// lower revision and reused revision numbers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_17780_the_revision_never_falls() {
-    let _turn = TURN.lock().await;
-    let plan = drawn_plan("17780");
-    let mut random = random(plan.orders.seed);
-    let mut cluster = Cluster::start(plan.layout).await;
+    let plan = Plan::new(first_seed());
+    let mut random = random(plan.seed);
+    let mut cluster = Cluster::start(&plan).await;
     for round in 0..8 {
         let clients = cluster.clients(round % cluster.present().len());
         let deleted = put_and_delete(&clients, round).await;
-        let compaction = compact(&clients, deleted);
+        let compaction = clients.compact(deleted);
         let moment = Duration::from_millis(random.random_range(0..20));
         // Ignore the response. The kill may come before, during or after the compaction.
         drop(tokio::time::timeout(moment, compaction).await);
+        cluster.restart_all().await;
         for number in cluster.present() {
-            cluster.kill(number);
-        }
-        for number in cluster.present() {
-            cluster.spawn(number);
-        }
-        for number in cluster.present() {
-            cluster.wait_until_ready(number).await;
             let (revision, _) = read_back::everything(&cluster.clients(number), 0)
                 .await
                 .expect("it serves");
@@ -183,11 +158,10 @@ async fn issue_17780_the_revision_never_falls() {
 /// On a lagging member, a watch with a future start revision got earlier revisions, after a
 /// snapshot or a progress request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("20221");
-    plan.layout.snapshot = TINY_SNAPSHOTS;
+    let mut plan = Plan::new(first_seed());
+    plan.arguments.extend(TINY_SNAPSHOTS);
     let mut trial = Trial::start(plan).await;
     for _ in 0..3 {
         let leader = trial.cluster.leader().await;
@@ -198,7 +172,7 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
             trial.watch_ahead(behind, ahead);
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
-        trial.cluster.heal_links();
+        trial.cluster.network.heal();
         trial.cluster.wait_until_ready(behind).await;
     }
     trial.finish().await;
@@ -207,11 +181,10 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
 /// A member retried ReadIndex with the same context. After a pause, it mistook a late response to
 /// the old round for one to the new round, and a linearizable read was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_20418_pauses_make_no_read_stale() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("20418");
-    plan.orders.reads = 0.7;
+    let mut plan = Plan::new(first_seed());
+    plan.reads = 0.7;
     let faults = [
         Fault::PauseLeader,
         Fault::PauseFollower,
@@ -225,11 +198,10 @@ async fn issue_20418_pauses_make_no_read_stale() {
 
 /// A read index from before a leader change was used after it, so a read was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("21375");
-    plan.orders.reads = 0.7;
+    let mut plan = Plan::new(first_seed());
+    plan.reads = 0.7;
     let faults = [
         Fault::MoveLeader,
         Fault::MoveLeader,
@@ -244,22 +216,21 @@ async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
 /// A leader was paused for longer than the lease TTL. When it resumed, it still acted as leader and
 /// revoked leases that clients had renewed on the new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_15247_an_old_leader_ends_no_lease() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("15247");
-    plan.orders.leases = 0.6;
+    let mut plan = Plan::new(first_seed());
+    plan.leases = 0.6;
     let mut trial = Trial::start(plan).await;
-    let longer = Duration::from_secs(2 + u64::try_from(TTL_SECONDS).expect("positive"));
+    let longer = Duration::from_secs(2 + trial.shared.plan.ttl_seconds as u64);
     let leader = trial.cluster.leader().await;
-    trial.cluster.pause(leader);
+    trial.cluster.server(leader).pause();
     tokio::time::sleep(longer).await;
-    trial.cluster.resume(leader);
+    trial.cluster.server(leader).resume();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let leader = trial.cluster.leader().await;
     trial.cluster.set_links(leader, Mode::Hold, Mode::Hold);
     tokio::time::sleep(longer).await;
-    trial.cluster.heal_links();
+    trial.cluster.network.heal();
     trial.cluster.wait_until_ready(leader).await;
     trial.finish().await;
 }
@@ -267,18 +238,17 @@ async fn issue_15247_an_old_leader_ends_no_lease() {
 /// A renewal found its lease, waited, and then succeeded although the lease had been revoked. The
 /// test sends renewals to random members right after revokes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
+#[ignore = "slow; `make robustness` runs it"]
 async fn issue_20615_nobody_renews_a_revoked_lease() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("20615");
-    plan.orders.reads = 0.0;
-    plan.orders.leases = 0.95;
-    plan.orders.pause = Duration::from_millis(5);
-    plan.lease_tolerance = Duration::ZERO;
-    if plan.layout.program == Program::Etcd {
+    let mut plan = Plan::new(first_seed());
+    plan.reads = 0.0;
+    plan.leases = 0.95;
+    plan.pause = Duration::from_millis(5);
+    plan.lease_tolerance = 0;
+    if plan.program == Program::Etcd {
         // By default, etcd allows such renewals for the sake of speed.
-        let gate = "--feature-gates=FastLeaseKeepAlive=false".to_owned();
-        plan.layout.arguments.push(gate);
+        let gate = "--feature-gates=FastLeaseKeepAlive=false";
+        plan.arguments.push(gate);
     }
     let faults = [Fault::MoveLeader, Fault::KillLeader, Fault::MoveLeader];
     run(plan, &faults).await;
@@ -287,42 +257,39 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
 /// Gives a member a data directory from another cluster with the same ids, so its log fits but its
 /// keys differ. The periodic check must raise an alarm, and the initial check must stop the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a cluster under faults takes long: make robustness"]
-async fn a_member_with_other_data_is_found_out() {
-    let _turn = TURN.lock().await;
-    let mut plan = drawn_plan("other data");
+#[ignore = "slow; `make robustness` runs it"]
+async fn a_member_with_different_data_is_detected() {
+    let mut plan = Plan::new(first_seed());
     // The others must be a majority.
-    plan.layout.members = plan.layout.members.max(3);
-    let check = "--corrupt-check-time=1s".to_owned();
-    plan.layout.arguments.push(check);
-    let mut cluster = Cluster::start(plan.layout).await;
+    plan.members = plan.members.max(3);
+    plan.arguments.push("--corrupt-check-time=1s");
+    let mut cluster = Cluster::start(&plan).await;
     let odd = 0;
-    let saved = cluster.data_dir(odd).with_extension("saved");
+    let dir = cluster.server(odd).data_dir();
+    let saved = dir.with_extension("saved");
     // The first history is shorter, so its member just looks like a lagging follower.
     for puts in [5, 50] {
         // Both clusters must be in the same term, or raft would notice the conflict.
-        while cluster.term(odd).await != Some(2) {
-            cluster.begin_anew().await;
+        while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {
+            cluster.restart_empty().await;
         }
         let clients = cluster.clients(cluster.leader().await);
         for number in 0..puts {
-            put(&clients, &format!("{puts}/{number}")).await;
+            clients.put(format!("{puts}/{number}"), "value").await;
         }
-        cluster.kill(odd);
+        cluster.server(odd).kill();
         if puts == 5 {
-            std::fs::rename(cluster.data_dir(odd), &saved).expect("it does not run");
-            std::fs::create_dir(cluster.data_dir(odd)).expect("it was there before");
-            cluster.begin_anew().await;
+            std::fs::rename(&dir, &saved).unwrap();
+            std::fs::create_dir(&dir).unwrap();
+            cluster.restart_empty().await;
         }
     }
-    for number in cluster.running() {
-        cluster.kill(number);
-    }
-    std::fs::remove_dir_all(cluster.data_dir(odd)).expect("it does not run");
-    std::fs::rename(&saved, cluster.data_dir(odd)).expect("it does not run");
-    cluster.spawn_all().await;
+    cluster.kill_all();
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&saved, &dir).unwrap();
+    cluster.restart_all().await;
     let leader = cluster.leader().await;
-    let odd_id = cluster.id_of(odd, &cluster.list(leader).await);
+    let odd_id = cluster.id_of(odd, leader).await;
     let started = Instant::now();
     let alarmed = loop {
         let request = AlarmRequest::default();
@@ -335,45 +302,19 @@ async fn a_member_with_other_data_is_found_out() {
     };
     assert_eq!(alarmed.alarm(), AlarmType::Corrupt);
     assert_eq!(Some(alarmed.member_id), odd_id);
-    cluster.kill(odd);
-    cluster.add_argument(odd, "--feature-gates=InitialCorruptCheck=true");
-    cluster.spawn(odd);
-    let status = cluster.wait_for_exit(odd).await;
+    cluster.server(odd).kill();
+    let gate = "--feature-gates=InitialCorruptCheck=true".to_owned();
+    cluster.server(odd).settings_mut().arguments.push(gate);
+    cluster.spawn(odd, None);
+    let status = cluster.server(odd).wait_for_exit().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
-}
-
-async fn put(clients: &Clients, key: &str) -> i64 {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: "value".into(),
-        ..PutRequest::default()
-    };
-    let reply = clients.kv.clone().put(request).await.expect("it serves");
-    reply
-        .into_inner()
-        .header
-        .map_or(0, |header| header.revision)
 }
 
 /// Puts some keys and deletes one. Returns the revision of the deletion.
 async fn put_and_delete(clients: &Clients, round: usize) -> i64 {
     const KEYS: usize = 20;
     for number in 0..KEYS {
-        put(clients, &format!("{round}/{number}")).await;
+        clients.put(format!("{round}/{number}"), "value").await;
     }
-    let request = DeleteRangeRequest {
-        key: format!("{round}/0").into(),
-        ..DeleteRangeRequest::default()
-    };
-    let reply = clients.kv.clone().delete_range(request).await;
-    let header = reply.expect("it serves").into_inner().header;
-    header.map_or(0, |header| header.revision)
-}
-
-async fn compact(clients: &Clients, revision: i64) -> Result<(), tonic::Status> {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    clients.kv.clone().compact(request).await.map(drop)
+    clients.delete(format!("{round}/0"), "").await
 }

@@ -3,40 +3,25 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
 use stele::proto::client::etcdserverpb::HashKvRequest;
-use stele::proto::client::mvccpb::Event;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::check::timeline::Timeline;
+use crate::check::dump::Dump;
 use crate::check::watches::Allowances;
-use crate::check::{leases, linear, watches};
-use crate::cluster::{Cluster, Layout, PATIENCE};
+use crate::check::{collected, leases, linear, watches};
+use crate::cluster::{Cluster, PATIENCE};
 use crate::fault::{self, Fault};
-use crate::load::{Load, Orders, Shared};
-use crate::record::{Clock, Operation, Outcome, Request, Watch};
+use crate::load;
+use crate::plan::{Plan, Shared};
+use crate::record::{Operation, Outcome, Request, Watch};
 use crate::support::process::Program;
-use crate::support::read_back;
 use crate::support::settings::random;
-use crate::watcher::{Surroundings, Watcher};
-
-/// The parameters of a trial.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    pub layout: Layout,
-    pub orders: Orders,
-    /// The number of watchers in addition to the collector.
-    pub watchers: usize,
-    /// How often each watcher asks for progress.
-    pub progress_requests: Duration,
-    /// How long after its end a lease may still be renewed.
-    pub lease_tolerance: Duration,
-}
+use crate::watcher::{COLLECTOR, Watcher};
 
 /// The longest write outage after a loss of the leader.
 #[derive(Clone, Copy, Debug)]
@@ -48,118 +33,129 @@ pub struct Recovery {
 pub struct Trial {
     pub cluster: Cluster,
     pub random: StdRng,
-    pub clock: Clock,
-    plan: Plan,
-    load: Load,
-    surroundings: Surroundings,
-    watchers: JoinSet<(usize, Vec<Watch>)>,
-    last: watch::Sender<Option<i64>>,
+    pub shared: Arc<Shared>,
+    load: JoinSet<()>,
+    watchers: JoinSet<Vec<Watch>>,
+    /// The contents of members, with their numbers.
+    dumps: Vec<(usize, Dump)>,
     /// The time from each loss of the leader until its repair.
     losses: Vec<(Fault, RangeInclusive<Duration>)>,
 }
 
 impl Trial {
     pub async fn start(plan: Plan) -> Trial {
-        let cluster = Cluster::start(plan.layout.clone()).await;
-        let urls: Arc<[String]> = cluster
-            .present()
-            .into_iter()
-            .map(|number| cluster.url(number))
-            .collect();
-        let clock = Clock::start();
-        let last = watch::Sender::new(None);
-        let surroundings = Surroundings {
-            urls: urls.clone(),
-            clock,
-            collected: Arc::new(AtomicI64::new(1)),
-            last: last.subscribe(),
-        };
-        let mut random = random(plan.orders.seed);
-        let mut watchers = JoinSet::new();
-        let mut seed = || crate::support::settings::random(random.random());
-        let collector = Watcher::collector(surroundings.clone(), seed());
-        watchers.spawn(async move { (0, collector.run().await) });
-        for number in 1..=plan.watchers {
-            let watcher =
-                Watcher::drawn(number, surroundings.clone(), plan.progress_requests, seed());
-            watchers.spawn(async move { (number, watcher.run().await) });
-        }
-        let shared = Shared {
-            urls,
-            clock,
-            collected: surroundings.collected.clone(),
-            is_over: Arc::new(AtomicBool::new(false)),
-        };
+        Trial::on(Cluster::start(&plan).await, plan)
+    }
+
+    /// Starts the clients and watchers. The cluster must be empty.
+    pub fn on(cluster: Cluster, plan: Plan) -> Trial {
+        let shared = Arc::new(Shared {
+            plan,
+            urls: cluster.urls(),
+            start: Instant::now(),
+            operations: Default::default(),
+            gate: Default::default(),
+            collected: 1.into(),
+            last: Default::default(),
+        });
+        let watcher = |number| Watcher::new(number, shared.clone()).run();
         Trial {
             cluster,
-            clock,
-            load: Load::start(shared, plan.orders),
-            surroundings,
-            watchers,
-            last,
+            random: random(shared.plan.seed),
+            watchers: (0..=shared.plan.watchers).map(watcher).collect(),
+            load: load::start(&shared),
+            dumps: Vec::new(),
             losses: Vec::new(),
-            random,
-            plan,
+            shared,
         }
     }
 
     /// Lets the clients run undisturbed for a while, then injects `fault`.
-    pub async fn suffer(&mut self, fault: Fault) {
+    pub async fn inject(&mut self, fault: Fault) {
         let pause = Duration::from_millis(self.random.random_range(300..1_000));
         tokio::time::sleep(pause).await;
         let victim = fault::victim(fault, &self.cluster, &mut self.random).await;
         println!("  {fault:?} of member {victim}");
-        let begun = self.clock.now();
+        let begun = self.shared.start.elapsed();
         fault::inject(fault, victim, &mut self.cluster, &mut self.random).await;
         if fault.is_loss_of_leader() {
-            self.losses.push((fault, begun..=self.clock.now()));
+            self.losses
+                .push((fault, begun..=self.shared.start.elapsed()));
         }
     }
 
     /// Adds a watcher that is pinned to `member` and starts `ahead` revisions in the future.
     pub fn watch_ahead(&mut self, member: usize, ahead: i64) {
-        let number = self.watchers.len();
-        let seed = random(self.random.random());
-        let requests = self.plan.progress_requests;
-        let mut watcher = Watcher::drawn(number, self.surroundings.clone(), requests, seed);
-        let newest = self.surroundings.collected.load(Ordering::Relaxed);
+        let mut watcher = Watcher::new(self.watchers.len(), self.shared.clone());
+        let newest = self.shared.collected.load(Ordering::Relaxed);
         (watcher.home, watcher.next) = (Some(member), newest + ahead);
-        self.watchers
-            .spawn(async move { (number, watcher.run().await) });
+        self.watchers.spawn(watcher.run());
     }
 
-    /// Ends the load, lets the watchers catch up, and checks everything.
-    pub async fn finish(self) -> Vec<Recovery> {
-        let seed = self.plan.orders.seed;
-        match self.end().await {
-            Ok(recoveries) => recoveries,
-            Err(reason) => panic!("STELE_ROBUSTNESS_SEED={seed}: {reason}"),
+    /// Records a member's contents from the revision `after` on, and returns its revision.
+    /// The load must be suspended.
+    pub async fn dump(&mut self, member: usize, after: i64) -> Result<i64, String> {
+        let after = after.max(highest_compaction(&self.shared.operations.lock()));
+        let dump = Dump::read(&self.cluster.clients(member), after).await?;
+        let revision = dump.revision;
+        self.dumps.push((member, dump));
+        Ok(revision)
+    }
+
+    /// Ends the trial, and panics if a check fails.
+    pub async fn finish(mut self) -> Vec<Recovery> {
+        if let Err(reason) = self.check().await {
+            panic!("{reason}\n{:?}\n{}", self.shared.plan, self.cluster.logs());
         }
-    }
-
-    /// Like `finish`, but returns a failure instead of panicking.
-    pub async fn end(self) -> Result<Vec<Recovery>, String> {
-        let Trial {
-            mut cluster,
-            plan,
-            load,
-            watchers,
-            last,
-            losses,
-            ..
-        } = self;
-        let operations = load.finish().await;
-        cluster.assert_running();
-        let checked = check(&cluster, &plan, &operations, watchers, &last).await;
-        let summary =
-            checked.map_err(|reason| format!("{reason}\n{plan:?}\n{}", cluster.logs()))?;
-        println!("  {summary}");
-        let timeout = cluster.election_timeout().as_secs_f64();
+        let (operations, timeout) = (self.shared.operations.lock(), self.cluster.election_timeout);
         let recovery = |(fault, time)| Recovery {
             fault,
-            election_timeouts: longest_gap(&operations, time).as_secs_f64() / timeout,
+            election_timeouts: longest_gap(&operations, time).div_duration_f64(timeout),
         };
-        Ok(losses.into_iter().map(recovery).collect())
+        self.losses.into_iter().map(recovery).collect()
+    }
+
+    /// Stops the load, lets the watchers catch up, and runs all checks.
+    pub async fn check(&mut self) -> Result<(), String> {
+        let shared = self.shared.clone();
+        let _suspended = shared.gate.write().await;
+        assert!(self.load.try_join_next().is_none(), "a client panicked");
+        self.load.shutdown().await;
+        self.cluster.assert_running();
+        let mut revision = 0;
+        for member in self.cluster.present() {
+            revision = revision.max(self.dump(member, 1).await?);
+        }
+        compare_members(&self.cluster, revision).await?;
+        shared.last.send_replace(Some(revision));
+        let watchers = std::mem::take(&mut self.watchers).join_all();
+        let Ok(watches) = tokio::time::timeout(PATIENCE, watchers).await else {
+            return Err(format!("a watcher does not reach revision {revision}"));
+        };
+        let watches = watches.concat();
+        let history =
+            collected::history(watches.iter().filter(|watch| watch.watcher == COLLECTOR))?;
+
+        let (operations, is_etcd) = (
+            shared.operations.lock(),
+            shared.plan.program == Program::Etcd,
+        );
+        for (member, dump) in &self.dumps {
+            dump.check(&history, is_etcd)
+                .map_err(|reason| format!("member {member} at {}: {reason}", dump.revision))?;
+        }
+        let found = linear::check(&history, &operations, &watches::sightings(&watches))?;
+        let tolerance = shared.plan.lease_tolerance * self.cluster.election_timeout;
+        let leases = leases::check(&operations, &found, tolerance)?;
+        let allowances = Allowances {
+            compacted: highest_compaction(&operations),
+            bare_responses: if is_etcd { 3 } else { 0 },
+        };
+        let compared = watches::check(&history, &watches, allowances)?;
+        let (requests, settled) = (operations.len(), found.settled);
+        println!("  {requests} requests, of which {settled} took effect without a response");
+        println!("  {revision} revisions, {leases} leases, {compared:?}");
+        Ok(())
     }
 }
 
@@ -177,58 +173,6 @@ fn longest_gap(operations: &[Operation], time: RangeInclusive<Duration>) -> Dura
     gaps.max().unwrap_or_default()
 }
 
-async fn check(
-    cluster: &Cluster,
-    plan: &Plan,
-    operations: &[Operation],
-    watchers: JoinSet<(usize, Vec<Watch>)>,
-    last: &watch::Sender<Option<i64>>,
-) -> Result<String, String> {
-    let present = cluster.present();
-    let (revision, kvs) = read_back::everything(&cluster.clients(present[0]), 0).await?;
-    last.send_replace(Some(revision));
-    let watches = gather(watchers).await?;
-    let (collected, _): (Vec<_>, Vec<_>) = watches
-        .iter()
-        .cloned()
-        .partition(|watch| watch.watcher == 0);
-    let timeline = Timeline::collect(&collected)?;
-    if !timeline.state_at(revision).values().eq(&kvs) {
-        return Err(format!(
-            "the keys at the last revision, {revision}, do not follow from the history"
-        ));
-    }
-    let compacted = highest_compaction(operations);
-    for number in &present {
-        agree(cluster, *number, &timeline, revision, compacted)
-            .await
-            .map_err(|reason| format!("member {number}: {reason}"))?;
-    }
-    compare_members(cluster, &present, revision).await?;
-    let sightings = watches::sightings(&watches);
-    let found = linear::check(&timeline, operations, &sightings)?;
-    let leases = leases::check(operations, &found, &sightings, plan.lease_tolerance)?;
-    let allowances = Allowances {
-        compacted,
-        bare_responses: match plan.layout.program {
-            Program::Etcd => 3,
-            Program::Stele | Program::FormerStele | Program::Itself => 0,
-        },
-    };
-    let compared = watches::check(&timeline, &watches, allowances)?;
-    let unknown = operations
-        .iter()
-        .filter(|operation| matches!(operation.outcome, Outcome::Unknown(_)));
-    Ok(format!(
-        "{} requests ({} of unknown outcome, {} of these have happened), {} revisions, \
-         {leases} leases, {compared:?}",
-        operations.len(),
-        unknown.count(),
-        found.settled,
-        timeline.last()
-    ))
-}
-
 /// The highest revision in any compaction request.
 fn highest_compaction(operations: &[Operation]) -> i64 {
     let revisions = operations
@@ -240,70 +184,16 @@ fn highest_compaction(operations: &[Operation]) -> i64 {
     revisions.max().unwrap_or(0)
 }
 
-/// Waits until every watcher has reached the last revision, and returns their records.
-async fn gather(mut watchers: JoinSet<(usize, Vec<Watch>)>) -> Result<Vec<Watch>, String> {
-    let mut all = Vec::new();
-    let mut done = BTreeSet::new();
-    let count = watchers.len();
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while let Ok(Some(result)) = tokio::time::timeout_at(deadline, watchers.join_next()).await {
-        let (number, watches) = result.expect("a watcher does not panic");
-        done.insert(number);
-        all.extend(watches);
-    }
-    let missing: Vec<usize> = (0..count).filter(|number| !done.contains(number)).collect();
-    if missing.is_empty() {
-        Ok(all)
-    } else {
-        Err(format!(
-            "the watchers {missing:?} are never told everything up to the last revision"
-        ))
-    }
-}
-
-/// Compares a member's keys and remaining history with the timeline.
-async fn agree(
-    cluster: &Cluster,
-    number: usize,
-    timeline: &Timeline,
-    revision: i64,
-    compacted: i64,
-) -> Result<(), String> {
-    let clients = cluster.clients(number);
-    let (_, kvs) = read_back::everything(&clients, revision).await?;
-    if !timeline.state_at(revision).values().eq(&kvs) {
-        return Err(format!("other keys at revision {revision}"));
-    }
-    let after = compacted.max(1);
-    let events = read_back::events(&clients, after, revision).await?;
-    let expected = timeline
-        .revisions()
-        .filter(|(at, _)| (after + 1..=revision).contains(at))
-        .flat_map(|(_, events)| events);
-    // The last response may contain later revisions.
-    let shown = events
-        .iter()
-        .filter(|event| crate::check::timeline::revision_of(event) <= revision);
-    // The watch checker covers previous values.
-    let change = |event: &Event| (event.r#type, event.kv.clone());
-    if !shown.map(change).eq(expected.map(change)) {
-        return Err(format!("another history after revision {after}"));
-    }
-    Ok(())
-}
-
 /// Requires equal member lists, and equal hashes once the compacted revisions are equal.
-async fn compare_members(
-    cluster: &Cluster,
-    present: &[usize],
-    revision: i64,
-) -> Result<(), String> {
-    let started = Instant::now();
+async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String> {
+    let (present, started) = (&cluster.present(), Instant::now());
     loop {
         let mut hashes = Vec::new();
         for number in present {
             let request = HashKvRequest { revision };
             let mut clients = cluster.clients(*number);
+            // HashKV does not wait for committed entries, but a read does.
+            clients.count("k", 0).await;
             let reply = clients.maintenance.hash_kv(request).await;
             let reply = reply.map_err(|status| format!("hash: {status:?}"))?;
             let reply = reply.into_inner();

@@ -5,7 +5,7 @@
 //! history. Only revisions that it has seen are compacted.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,14 +16,16 @@ use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-use crate::record::{Clock, Content, Response, Spec, Watch};
+use crate::plan::Shared;
+use crate::record::{Content, Response, Spec, Watch};
 use crate::support::client::Clients;
 use crate::support::read_back::EVERYTHING;
+use crate::support::settings::random;
 
 /// How long an unpinned watcher waits for a response before it reconnects.
 const IDLE: Duration = Duration::from_millis(1500);
@@ -34,16 +36,8 @@ const IDLE_PINNED: Duration = Duration::from_secs(30);
 /// Delay between attempts to open a stream.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// State shared by all watchers of a trial.
-#[derive(Clone)]
-pub struct Surroundings {
-    pub urls: Arc<[String]>,
-    pub clock: Clock,
-    /// Every revision up to here has been collected.
-    pub collected: Arc<AtomicI64>,
-    /// Set when the trial ends. Watchers stop once they reach this revision.
-    pub last: watch::Receiver<Option<i64>>,
-}
+/// The number of the watcher that collects the reference history.
+pub const COLLECTOR: usize = 0;
 
 pub struct Watcher {
     pub number: usize,
@@ -52,49 +46,31 @@ pub struct Watcher {
     pub spec: Spec,
     /// The start revision of the next watch. 0 starts after the current revision.
     pub next: i64,
-    pub progress_requests: Duration,
     /// Reads slowly, with small flow-control windows.
     pub is_slow: bool,
-    pub is_collector: bool,
     pub random: StdRng,
-    pub surroundings: Surroundings,
+    shared: Arc<Shared>,
 }
 
 impl Watcher {
-    /// The watcher that collects the reference history.
-    pub fn collector(surroundings: Surroundings, random: StdRng) -> Watcher {
-        Watcher {
-            number: 0,
-            home: None,
-            spec: Spec {
-                key: EVERYTHING,
-                end: EVERYTHING,
-                has_previous: true,
-                is_without_puts: false,
-                is_without_deletes: false,
-                is_fragmented: false,
-                is_notified: false,
-            },
-            next: 1,
-            progress_requests: Duration::from_millis(200),
-            is_slow: false,
-            is_collector: true,
-            random,
-            surroundings,
+    /// All watchers except the collector get random options.
+    pub fn new(number: usize, shared: Arc<Shared>) -> Watcher {
+        let mut random = random(shared.plan.seed ^ ((number as u64 + 1) << 48));
+        if number == COLLECTOR {
+            return Watcher {
+                number,
+                home: None,
+                spec: Spec::all(),
+                next: 1,
+                is_slow: false,
+                random,
+                shared,
+            };
         }
-    }
-
-    /// A watcher with random options.
-    pub fn drawn(
-        number: usize,
-        surroundings: Surroundings,
-        progress_requests: Duration,
-        mut random: StdRng,
-    ) -> Watcher {
-        let members = surroundings.urls.len();
+        let members = shared.urls.len();
         let (key, end) = match random.random_range(0..4) {
             0 => (Bytes::from("k/"), Bytes::from("k0")),
-            1 => (Bytes::from("k/05"), Bytes::new()),
+            1 => (Bytes::from("k/005"), Bytes::new()),
             _ => (EVERYTHING, EVERYTHING),
         };
         let filter = random.random_range(0..6);
@@ -112,11 +88,9 @@ impl Watcher {
                 is_notified: random.random_bool(0.5),
             },
             next: random.random_range(0..2),
-            progress_requests,
             is_slow: random.random_bool(0.2),
-            is_collector: false,
             random,
-            surroundings,
+            shared,
         }
     }
 
@@ -134,18 +108,18 @@ impl Watcher {
     }
 
     fn is_done(&self) -> bool {
-        let last = *self.surroundings.last.borrow();
+        let last = *self.shared.last.borrow();
         last.is_some_and(|last| self.next > last)
     }
 
     /// Records one stream until it ends. A broken stream is not a failure.
     async fn watch(&mut self) -> Watch {
-        let members = self.surroundings.urls.len();
+        let members = self.shared.urls.len();
         let member = match self.home {
             Some(member) => member,
             None => self.random.random_range(0..members),
         };
-        if !self.is_collector && self.surroundings.last.borrow().is_none() {
+        if self.number != COLLECTOR && self.shared.last.borrow().is_none() {
             // Sometimes start in the future, or far in the past.
             match self.random.random_range(0..10) {
                 0 => self.next += self.random.random_range(1..30),
@@ -168,17 +142,15 @@ impl Watcher {
         let reopened = Instant::now() + Duration::from_millis(self.random.random_range(200..6_000));
         let (requests, queued) = mpsc::channel(4);
         let create = self.create_request();
-        if requests.send(create).await.is_err() {
-            return watch;
-        }
+        requests.try_send(create).expect("the queue is empty");
         let mut client = self.clients(member).watch;
         let opened = tokio::time::timeout(idle, client.watch(ReceiverStream::new(queued))).await;
         let Ok(Ok(stream)) = opened else {
             return watch;
         };
         let mut stream = stream.into_inner();
-        let mut ticks = tokio::time::interval(self.progress_requests);
-        let mut last = self.surroundings.last.clone();
+        let mut ticks = tokio::time::interval(self.shared.plan.progress_requests);
+        let mut last = self.shared.last.subscribe();
         let mut heard = Instant::now();
         while !self.is_done() && heard.elapsed() < idle {
             tokio::select! {
@@ -231,7 +203,7 @@ impl Watcher {
     }
 
     fn clients(&self, member: usize) -> Clients {
-        let url = &self.surroundings.urls[member];
+        let url = &self.shared.urls[member];
         if !self.is_slow {
             return Clients::new(crate::support::client::channel(url));
         }
@@ -276,14 +248,14 @@ impl Watcher {
                 is_partial: message.fragment,
             }
         };
-        if self.is_collector {
+        if self.number == COLLECTOR {
             let collected = self.next - 1;
-            self.surroundings
+            self.shared
                 .collected
                 .fetch_max(collected, Ordering::Relaxed);
         }
         watch.responses.push(Response {
-            received: self.surroundings.clock.now(),
+            received: self.shared.start.elapsed(),
             revision,
             content,
         });

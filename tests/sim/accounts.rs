@@ -14,6 +14,7 @@ use stele::proto::authpb::{Permission, Role, User};
 use stele::proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 
 use super::clients::KEYS;
+use super::support::history::is_in_range;
 
 /// The users other than root.
 pub const USERS: [&str; 2] = ["ann", "ben"];
@@ -107,7 +108,10 @@ impl State {
         let mut roles = self.users.get(user).into_iter().flatten();
         roles.any(|role| {
             let mut permissions = self.roles.get(role).into_iter().flatten();
-            role == ROOT || permissions.any(|each| each.perm_type() != refused && holds(each, key))
+            role == ROOT
+                || permissions.any(|each| {
+                    each.perm_type() != refused && is_in_range(key, &each.key, &each.range_end)
+                })
         })
     }
 
@@ -183,14 +187,6 @@ fn sorted(permissions: &[Permission]) -> Vec<Permission> {
 
 fn is_same_range(permission: &Permission, key: &[u8], range_end: &[u8]) -> bool {
     permission.key == key && permission.range_end == range_end
-}
-
-fn holds(permission: &Permission, key: &[u8]) -> bool {
-    match &permission.range_end[..] {
-        [] => permission.key == key,
-        [0] => permission.key <= key,
-        end => permission.key <= key && key < end,
-    }
 }
 
 /// The history of auth states, and the verdicts on the commands between them.

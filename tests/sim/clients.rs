@@ -65,6 +65,7 @@ pub enum Op {
     },
 }
 
+#[derive(Debug)]
 pub enum Answer {
     /// The revision and, for a delete, whether the key existed.
     Done(i64, bool),
@@ -83,24 +84,6 @@ pub enum Answer {
     NoLogin,
     UnknownToken,
     Unknown,
-}
-
-impl Answer {
-    pub fn show(&self) -> String {
-        match self {
-            Answer::Done(revision, is_any) => format!("done at {revision} ({is_any})"),
-            Answer::NotSwapped(revision, _) => format!("not swapped at {revision}"),
-            Answer::Read(revision, found) => format!("at {revision} {found:?}"),
-            Answer::Renewed(ttl) => format!("renewed for {ttl} s"),
-            Answer::Refused(error) => format!("refused: {error}"),
-            Answer::ReadRefused => "read refused".to_owned(),
-            Answer::Changed => "changed".to_owned(),
-            Answer::LoggedIn(token) => format!("logged in as {token}"),
-            Answer::NoLogin => "auth is off".to_owned(),
-            Answer::UnknownToken => "token not known".to_owned(),
-            Answer::Unknown => "no answer".to_owned(),
-        }
-    }
 }
 
 pub type Asking = Pin<Box<dyn Future<Output = Answer>>>;
@@ -272,7 +255,10 @@ impl Client {
                 Answer::Done(revision, _),
             ) => {
                 oracle.wrote(revision, floor, &[(key.clone(), Some(value.clone()))]);
-                let before = oracle.at(key, revision - 1).map_or(0, |kv| kv.mod_revision);
+                let before = oracle
+                    .history
+                    .get(key, revision - 1)
+                    .map_or(0, |kv| kv.mod_revision);
                 if before != *expected {
                     oracle.fail(format!(
                         "swapped at {revision}, where {key:?} was of {before}, not {expected}"
@@ -291,7 +277,10 @@ impl Client {
                 oracle.sees("a comparison", revision, floor);
                 oracle.read(key, revision, found.as_ref());
                 oracle.refused(value.clone());
-                let at = oracle.at(key, revision).map_or(0, |kv| kv.mod_revision);
+                let at = oracle
+                    .history
+                    .get(key, revision)
+                    .map_or(0, |kv| kv.mod_revision);
                 if at == *expected {
                     oracle.fail(format!(
                         "not swapped at {revision}, where {key:?} is of {at}"
@@ -319,7 +308,7 @@ impl Client {
                 }
                 let at = if *revision == 0 { shown } else { *revision };
                 oracle.read(key, at, found.as_ref());
-                let at = oracle.at(key, at).map_or(0, |kv| kv.mod_revision);
+                let at = oracle.history.get(key, at).map_or(0, |kv| kv.mod_revision);
                 self.saw(key, at);
             }
             (

@@ -1,8 +1,6 @@
-//! How a member answers a client.
+//! Serves the clients' operations in place of `rpc`.
 //!
-//! Stands for the services of `rpc`, and does what they do with the same handles:
-//! the real [`Authorizer`], consensus, store, lessor. Reads go through
-//! the real [`guarded_read`].
+//! It uses the real [`Authorizer`], [`guarded_read`], consensus, store and lessor.
 
 use std::sync::Arc;
 
@@ -22,11 +20,11 @@ use super::Fault;
 use super::clients::{Answer, Asking, Op};
 use super::clock::Clock;
 
-/// What an operation is carried out with, on one member.
+/// A member's handles, and the credentials of one request.
 pub struct Edge {
     pub consensus: Consensus,
     pub store: Store,
-    /// Of the member that leads, if it can be asked.
+    /// The leader's handles, if it is reachable.
     pub leader: Option<(Consensus, Arc<Lessor>)>,
     pub clock: Clock,
     pub fault: Option<Fault>,
@@ -34,7 +32,6 @@ pub struct Edge {
     pub caller: Caller,
 }
 
-/// Why an operation has no answer of its own.
 enum Failure {
     Propose(ProposeError),
     UnknownToken,
@@ -80,7 +77,7 @@ impl Edge {
         })
     }
 
-    /// As `rpc` logs in whoever has the right password.
+    /// Follows the steps that `rpc` takes after it has verified the password.
     async fn login(&self, user: &str, secret: &str) -> Result<Answer, Failure> {
         self.consensus.read_barrier().await?;
         loop {
@@ -102,7 +99,7 @@ impl Edge {
 }
 
 impl Op {
-    /// Begins to carry it out.
+    /// Returns the future that runs the operation.
     pub fn ask(&self, edge: Edge) -> Asking {
         let op = self.clone();
         Box::pin(async move {
@@ -219,7 +216,7 @@ impl Op {
     }
 }
 
-/// As `rpc` renews a lease on the member that leads.
+/// Follows the steps that `rpc` takes to renew a lease on the leader.
 async fn renew(
     consensus: &Consensus,
     lessor: &Lessor,
@@ -255,7 +252,7 @@ async fn renew(
                 consensus.read_barrier().await?;
                 is_applied = true;
             }
-            // The edge waits until it is gone; this client does not.
+            // `rpc` would wait for the revocation. This client gives up instead.
             Renewal::Expired => return Ok(Answer::Unknown),
         }
     }

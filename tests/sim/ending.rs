@@ -1,4 +1,4 @@
-//! After the repair: every member serves again, and all have the same.
+//! After the repair, every member must serve again and all must have the same data.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::world::{Event, World};
 /// The last writes, one through each member.
 #[derive(Default)]
 pub struct Ending {
-    /// The first of the clients that make them.
+    /// The index of the first client that sends such a write.
     pub first_client: usize,
     pub answered: BTreeSet<usize>,
 }
@@ -51,7 +51,7 @@ impl World {
         })
     }
 
-    /// Everything that must hold at the end.
+    /// Runs the final checks.
     pub fn check_ending(&mut self) {
         self.catch_up_watches();
         if let Err(problem) = self.compare_members() {
@@ -72,10 +72,10 @@ impl World {
     fn compare_members(&self) -> Result<(), String> {
         let lives = self.hosts.iter().filter_map(|host| host.life.as_ref());
         let first = lives.max_by_key(|life| life.stepped.machine().applied());
-        let first = first.ok_or("nobody is left")?;
+        let first = first.ok_or("no member is running")?;
         let members = first.stepped.machine().published().members();
         let expected = State::of(first)?;
-        let last = self.around.oracle.lock().last_revision();
+        let last = self.around.oracle.lock().history.last();
         if expected.revision != last {
             let revision = expected.revision;
             return Err(format!(
@@ -118,7 +118,7 @@ impl World {
                 .any(|member| member.id == watch.host as u64 + 1);
             if is_member && watch.next != last + 1 {
                 return Err(format!(
-                    "a watch has come to {}, not {last}",
+                    "a watch has reached {}, not {last}",
                     watch.next - 1
                 ));
             }
@@ -127,7 +127,7 @@ impl World {
     }
 }
 
-/// What must be the same on all members.
+/// The state on which all members must agree.
 #[derive(Debug, PartialEq)]
 struct State {
     applied: (u64, u64),

@@ -43,11 +43,11 @@ pub struct Host {
     pub life: Option<Life>,
     /// Counts starts and crashes. Events planned for an earlier process are ignored.
     pub lives: u64,
-    /// Between two ticks of its clock.
+    /// The time between two raft ticks.
     pub tick: u64,
-    /// Suspended until then.
+    /// The process is paused until this time.
     pub paused_until: u64,
-    /// A sync takes up to so long.
+    /// The longest time that a sync takes.
     pub max_sync: u64,
     pub max_apply: u64,
     pub entries_per_flush: u64,
@@ -81,21 +81,21 @@ pub struct Life {
     pub is_drive_planned: bool,
     pub is_leaving: bool,
     pub flushing: Option<u64>,
-    /// Revocations that the chore waits for, and until when.
+    /// Pending proposals of the chores. They time out at `chores_until`.
     pub chores: Vec<Pending>,
     pub chores_until: u64,
     /// The last revision that a serializable read has shown.
     pub last_read: i64,
 }
 
-/// What a checkpoint made now would hold.
+/// The metadata for a snapshot of the current state.
 #[derive(Default)]
 struct Summary {
     applied: (u64, u64),
     conf: Conf,
 }
 
-/// What all members share.
+/// The parts of the simulation that all members share.
 #[derive(Clone)]
 pub struct Surroundings {
     pub clock: Clock,
@@ -359,7 +359,7 @@ impl SnapshotSource for Source {
     }
 }
 
-/// Puts such a checkpoint in place.
+/// Installs a checkpoint that [`Source`] has made.
 struct Installer(PathBuf);
 
 impl SnapshotInstaller for Installer {

@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _};
 use stele::wal::{Entry, HardState, Metadata, Wal, WalError};
 
 use super::disk::Disk;
-use super::settings::seeds;
+use super::seeds;
 
 const CRASHES_PER_SEED: usize = 20;
 

@@ -16,11 +16,9 @@
 //! | STELE_SIM_SEED | run only this seed, and print its last steps | |
 //! | STELE_SIM_STEPS | the number of printed steps | 150 |
 //!
-//! Not simulated: RocksDB's files (see tests/crash), threads and the transport (see
-//! tests/robustness).
+//! RocksDB's files, threads and the transport are not simulated. `tests/robustness` covers them.
 
-// `pub` marks what a file offers to the others; there is no public interface.
-#![allow(unreachable_pub)]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod accounts;
 mod cases;
@@ -34,8 +32,9 @@ mod log;
 mod network;
 mod oracle;
 mod sessions;
-mod settings;
 mod steps;
+#[path = "../support/mod.rs"]
+mod support;
 mod traffic;
 mod troubles;
 mod watches;
@@ -47,17 +46,17 @@ use std::thread;
 use std::time::Instant;
 
 use self::oracle::Counts;
-use self::settings::{seeds, setting};
+use self::support::settings::setting;
 use self::world::{Outcome, run};
 
-/// Faults planted on purpose, to see that they are found.
+/// Deliberate bugs that the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// A write is reported before it is durable (etcd issue 14370).
     AcknowledgeBeforeSync,
     /// A member that believes it leads serves reads without a read index.
     ReadWithoutIndex,
-    /// The same, inside raft: it trusts its clock.
+    /// Raft confirms reads by its clock instead of a quorum.
     LeaseReads,
     /// A former leader may revoke leases that expired in its term (etcd issue 15247).
     ExpireInAnyTerm,
@@ -68,6 +67,11 @@ pub enum Fault {
     ProgressAhead,
     /// One member skips one change of a permission.
     SkipPermission,
+}
+
+fn seeds() -> Range<u64> {
+    let first = setting("STELE_SIM_FIRST_SEED", 0);
+    first..first + setting("STELE_SIM_SEEDS", 200)
 }
 
 /// A runtime whose timers never fire.
@@ -105,7 +109,8 @@ fn run_on_all_cores(seeds: Range<u64>) -> BTreeMap<u64, Outcome> {
 
 #[test]
 fn no_seed_violates_anything() {
-    if let Some(seed) = setting("STELE_SIM_SEED") {
+    if std::env::var_os("STELE_SIM_SEED").is_some() {
+        let seed = setting("STELE_SIM_SEED", 0);
         let outcome = run_seed(seed, None, true);
         println!("{}", outcome.trace.join("\n"));
         println!("seed {seed}: {:?}", outcome.counts);

@@ -14,32 +14,31 @@ use stele::machine::command::Command;
 use stele::machine::members::FIRST_APPLIED;
 use stele::machine::{Effects, LeaseChange};
 use stele::mvcc::{EventKind, RevisionEvents};
-use stele::proto::mvccpb;
+use stele::proto::client::mvccpb;
 use stele::wal::Wal;
 
 use super::accounts::Accounts;
 use super::clock::SECOND;
+use super::support::history::{History, is_put, key_of};
 
 #[derive(Default)]
 pub struct Oracle {
     /// The first violation.
     pub violation: Option<String>,
-    /// All revisions from 2 on, as the first member to commit each has it.
-    pub revisions: Vec<RevisionEvents>,
-    keys: HashMap<Bytes, Vec<(i64, Option<mvccpb::KeyValue>)>>,
+    /// Each revision as the first member committed it.
+    pub history: History,
     /// The revision that wrote a value; each is written once.
     values: HashMap<Bytes, i64>,
-    /// Values of writes that were refused for good.
+    /// The values of refused writes, which must never appear.
     refused: HashSet<Bytes>,
     /// The highest revision that a linearizable operation has returned.
     pub shown: i64,
-    /// The highest revision anybody has asked to compact to.
+    /// The highest revision in any compaction request.
     pub compacted: i64,
     pub leases: BTreeMap<i64, Lease>,
     pub accounts: Accounts,
     /// The last entry that some member has applied.
     entry: u64,
-    /// What to report of a run.
     pub counts: Counts,
 }
 
@@ -89,14 +88,13 @@ impl Counts {
     }
 }
 
-/// What is known of a lease.
 #[derive(Default)]
 pub struct Lease {
-    /// It may not expire before.
+    /// The lease must not expire before this time.
     promised_until: u64,
     /// A client has asked to revoke it, so it may end at any time.
     pub is_revoking: bool,
-    /// When a member first had it ended.
+    /// When the first member applied its revocation.
     ended_at: Option<u64>,
 }
 
@@ -104,10 +102,6 @@ impl Oracle {
     pub fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
         self.violation.get_or_insert(what);
-    }
-
-    pub fn last_revision(&self) -> i64 {
-        self.revisions.len() as i64 + 1
     }
 
     /// Reads newly applied entries from the log of the first member that applies them.
@@ -131,7 +125,7 @@ impl Oracle {
         }
     }
 
-    /// A member has committed this, and has these permissions.
+    /// Checks the effects of a member's commit, and its permissions afterwards.
     pub fn committed(
         &mut self,
         member: u64,
@@ -147,8 +141,9 @@ impl Oracle {
             self.fail(format!("member {member} has {problem}"));
         }
         for revision in &effects.events {
-            let whole = self.with_previous(revision);
-            self.published(member, &whole);
+            if let Err(problem) = self.published(revision) {
+                self.fail(format!("member {member} {problem}"));
+            }
         }
         for change in &effects.leases {
             if let LeaseChange::Revoked { id } = *change {
@@ -157,96 +152,55 @@ impl Oracle {
         }
     }
 
-    /// Adds the previous pairs that the member did not read, since they are large for it.
-    fn with_previous(&self, revision: &RevisionEvents) -> RevisionEvents {
-        let mut whole = revision.clone();
-        for event in whole.events.iter_mut().filter(|event| event.lacks_prev) {
-            let previous = mvccpb::Event {
-                prev_kv: self.at(&event.key, revision.revision - 1).cloned(),
-                ..mvccpb::Event::default()
+    /// Appends a new revision to the history, or compares a known one with it.
+    fn published(&mut self, published: &RevisionEvents) -> Result<(), String> {
+        let revision = published.revision;
+        let mut events = Vec::new();
+        for event in &published.events {
+            let decoded = match event.lacks_prev {
+                // The member did not read the previous value, because it is large.
+                true => mvccpb::Event {
+                    prev_kv: self.history.get(&event.key, revision - 1).cloned(),
+                    ..mvccpb::Event::decode(event.without_prev()).unwrap()
+                },
+                false => mvccpb::Event::decode(event.with_prev()).unwrap(),
             };
-            event.encoded = [event.without_prev(), previous.encode_to_vec().into()]
-                .concat()
-                .into();
-            event.lacks_prev = false;
+            assert_eq!(event.key, key_of(&decoded));
+            assert_eq!(event.kind == EventKind::Put, is_put(&decoded));
+            events.push(decoded);
         }
-        whole
-    }
-
-    fn published(&mut self, member: u64, revision: &RevisionEvents) {
-        let at = (revision.revision - 2) as usize;
-        if let Some(known) = self.revisions.get(at) {
-            if known != revision {
-                let what = if revision.revision <= self.shown {
-                    "has lost what clients were shown"
-                } else {
-                    "has another history"
-                };
-                let text = format!(
-                    "member {member} {what}: {}, not {}",
-                    show(revision),
-                    show(known)
-                );
-                self.fail(text);
-            }
-            return;
-        }
-        if at != self.revisions.len() {
-            let last = self.last_revision();
-            self.fail(format!(
-                "member {member} has revision {}, but nobody one after {last}",
-                revision.revision
-            ));
-            return;
-        }
-        for event in &revision.events {
-            let decoded = mvccpb::Event::decode(event.with_prev()).unwrap();
-            let kv = decoded.kv.unwrap_or_default();
-            let before = self.at(&kv.key, revision.revision - 1);
-            if decoded.prev_kv.as_ref() != before {
-                self.fail(format!(
-                    "prev_kv of {} differs: {:?}, not {before:?}",
-                    show(revision),
-                    decoded.prev_kv
-                ));
-            }
-            let is_put = event.kind == EventKind::Put;
-            if is_put {
-                if let Some(first) = self.values.insert(kv.value.clone(), revision.revision) {
-                    let text = format!("{} was written at {first} already", show(revision));
-                    self.fail(text);
+        if revision > self.history.last() {
+            self.history.push(events.clone())?;
+            for value in events.iter().filter_map(value_of) {
+                if let Some(first) = self.values.insert(value.clone(), revision) {
+                    return Err(format!("wrote {value:?} at both {first} and {revision}"));
                 }
-                if self.refused.contains(&kv.value) {
-                    self.fail(format!("{} was refused", show(revision)));
+                if self.refused.contains(&value) {
+                    return Err(format!("wrote the refused value {value:?} at {revision}"));
                 }
             }
-            let record = is_put.then(|| kv.clone());
-            let history = self.keys.entry(kv.key).or_default();
-            history.push((revision.revision, record));
         }
-        self.revisions.push(revision.clone());
+        let known = self.history.events(revision);
+        if known == events {
+            return Ok(());
+        }
+        let problem = match revision <= self.shown {
+            true => "has lost what clients were shown",
+            false => "has another history",
+        };
+        Err(format!("{problem}: {events:?}, not {known:?}"))
     }
 
-    /// A key as it was at a revision.
-    pub fn at(&self, key: &[u8], revision: i64) -> Option<&mvccpb::KeyValue> {
-        let history = self.keys.get(key)?;
-        let after = history.partition_point(|(at, _)| *at <= revision);
-        history[..after].last()?.1.as_ref()
-    }
-
-    /// An operation has shown this revision to its client.
+    /// Records that a client has seen this revision.
     pub fn showed(&mut self, revision: i64) {
-        if revision > self.last_revision() {
-            let last = self.last_revision();
-            self.fail(format!(
-                "an answer of revision {revision}, where nobody has one after {last}"
-            ));
+        if revision > self.history.last() {
+            self.fail(format!("a response has the unknown revision {revision}"));
         }
         self.shown = self.shown.max(revision);
     }
 
-    /// A write was acknowledged: its revision holds just these values (`None`
-    /// of a deletion), and comes after all shown before the write.
+    /// Checks an acknowledged write. Its revision must contain exactly `changes`, where `None` is
+    /// a deletion, and must be newer than `floor`.
     pub fn wrote(&mut self, revision: i64, floor: i64, changes: &[(Bytes, Option<Bytes>)]) {
         self.counts.writes += 1;
         self.showed(revision);
@@ -255,26 +209,14 @@ impl Oracle {
                 "a write at {revision}, after {floor} had been shown"
             ));
         }
-        let Some(found) = self.revisions.get((revision - 2) as usize) else {
-            return;
-        };
-        let found_changes: Vec<_> = found
-            .events
-            .iter()
-            .map(|event| {
-                let decoded = mvccpb::Event::decode(event.without_prev()).unwrap();
-                let value = decoded.kv.unwrap_or_default().value;
-                let is_put = event.kind == EventKind::Put;
-                (event.key.clone(), is_put.then_some(value))
-            })
-            .collect();
-        if found_changes != changes {
-            let text = format!("{changes:?} was acknowledged as {}", show(found));
-            self.fail(text);
+        let change = |event| (key_of(event).clone(), value_of(event));
+        let found = self.history.events(revision);
+        if found.iter().map(change).ne(changes.iter().cloned()) {
+            self.fail(format!("{changes:?} was acknowledged as {found:?}"));
         }
     }
 
-    /// A write was refused for good.
+    /// Checks that a refused write has not been applied, and never will be.
     pub fn refused(&mut self, value: Bytes) {
         if let Some(revision) = self.values.get(&value) {
             let text = format!("{value:?} was refused, and written at {revision}");
@@ -286,7 +228,7 @@ impl Oracle {
     /// Checks a read of a key, at a past revision or at that of its header.
     pub fn read(&mut self, key: &[u8], revision: i64, found: Option<&Bytes>) {
         self.counts.reads += 1;
-        let expected = self.at(key, revision).cloned();
+        let expected = self.history.get(key, revision).cloned();
         let found = found.map(|kv| mvccpb::KeyValue::decode(kv.clone()).unwrap());
         if found != expected {
             self.fail(format!(
@@ -313,10 +255,9 @@ impl Oracle {
         lease.ended_at = Some(now);
         let is_revoking = lease.is_revoking;
         let promised = lease.promised_until;
-        let last = self.last_revision();
-        let mut keys = self.keys.keys();
-        let left = keys.find(|key| self.at(key, last).is_some_and(|kv| kv.lease == id));
-        if let Some(key) = left {
+        let last = self.history.last();
+        let left = self.history.list(last).find(|kv| kv.lease == id);
+        if let Some(mvccpb::KeyValue { key, .. }) = left {
             let text = format!("lease {id} has ended, and {key:?} is left at {last}");
             self.fail(text);
         }
@@ -331,7 +272,7 @@ impl Oracle {
         }
     }
 
-    /// A grant or renewal, asked for at `began`, was acknowledged.
+    /// Checks an acknowledged grant or renewal that was sent at `began`.
     pub fn lease_promised(&mut self, id: i64, began: u64, ttl_seconds: i64) {
         let lease = self.leases.entry(id).or_default();
         let until = began + ttl_seconds as u64 * SECOND;
@@ -345,24 +286,16 @@ impl Oracle {
         }
     }
 
-    /// The answer to a renewal asked for at `began` was that the lease is gone.
+    /// Checks a renewal that did not find its lease.
     pub fn lease_gone(&mut self, id: i64) {
         let lease = self.leases.entry(id).or_default();
         if lease.ended_at.is_none() && !lease.is_revoking && lease.promised_until > 0 {
-            self.fail(format!(
-                "lease {id} is called gone, and nobody has ended it"
-            ));
+            self.fail(format!("lease {id} was not found, but has not ended"));
         }
     }
 }
 
-/// Formats a revision for messages.
-pub fn show(revision: &RevisionEvents) -> String {
-    let mut text = format!("revision {}:", revision.revision);
-    for event in &revision.events {
-        let decoded = mvccpb::Event::decode(event.without_prev()).unwrap();
-        let value = decoded.kv.unwrap_or_default().value;
-        text += &format!(" {:?} {:?} {value:?}", event.kind, event.key);
-    }
-    text
+/// The value of a put, or `None` for a deletion.
+fn value_of(event: &mvccpb::Event) -> Option<Bytes> {
+    Some(event.kv.as_ref().filter(|_| is_put(event))?.value.clone())
 }

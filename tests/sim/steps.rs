@@ -56,7 +56,7 @@ impl World {
                 self.note(|| format!("the state of {number} has come to {peer}: {is_ok}"));
             }
             Event::Deliver(_, message) => self.deliver(at, *message),
-            _ => unreachable!("not a member's"),
+            _ => unreachable!("not an event of a member"),
         }
     }
 
@@ -122,7 +122,7 @@ impl World {
         let is_stranger = life.stepped.machine().published().is_removed(from);
         if is_stranger {
             self.lose(at, &message);
-            // The real transport tells a removed sender so.
+            // The real transport tells the sender that it was removed.
             let sender = &self.hosts[from as usize - 1];
             if let Some(life) = &sender.life
                 && sender.paused_until <= self.now()
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// A message has not come through.
+    /// Drops a message. The sender learns of the loss only if it is a snapshot.
     pub fn lose(&mut self, to: usize, message: &Message) {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.report_snapshot(message.from, to, false);
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    /// As `chores::expire_leases`.
+    /// Expires leases like `chores::expire_leases`.
     fn chore(&mut self, at: usize) {
         let now = self.now();
         let host = &mut self.hosts[at];

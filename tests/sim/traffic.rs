@@ -49,7 +49,7 @@ impl World {
         let Some(asked) = self.clients[number].in_flight.take() else {
             return;
         };
-        let text = self.is_traced().then(|| answer.show());
+        let text = self.is_traced().then(|| format!("{answer:?}"));
         if self.is_healed() && matches!(answer, Answer::Done(..)) {
             self.ending.answered.insert(number);
             let after = (self.around.clock.now() - TROUBLED) / MILLISECOND;

@@ -24,12 +24,12 @@ pub enum Trouble {
     FastDisk(usize),
 }
 
-/// What may go wrong in a run.
+/// The kinds and rates of faults in a run.
 pub struct Troubles {
     /// With a small number, logs are trimmed often and members need snapshots.
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
-    /// One in so many events of a member crashes it; 0: none.
+    /// A member crashes at one in this many events. 0 disables such crashes.
     crash_one_in: u32,
     has_conf_changes: bool,
     mean_gap: u64,
@@ -68,7 +68,7 @@ impl Troubles {
 impl World {
     pub fn trouble(&mut self, trouble: Trouble) {
         match trouble {
-            // After the repair nothing is done any more but undone.
+            // No new fault starts after the repair.
             Trouble::Next if self.is_healed() => {}
             Trouble::Next => {
                 self.choose_trouble();
@@ -242,7 +242,7 @@ impl World {
         }
     }
 
-    /// One change after the other, as an operator would.
+    /// Starts a membership change, unless one is still pending.
     fn change_members(&mut self) {
         if self.troubles.conf_change.is_some() {
             return;

@@ -6,6 +6,7 @@
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use prost::Message as _;
 use stele::mvcc::Store;
 use stele::watch::{Body, CreateRequest, Hub, Responses, StreamHandle};
 
@@ -113,19 +114,13 @@ impl Watch {
     fn events(&mut self, events: &[Bytes], revision: i64, oracle: &mut Oracle) {
         let mut events = events.iter();
         while events.len() > 0 {
-            // A revision without events (a lease that held nothing) is skipped.
-            let Some(expected) = oracle.revisions.get((self.next - 2) as usize) else {
-                oracle.fail(format!(
-                    "a watch gets events after {revision}, the last one"
-                ));
-                return;
-            };
-            for expected in expected.events.clone() {
-                let expected = if self.has_prev {
-                    expected.with_prev()
-                } else {
-                    expected.without_prev()
-                };
+            let known = oracle.history.events(self.next).to_vec();
+            if known.is_empty() {
+                return oracle.fail(format!("a watch gets unknown events at {revision}"));
+            }
+            for mut expected in known {
+                expected.prev_kv.take_if(|_| !self.has_prev);
+                let expected = Bytes::from(expected.encode_to_vec());
                 let found = events.next();
                 // A compacted previous value may be missing.
                 let is_as_expected = found == Some(&expected)
@@ -148,16 +143,9 @@ impl Watch {
         oracle.counts.progress += 1;
         if revision >= self.next {
             let next = self.next;
-            let missing = (next..=revision).find(|at| {
-                let known = oracle.revisions.get((at - 2) as usize);
-                known.is_none_or(|revision| !revision.events.is_empty())
-            });
-            match missing {
-                Some(at) => oracle.fail(format!(
-                    "a watch is told of progress to {revision}, but has no event of {at}"
-                )),
-                None => self.next = revision + 1,
-            }
+            oracle.fail(format!(
+                "a watch is told of progress to {revision}, but has no event of {next}"
+            ));
         }
     }
 }

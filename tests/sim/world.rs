@@ -24,24 +24,21 @@ use super::ending::Ending;
 use super::host::{Host, Surroundings};
 use super::network::Network;
 use super::oracle::{Counts, Oracle};
-use super::settings::setting;
+use super::support::settings::setting;
 use super::troubles::{Trouble, Troubles};
 use super::watches::Watch;
 
-/// Steps of the trace that a failure shows, if no other number is set.
-const SHOWN_STEPS: u64 = 150;
-
-/// How long it takes after a suspension until all threads run again.
+/// After a pause, all threads resume within this time.
 pub const WAKING: u64 = 3 * MILLISECOND;
 
 /// How long troubles last.
 pub const TROUBLED: u64 = 14 * SECOND;
 
-/// After that everything must work again, for each member and client.
+/// Every member must serve again within this time after the repair.
 const RECOVERY: u64 = 12 * SECOND;
 
 pub enum Event {
-    /// `(host, life)` in these.
+    /// A member's events carry the index of its host and the value of [`Host::lives`].
     Tick(usize, u64),
     Synced(usize, u64),
     Apply(usize, u64),
@@ -86,7 +83,7 @@ pub struct World {
     pub traffic: Traffic,
     /// Which client changes users and roles.
     pub administrator: Option<usize>,
-    /// The entry that [`Fault::SkipPermission`] has taken away.
+    /// The entry that [`Fault::SkipPermission`] has emptied.
     pub skipped: Option<u64>,
     // Last, so that it is dropped after the stores in it.
     _dir: tempfile::TempDir,
@@ -106,7 +103,7 @@ pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        world.fail(format!("panic: {}", text.unwrap_or("of no text")));
+        world.fail(format!("panic: {}", text.unwrap_or("no message")));
     }
     let oracle = world.around.oracle.lock();
     Outcome {
@@ -141,7 +138,7 @@ impl World {
         true
     }
 
-    /// Without a `count` of members the seed decides it.
+    /// If `count` is `None`, the seed decides the number of members.
     fn new(seed: u64, count: Option<u64>, fault: Option<Fault>, is_traced: bool) -> World {
         let mut rng = StdRng::seed_from_u64(seed);
         let shm = std::path::Path::new("/dev/shm");
@@ -196,7 +193,7 @@ impl World {
             events: BTreeMap::new(),
             event_count: 0,
             trace: is_traced.then(VecDeque::new),
-            shown_steps: setting("STELE_SIM_STEPS").unwrap_or(SHOWN_STEPS) as usize,
+            shown_steps: setting("STELE_SIM_STEPS", 150),
             digest: 0,
             is_healed: false,
             traffic,
@@ -285,7 +282,7 @@ impl World {
         self.around.clock.now()
     }
 
-    /// In `after` microseconds.
+    /// Schedules an event `after` microseconds from now.
     pub fn plan(&mut self, after: u64, event: Event) {
         self.event_count += 1;
         let at = self.now() + after;

@@ -1,11 +1,15 @@
 //! Typed clients of one server, without limits on message sizes.
 
+use bytes::Bytes;
 use stele::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use stele::proto::client::etcdserverpb::lease_client::LeaseClient;
 use stele::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use stele::proto::client::etcdserverpb::watch_client::WatchClient;
+use stele::proto::client::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RangeRequest};
 use tonic::transport::{Channel, Endpoint};
+
+use super::requests::{delete_request, get_request, put_request};
 
 /// Cheap to clone; all clients of one value share one connection.
 #[derive(Clone)]
@@ -29,6 +33,47 @@ impl Clients {
                 .max_decoding_message_size(usize::MAX),
             cluster: ClusterClient::new(channel),
         }
+    }
+}
+
+/// Calls that must succeed. Puts and deletes return their revision.
+impl Clients {
+    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> i64 {
+        let request = put_request(&key.into(), &value.into(), 0);
+        let response = self.kv.clone().put(request).await.unwrap();
+        response.into_inner().header.unwrap().revision
+    }
+
+    pub async fn delete(&self, key: impl Into<Bytes>, end: impl Into<Bytes>) -> i64 {
+        let request = delete_request(&key.into(), &end.into());
+        let response = self.kv.clone().delete_range(request).await.unwrap();
+        response.into_inner().header.unwrap().revision
+    }
+
+    /// Counts the keys below `folder/` at `revision`, or at the latest one for 0.
+    pub async fn count(&self, folder: &str, revision: i64) -> usize {
+        let request = RangeRequest {
+            range_end: format!("{folder}0").into(),
+            revision,
+            count_only: true,
+            ..get_request(format!("{folder}/"))
+        };
+        let response = self.kv.clone().range(request).await.unwrap();
+        response.get_ref().count as usize
+    }
+
+    pub async fn grant(&self, id: i64, ttl: i64) {
+        let request = LeaseGrantRequest { id, ttl };
+        self.lease.clone().lease_grant(request).await.unwrap();
+    }
+
+    /// Returns when the compacted revisions have been removed.
+    pub async fn compact(&self, revision: i64) {
+        let request = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        self.kv.clone().compact(request).await.unwrap();
     }
 }
 

@@ -1,10 +1,10 @@
-//! What the test binaries share: servers as child processes, clients, seeds.
+//! Code that the test programs share: servers as child processes, clients, a model of the store.
 //!
-//! Knows nothing of any single test. Every binary takes this folder in as a
-//! module of its own and uses a part of it, hence the `allow`.
+//! Each program includes this folder as a module and uses only a part of it.
 #![allow(dead_code)]
 
 pub mod client;
+pub mod history;
 pub mod operation;
 pub mod ports;
 pub mod process;

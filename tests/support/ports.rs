@@ -16,32 +16,31 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 
 const FIRST: u32 = 20_000;
-/// The number of blocks.
-const PARTS: u32 = 10;
+const BLOCKS: u32 = 10;
 /// Ports per block: far more than a process needs at a time.
-const PART_PORTS: u32 = 1_000;
+const BLOCK_PORTS: u32 = 1_000;
 
 /// The ports of this process.
-struct Part {
+struct Block {
     first: u32,
     /// Locked until the process exits. `None` if all blocks were taken and this one is shared.
     _lock: Option<File>,
 }
 
-static PART: LazyLock<Part> = LazyLock::new(|| {
-    let first = |number| FIRST + number * PART_PORTS;
-    let own = (0..PARTS).find_map(|number| {
+static BLOCK: LazyLock<Block> = LazyLock::new(|| {
+    let first = |number| FIRST + number * BLOCK_PORTS;
+    let own = (0..BLOCKS).find_map(|number| {
         let path = std::env::temp_dir().join(format!("stele-test-ports-{number}"));
         // A lock file that cannot be opened belongs to another user.
         let file = File::options().append(true).create(true).open(path).ok()?;
         file.try_lock().ok()?;
-        Some(Part {
+        Some(Block {
             first: first(number),
             _lock: Some(file),
         })
     });
-    own.unwrap_or_else(|| Part {
-        first: first(std::process::id() % PARTS),
+    own.unwrap_or_else(|| Block {
+        first: first(std::process::id() % BLOCKS),
         _lock: None,
     })
 });
@@ -67,12 +66,12 @@ impl Drop for Port {
 /// Reserves a port that is currently free.
 pub fn free_port() -> Port {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
-    for _ in 0..PART_PORTS {
-        let offset = GIVEN.fetch_add(1, Ordering::Relaxed) % PART_PORTS;
-        let port = u16::try_from(PART.first + offset).expect("the range ends below 65536");
+    for _ in 0..BLOCK_PORTS {
+        let offset = GIVEN.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
+        let port = u16::try_from(BLOCK.first + offset).expect("the range ends below 65536");
         if TcpListener::bind(("127.0.0.1", port)).is_ok() && TAKEN.lock().insert(port) {
             return Port(port);
         }
     }
-    panic!("no free port from {} on", PART.first);
+    panic!("no free port from {} on", BLOCK.first);
 }

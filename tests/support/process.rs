@@ -1,34 +1,29 @@
-//! A server as a child process: `stele` or the reference, real etcd.
+//! Runs stele or real etcd as a child process. Both get the same flags.
 //!
-//! Both get the same flags, so a test can run against either. A [`Server`]
-//! owns its data directory and its ports for its whole life; it can be stopped
-//! in every way that matters ([`Server::terminate`], [`Server::kill`]) and
-//! started again on the same directory and ports. Dropping it kills the child.
+//! A [`Server`] keeps its data directory and ports across restarts. Dropping it kills the child.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use stele::proto::client::etcdserverpb::RangeRequest;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::client::{Clients, channel};
 use super::ports::{Port, free_port};
+use super::requests::get_request;
 use super::settings::setting;
 
-/// How long a start or an orderly stop may take before the test gives up,
-/// unless it says otherwise. Far beyond what either needs, for machines that
-/// are busy with something else.
+/// The default time limit for a start or a graceful stop. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often to try other ports when somebody else has taken one in between.
+/// How often a start is tried if other processes take its ports.
 const ATTEMPTS: usize = 5;
 
 /// How much of a child's output a failure message shows.
-const LOG_TAIL_BYTES: u64 = 4_000;
+const LOG_TAIL_BYTES: usize = 4_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
@@ -36,15 +31,20 @@ pub enum Program {
     /// Another build of stele, for comparison.
     FormerStele,
     Etcd,
-    /// The running binary once more, if it can be told to serve.
+    /// The current executable. The benchmark runs itself as a server.
     Itself,
 }
 
 impl Program {
-    /// Where the program lies: stele as Cargo built it for this test unless
-    /// `STELE_BINARY` names another build; the one to compare it with from
-    /// `STELE_FORMER_BINARY`, etcd from `STELE_REFERENCE_ETCD`, else from the search
-    /// path.
+    /// The program under test. Setting `variable` to `etcd` validates the test itself.
+    pub fn subject(variable: &str) -> Program {
+        match setting(variable, "stele".to_owned()).as_str() {
+            "stele" => Program::Stele,
+            "etcd" => Program::Etcd,
+            other => panic!("{variable}={other} is neither stele nor etcd"),
+        }
+    }
+
     pub fn path(self) -> PathBuf {
         let (variable, default) = match self {
             Program::Stele => ("STELE_BINARY", env!("CARGO_BIN_EXE_stele")),
@@ -58,8 +58,7 @@ impl Program {
     }
 }
 
-/// What to start. The environment is added to the test's own, without any
-/// `ETCD_` variable that happens to be set there.
+/// How to start a server. It inherits the test's environment, except for `ETCD_` variables.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub program: Program,
@@ -67,31 +66,27 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     pub working_dir: Option<PathBuf>,
     log_level: &'static str,
-    /// Without it the server is the only member of a cluster of its own.
+    /// `None` starts a cluster of one.
     pub membership: Option<Membership>,
-    /// Where the member's own directory is made; none: where the system keeps
-    /// temporary files, which may be in memory.
+    /// The parent of the server's directory. The default is the system's temporary directory.
     parent: Option<PathBuf>,
     patience: Duration,
-    /// A list as `taskset` reads it; none: all.
+    /// The CPUs to run on, in the format of `taskset`.
     processors: Option<String>,
 }
 
-/// Which cluster a member is started in, as etcd's `--initial-...` flags say it.
+/// The values of `--name` and the `--initial-...` flags.
 #[derive(Clone, Debug)]
 pub struct Membership {
     pub name: String,
-    /// Where the other members find this one; something else than where it
-    /// listens when a proxy stands between.
+    /// Differs from the listening URL if peers connect through a proxy.
     pub advertised_peer_url: String,
     pub initial_cluster: String,
     pub is_new_cluster: bool,
 }
 
 impl Settings {
-    /// `STELE_CACHE_BYTES` makes our server get by with so little memory: then
-    /// what else stays in write buffers, caches and rings comes from the disk.
-    /// `STELE_LARGE_VALUE_BYTES` says which values it stores apart.
+    /// `STELE_CACHE_BYTES` and `STELE_LARGE_VALUE_BYTES` set the flags of the same names.
     pub fn new(program: Program) -> Settings {
         let argument = |variable, option| {
             let value: String = setting(variable, String::new());
@@ -121,7 +116,7 @@ impl Settings {
         self
     }
 
-    /// For data sets with which a start takes long.
+    /// Sets the time limit for a start or a stop.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Settings {
         self.patience = patience;
@@ -165,60 +160,54 @@ pub struct Server {
 impl Server {
     /// Starts a member on an empty directory and waits until it serves.
     pub async fn start(settings: Settings) -> Server {
-        for attempt in 1.. {
-            let mut server = Server::create(settings.clone());
-            server.spawn();
-            match server.wait_until_ready().await {
-                Ok(()) => return server,
-                Err(reason) => {
-                    let log = server.log_tail();
-                    assert!(
-                        is_collision(&log) && attempt < ATTEMPTS,
-                        "{:?} did not start: {reason}\n{log}",
-                        server.settings.program
-                    );
-                }
-            }
-        }
-        unreachable!("the loop ends by returning or failing")
+        let started = Server::start_named(&settings, &["test"], |_| {}).await;
+        started.unwrap_or_else(|error| panic!("{error}")).remove(0)
     }
 
-    /// Starts the first members of a cluster and waits until each serves.
+    /// Starts a new cluster and waits until each member serves.
     pub async fn start_cluster(settings: &Settings, size: usize) -> Vec<Server> {
-        for attempt in 1.. {
-            match Server::try_cluster(settings, size).await {
-                Ok(members) => return members,
-                Err(report) => assert!(
-                    is_collision(&report) && attempt < ATTEMPTS,
-                    "a member does not start: {report}"
-                ),
-            }
-        }
-        unreachable!("the loop ends by returning or failing")
+        let names: Vec<_> = (0..size).map(|number| format!("member{number}")).collect();
+        let started = Server::start_named(settings, &names, |_| {}).await;
+        started.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    async fn try_cluster(settings: &Settings, size: usize) -> Result<Vec<Server>, String> {
-        let create = |_| Server::create(settings.clone());
-        let mut members: Vec<Server> = (0..size).map(create).collect();
-        let introductions: Vec<String> = members
-            .iter()
-            .enumerate()
-            .map(|(number, member)| format!("member{number}={}", member.peer_url()))
-            .collect();
-        for (number, member) in members.iter_mut().enumerate() {
-            member.settings.membership = Some(Membership {
-                name: format!("member{number}"),
-                advertised_peer_url: member.peer_url(),
-                initial_cluster: introductions.join(","),
-                is_new_cluster: true,
-            });
-            member.spawn();
+    /// Starts a member for each name. `prepare` may change their settings first.
+    pub async fn start_named(
+        settings: &Settings,
+        names: &[impl ToString],
+        prepare: impl Fn(&mut [Server]),
+    ) -> Result<Vec<Server>, String> {
+        let mut attempt = 1;
+        loop {
+            let create = |_| Server::create(settings.clone());
+            let mut members: Vec<Server> = names.iter().map(create).collect();
+            let entries: Vec<String> = std::iter::zip(names, &members)
+                .map(|(name, member)| format!("{}={}", name.to_string(), member.peer_url()))
+                .collect();
+            for (name, member) in names.iter().zip(&mut members) {
+                let membership = Membership {
+                    name: name.to_string(),
+                    advertised_peer_url: member.peer_url(),
+                    initial_cluster: entries.join(","),
+                    is_new_cluster: true,
+                };
+                member.settings.membership.get_or_insert(membership);
+            }
+            prepare(&mut members);
+            match Server::restart_all(&mut members).await {
+                Err(log) if is_collision(&log) && attempt < ATTEMPTS => attempt += 1,
+                outcome => return outcome.map(|()| members),
+            }
         }
-        for member in &mut members {
-            let ready = member.wait_until_ready().await;
-            ready.map_err(|reason| format!("{reason}\n{}", member.log_tail()))?;
+    }
+
+    /// Starts stopped members together and waits until each serves.
+    pub async fn restart_all(members: &mut [Server]) -> Result<(), String> {
+        members.iter_mut().for_each(Server::spawn);
+        for member in members {
+            member.wait_until_ready().await?;
         }
-        Ok(members)
+        Ok(())
     }
 
     /// A member that is not running yet, on an empty directory.
@@ -239,10 +228,14 @@ impl Server {
         }
     }
 
-    /// Starts the child on the directory as it is and returns at once.
+    /// Starts the child without waiting for it.
     pub fn spawn(&mut self) {
         assert!(self.child.is_none(), "the child runs already");
-        let log = self.open_log().expect("the log file can be opened");
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log_path())
+            .unwrap();
         let program = self.settings.program.path();
         let mut command = match &self.settings.processors {
             Some(processors) => {
@@ -263,18 +256,21 @@ impl Server {
         let child = command
             .args(self.arguments())
             .args(&self.settings.arguments)
-            .envs(
-                self.settings
-                    .environment
-                    .iter()
-                    .map(|(name, value)| (name, value)),
-            )
+            .envs(self.settings.environment.clone())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file handle can be copied"))
             .stderr(log)
             .spawn();
         self.child =
             Some(child.unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display())));
+    }
+
+    /// Starts the child with a failpoint, such as `wal_sync=3*off->return`, for this start only.
+    pub fn spawn_with_failpoint(&mut self, point: &str) {
+        let variable = ("FAILPOINTS".to_owned(), point.to_owned());
+        self.settings.environment.push(variable);
+        self.spawn();
+        self.settings.environment.pop();
     }
 
     fn arguments(&self) -> Vec<String> {
@@ -309,52 +305,44 @@ impl Server {
         ]
     }
 
-    /// Waits until a linearizable read is answered; fails with the reason when
-    /// the child has exited, or when that takes too long.
+    /// Waits until a linearizable read succeeds. The error includes the end of the log.
     pub async fn wait_until_ready(&mut self) -> Result<(), String> {
         let started = Instant::now();
-        loop {
+        let reason = loop {
             if let Some(status) = self.exit_status() {
                 self.child = None;
-                return Err(format!("it exited with {status}"));
+                break format!("exited with {status}");
             }
-            // A new connection each time: one that was refused backs off.
-            let mut kv = Clients::new(self.channel()).kv;
-            let probe = RangeRequest {
-                key: "ready".into(),
-                ..RangeRequest::default()
-            };
-            let answer = tokio::time::timeout(self.settings.patience, kv.range(probe)).await;
-            match answer {
+            // Use a new connection each time, because a refused one backs off.
+            let mut kv = self.clients().kv;
+            let probe = kv.range(get_request("ready"));
+            match tokio::time::timeout(self.settings.patience, probe).await {
                 Ok(Ok(_)) => return Ok(()),
-                // With auth on, it wants to know who asks.
+                // With auth enabled, a ready server refuses this anonymous call.
                 Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => return Ok(()),
                 Ok(Err(status)) if started.elapsed() > self.settings.patience => {
-                    return Err(format!("it does not serve: {status}"));
+                    break format!("does not serve: {status}");
                 }
-                Err(_) => return Err("it accepts a request and never answers".to_owned()),
+                Err(_) => break "does not respond".to_owned(),
                 Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
             }
-        }
+        };
+        let log = self.log_tail();
+        Err(format!("{:?} {reason}\n{log}", self.program()))
     }
 
-    /// Starts the child again on the same directory and ports and waits until
-    /// it serves.
+    /// Starts the child on the same directory and ports, and waits until it serves.
     pub async fn restart(&mut self) {
         self.spawn();
         if let Err(reason) = self.wait_until_ready().await {
-            panic!(
-                "{:?} did not come back: {reason}\n{}",
-                self.settings.program,
-                self.log_tail()
-            );
+            panic!("{reason}");
         }
     }
 
     /// SIGKILL; returns when the process is gone.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // An error here means that it is gone already.
+            // An error means that the process has already exited.
             let _ = child.kill();
             child.wait().expect("a child of ours can be waited for");
         }
@@ -363,13 +351,16 @@ impl Server {
     /// SIGTERM; returns how the process ended.
     pub async fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
-        self.wait_for_exit().await.unwrap_or_else(|| {
-            panic!(
-                "{:?} ignores SIGTERM\n{}",
-                self.settings.program,
-                self.log_tail()
-            )
-        })
+        let status = self.wait_for_exit().await;
+        status.unwrap_or_else(|| panic!("SIGTERM is ignored\n{}", self.log_tail()))
+    }
+
+    /// Sends SIGTERM and requires a clean exit.
+    pub async fn stop(&mut self) {
+        let status = self.terminate().await;
+        // etcd raises the signal again after a graceful stop (LIM-11).
+        let is_clean = status.success() || self.program() == Program::Etcd;
+        assert!(is_clean, "{status}\n{}", self.log_tail());
     }
 
     /// SIGSTOP: the process keeps its connections and does nothing.
@@ -377,12 +368,12 @@ impl Server {
         self.signal("STOP");
     }
 
-    /// SIGCONT: it goes on as if no time had passed.
+    /// Sends SIGCONT.
     pub fn resume(&self) {
         self.signal("CONT");
     }
 
-    /// Sends a signal by its name without SIG, and does not wait for what comes of it.
+    /// Sends a signal such as `TERM`, without waiting for its effect.
     pub fn signal(&self, name: &str) {
         let child = self.child.as_ref().expect("the child runs");
         let sent = Command::new("sh")
@@ -398,7 +389,7 @@ impl Server {
         std::fs::remove_dir_all(self.data_dir())
     }
 
-    /// Waits until the child has ended by itself; `None` when it does not.
+    /// Waits for the child to exit. Returns `None` on a timeout.
     pub async fn wait_for_exit(&mut self) -> Option<ExitStatus> {
         let started = Instant::now();
         while started.elapsed() < self.settings.patience {
@@ -421,7 +412,7 @@ impl Server {
         self.child.is_some() && self.exit_status().is_none()
     }
 
-    /// Other flags or variables for the next start.
+    /// Changes take effect at the next start.
     pub fn settings_mut(&mut self) -> &mut Settings {
         &mut self.settings
     }
@@ -432,6 +423,10 @@ impl Server {
 
     pub fn process_id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
+    }
+
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.client_port)
     }
 
     pub fn url(&self) -> String {
@@ -458,16 +453,11 @@ impl Server {
         self.root.path().join("log")
     }
 
-    /// The end of what the child has printed so far, over all its starts.
+    /// The end of the child's output, including that of earlier starts.
     pub fn log_tail(&self) -> String {
-        tail(&self.log_path()).unwrap_or_else(|error| format!("(no log: {error})"))
-    }
-
-    fn open_log(&self) -> io::Result<File> {
-        OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log_path())
+        let log = std::fs::read(self.log_path());
+        let log = log.unwrap_or_else(|error| format!("(no log: {error})").into());
+        String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned()
     }
 }
 
@@ -479,13 +469,4 @@ impl Drop for Server {
 
 fn is_collision(log: &str) -> bool {
     log.to_lowercase().contains("address already in use")
-}
-
-fn tail(path: &Path) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

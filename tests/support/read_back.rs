@@ -28,9 +28,7 @@ pub async fn everything(clients: &Clients, revision: i64) -> Result<(i64, Vec<Ke
         ..RangeRequest::default()
     };
     let reply = clients.kv.clone().range(request).await;
-    let reply = reply
-        .map_err(|status| failed("range", &status))?
-        .into_inner();
+    let reply = reply.map_err(failed)?.into_inner();
     let revision = reply.header.map_or(0, |header| header.revision);
     let (count, shown) = (reply.count, reply.kvs.len());
     if usize::try_from(count) != Ok(shown) {
@@ -58,14 +56,9 @@ pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Eve
     let read = async {
         let mut watch = clients.watch.clone();
         let stream = watch.watch(tokio_stream::once(request)).await;
-        let mut stream = stream
-            .map_err(|status| failed("watch", &status))?
-            .into_inner();
+        let mut stream = stream.map_err(failed)?.into_inner();
         loop {
-            let response = stream
-                .message()
-                .await
-                .map_err(|status| failed("watch", &status))?;
+            let response = stream.message().await.map_err(failed)?;
             let response = response.ok_or("the watch stream has ended")?;
             if response.canceled {
                 return Err(format!("the watch was canceled: {response:?}"));
@@ -78,7 +71,7 @@ pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Eve
         }
     };
     let timely = tokio::time::timeout(PATIENCE, read).await;
-    timely.unwrap_or_else(|_| Err("the events do not come".to_owned()))?;
+    timely.unwrap_or_else(|_| Err("timed out waiting for events".to_owned()))?;
     Ok(events)
 }
 
@@ -88,9 +81,7 @@ pub async fn leases(clients: &Clients) -> Result<BTreeSet<i64>, String> {
         .clone()
         .lease_leases(LeaseLeasesRequest {})
         .await;
-    let reply = reply
-        .map_err(|status| failed("leases", &status))?
-        .into_inner();
+    let reply = reply.map_err(failed)?.into_inner();
     Ok(reply.leases.iter().map(|lease| lease.id).collect())
 }
 
@@ -101,10 +92,7 @@ pub async fn keys_of(clients: &Clients, lease: i64) -> Result<Vec<Bytes>, String
         keys: true,
     };
     let reply = clients.lease.clone().lease_time_to_live(request).await;
-    let mut keys = reply
-        .map_err(|status| failed("time to live", &status))?
-        .into_inner()
-        .keys;
+    let mut keys = reply.map_err(failed)?.into_inner().keys;
     keys.sort();
     Ok(keys)
 }
@@ -116,12 +104,10 @@ pub async fn hash(clients: &Clients) -> Result<(u32, i64, i64), String> {
         .clone()
         .hash_kv(HashKvRequest { revision: 0 })
         .await;
-    let reply = reply
-        .map_err(|status| failed("hash", &status))?
-        .into_inner();
+    let reply = reply.map_err(failed)?.into_inner();
     Ok((reply.hash, reply.hash_revision, reply.compact_revision))
 }
 
-fn failed(what: &str, status: &Status) -> String {
-    format!("{what} fails: {status:?}")
+fn failed(status: Status) -> String {
+    format!("a read failed: {status:?}")
 }

@@ -1,13 +1,28 @@
-//! Converts the model's changes into requests of etcd's API.
+//! Builds the requests that many tests send.
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
 use stele::proto::client::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use super::operation::Change;
+
+pub fn get_request(key: impl Into<Bytes>) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// A transaction without compares.
+pub fn txn_request(ops: impl IntoIterator<Item = RequestOp>) -> TxnRequest {
+    TxnRequest {
+        success: ops.into_iter().collect(),
+        ..TxnRequest::default()
+    }
+}
 
 pub fn put_request(key: &Bytes, value: &Bytes, lease: i64) -> PutRequest {
     PutRequest {
@@ -36,10 +51,7 @@ pub fn put_if_unchanged(key: &Bytes, seen: i64, value: &Bytes) -> TxnRequest {
             target_union: Some(TargetUnion::ModRevision(seen)),
             ..Compare::default()
         }],
-        success: vec![RequestOp {
-            request: Some(Op::RequestPut(put_request(key, value, 0))),
-        }],
-        ..TxnRequest::default()
+        ..txn_request([op(&Change::put(key.clone(), value.clone(), 0))])
     }
 }
 

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 /// The environment variable `name`, or `default` if it is unset. Panics on an invalid value, so
 /// that a typo does not silently select the default.
@@ -34,4 +34,8 @@ pub fn seed(name: &str) -> u64 {
 
 pub fn random(seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
+}
+
+pub fn pick<T: Clone>(random: &mut StdRng, choices: &[T]) -> T {
+    choices[random.random_range(0..choices.len())].clone()
 }

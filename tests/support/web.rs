@@ -91,3 +91,11 @@ impl Lines {
         }
     }
 }
+
+/// Sends a request without a body on a new connection. Returns the status code and the body.
+pub async fn fetch(address: &str, method: &str, path: &str) -> io::Result<(u16, String)> {
+    let mut web = Web::connect(address).await?;
+    let (head, body) = web.send(method, path, &[], "").await?.into_parts();
+    let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+    Ok((head.status.as_u16(), String::from_utf8_lossy(&body).into()))
+}

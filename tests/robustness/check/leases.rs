@@ -9,10 +9,10 @@
 //! 3.7 does not wait for unapplied entries (FastLeaseKeepAlive, on by default). So a trial can
 //! tolerate renewals for a short time after a lease has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::linear::{Cause, Found, Sighting, first_seen};
+use super::linear::{Cause, Found};
 use crate::record::{Operation, Outcome, Request};
 use crate::support::operation::{Change, Intent};
 
@@ -33,18 +33,46 @@ struct Lease<'a> {
 pub fn check(
     operations: &[Operation],
     found: &Found<'_>,
-    sightings: &[Sighting],
     tolerance: Duration,
 ) -> Result<usize, String> {
     let leases = gather(operations, found);
-    let first_seen = first_seen(operations, sightings);
     for (id, lease) in &leases {
-        let seen = lease.end.and_then(&first_seen);
+        let seen = lease.end.and_then(|revision| found.seen.first(revision));
         let described = |reason: String| format!("lease {id}: {reason}");
         lease.check_time(seen).map_err(described)?;
         lease.check_end(seen, tolerance).map_err(described)?;
     }
     Ok(leases.len())
+}
+
+/// Checks a list of leases that was read after all `operations`. No lease may have expired.
+pub fn check_list(operations: &[Operation], listed: &BTreeSet<i64>) -> Result<(), String> {
+    let (mut required, mut allowed) = (BTreeSet::new(), BTreeSet::new());
+    for operation in operations {
+        let is_acknowledged = match operation.outcome {
+            Outcome::Refused(_) => continue,
+            Outcome::Unknown(_) => false,
+            _ => true,
+        };
+        match operation.request {
+            Request::Write(Intent::Grant { lease }) => {
+                allowed.insert(lease);
+                required.extend(is_acknowledged.then_some(lease));
+            }
+            Request::Write(Intent::Revoke { lease }) => {
+                required.remove(&lease);
+                if is_acknowledged {
+                    allowed.remove(&lease);
+                }
+            }
+            _ => {}
+        }
+    }
+    let (lost, extra) = (&required - listed, listed - &allowed);
+    match lost.is_empty() && extra.is_empty() {
+        true => Ok(()),
+        false => Err(format!("lost leases: {lost:?}, extra leases: {extra:?}")),
+    }
 }
 
 fn gather<'a>(operations: &'a [Operation], found: &Found<'_>) -> BTreeMap<i64, Lease<'a>> {
@@ -83,17 +111,13 @@ fn gather<'a>(operations: &'a [Operation], found: &Found<'_>) -> BTreeMap<i64, L
         }
     }
     for (revision, cause) in &found.causes {
-        match cause {
-            Cause::Expiry(lease) => {
-                leases.entry(*lease).or_default().end = Some(*revision);
-            }
-            Cause::Request(Operation {
-                request: Request::Write(Intent::Revoke { lease }),
-                ..
-            }) => {
-                leases.entry(*lease).or_default().end = Some(*revision);
-            }
-            Cause::Request(_) => {}
+        if let Cause::Expiry(lease)
+        | Cause::Request(Operation {
+            request: Request::Write(Intent::Revoke { lease }),
+            ..
+        }) = cause
+        {
+            leases.entry(*lease).or_default().end = Some(*revision);
         }
     }
     leases

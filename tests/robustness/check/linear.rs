@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stele::proto::client::mvccpb::{Event, KeyValue};
+use stele::proto::client::mvccpb::Event;
 
-use super::timeline::{Timeline, apply};
-use crate::record::{Operation, Outcome, Read, Request};
-use crate::support::operation::{Change, Intent, State};
+use crate::record::{Operation, Outcome, Request};
+use crate::support::history::{History, is_in_range, is_put, key_of};
+use crate::support::operation::{Change, Intent};
 
 /// A time, and a revision that a client had seen by then.
 pub type Sighting = (Duration, i64);
@@ -35,27 +35,27 @@ pub enum Cause<'a> {
 }
 
 /// Results that other checks use.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Found<'a> {
     pub causes: BTreeMap<i64, Cause<'a>>,
     /// How many requests with an unknown outcome took effect.
     pub settled: usize,
+    pub seen: Seen,
 }
 
 pub fn check<'a>(
-    timeline: &Timeline,
+    history: &History,
     operations: &'a [Operation],
     sightings: &[Sighting],
 ) -> Result<Found<'a>, String> {
     let mut claims = Claims::gather(operations)?;
-    let mut views = views(operations);
-    let mut found = Found::default();
-    let mut state = State::new();
-    let seen = Seen::gather(operations, sightings);
-    check_views(&mut views, 1, &state)?;
-    for (revision, events) in timeline.revisions() {
-        let first = seen.first(revision);
-        let cause = claims.cause(&state, revision, events, first)?;
+    let mut found = Found {
+        seen: Seen::gather(operations, sightings),
+        ..Found::default()
+    };
+    for revision in 2..=history.last() {
+        let first = found.seen.first(revision);
+        let cause = claims.cause(history, revision, first)?;
         if let Cause::Request(operation) = cause {
             if first.is_some_and(|first| first < operation.invoked) {
                 return Err(format!(
@@ -65,28 +65,23 @@ pub fn check<'a>(
             found.settled += usize::from(matches!(operation.outcome, Outcome::Unknown(_)));
         }
         found.causes.insert(revision, cause);
-        apply(&mut state, events);
-        check_views(&mut views, revision, &state)?;
     }
     if let Some((revision, operation)) = claims.acknowledged.first_key_value() {
         return Err(format!(
             "an acknowledged write is lost: {operation:?} made revision {revision}, \
              the history ends at {}",
-            timeline.last()
+            history.last()
         ));
     }
-    if let Some((revision, reads)) = views.first_key_value() {
-        return Err(format!(
-            "a read shows revision {revision}, the history ends at {}: {:?}",
-            timeline.last(),
-            reads[0]
-        ));
+    for operation in operations {
+        check_result(history, operation)?;
     }
-    seen.check_order(operations, &found)?;
+    found.seen.check_order(operations, &found)?;
     Ok(found)
 }
 
 /// Writes that have not been matched to a revision yet.
+#[derive(Default)]
 struct Claims<'a> {
     acknowledged: BTreeMap<i64, &'a Operation>,
     /// Writes with an unknown outcome, indexed by a value that they put.
@@ -99,12 +94,7 @@ struct Claims<'a> {
 
 impl<'a> Claims<'a> {
     fn gather(operations: &'a [Operation]) -> Result<Claims<'a>, String> {
-        let mut claims = Claims {
-            acknowledged: BTreeMap::new(),
-            puts: HashMap::new(),
-            deletes: HashMap::new(),
-            revokes: HashMap::new(),
-        };
+        let mut claims = Claims::default();
         for operation in operations {
             let Request::Write(intent) = &operation.request else {
                 continue;
@@ -154,16 +144,15 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// Finds the request that produces `events` from `state`. `seen` is when the revision was first
-    /// observed.
+    /// Finds the request that caused `revision`. `seen` is when the revision was first observed.
     fn cause(
         &mut self,
-        state: &State,
+        history: &History,
         revision: i64,
-        events: &[Event],
         seen: Option<Duration>,
     ) -> Result<Cause<'a>, String> {
-        let does = |intent: &Intent| does(intent, state, revision, events);
+        let events = history.events(revision);
+        let does = |intent: &Intent| intent.events(history, revision - 1) == events;
         if let Some(operation) = self.acknowledged.remove(&revision) {
             return match &operation.request {
                 Request::Write(intent) if does(intent) => Ok(Cause::Request(operation)),
@@ -172,7 +161,7 @@ impl<'a> Claims<'a> {
                 )),
             };
         }
-        if let Some(lease) = lease_that_ended(state, events) {
+        if let Some(lease) = lease_that_ended(events) {
             if does(&Intent::Revoke { lease }) {
                 return Ok(self.end(lease, revision, seen));
             }
@@ -188,7 +177,7 @@ impl<'a> Claims<'a> {
             Some(value) => self.puts.remove(value),
             None => self
                 .deletes
-                .get_mut(super::timeline::key_of(&events[0]))
+                .get_mut(key_of(&events[0]))
                 .and_then(VecDeque::pop_front),
         };
         match waiting {
@@ -200,7 +189,7 @@ impl<'a> Claims<'a> {
                 )),
             },
             None => Err(format!(
-                "revision {revision} is no request whose outcome is open, \
+                "revision {revision} matches no request with an unknown outcome, \
                  or one that has happened already: {events:?}"
             )),
         }
@@ -225,74 +214,46 @@ impl<'a> Claims<'a> {
     }
 }
 
-fn does(intent: &Intent, state: &State, revision: i64, events: &[Event]) -> bool {
-    intent.apply(&mut state.clone(), revision) == events
-}
-
 /// The lease to which all deleted keys were attached, if nothing else happened.
-fn lease_that_ended(state: &State, events: &[Event]) -> Option<i64> {
-    let lease_of = |event: &Event| {
-        let key = super::timeline::key_of(event);
-        let is_delete = !super::timeline::is_put(event);
-        state.get(key).filter(|_| is_delete).map(|kv| kv.lease)
-    };
+fn lease_that_ended(events: &[Event]) -> Option<i64> {
+    let lease_of = |event: &Event| Some(event.prev_kv.as_ref().filter(|_| !is_put(event))?.lease);
     let first = lease_of(events.first()?)?;
     let is_same = |event: &Event| lease_of(event) == Some(first);
     (first != 0 && events.iter().all(is_same)).then_some(first)
 }
 
-type Views<'a> = BTreeMap<i64, Vec<&'a Operation>>;
-
-/// Groups read results by the revision that they must match.
-fn views(operations: &[Operation]) -> Views<'_> {
-    let mut views = Views::new();
-    for operation in operations {
-        let at = match (&operation.request, &operation.outcome) {
-            (Request::Read(read), Outcome::Shown { .. }) if read.revision > 0 => read.revision,
-            (_, Outcome::Shown { revision, .. } | Outcome::Unchanged { revision })
-            | (Request::Write(Intent::Revoke { .. }), Outcome::Wrote { revision }) => *revision,
-            _ => continue,
-        };
-        views.entry(at).or_default().push(operation);
-    }
-    views
-}
-
-fn check_views(views: &mut Views<'_>, revision: i64, state: &State) -> Result<(), String> {
-    for operation in views.remove(&revision).unwrap_or_default() {
-        if !is_shown(operation, state) {
-            return Err(format!(
-                "at revision {revision} there was something else than shown: {operation:?}"
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Whether the response matches `state`.
-fn is_shown(operation: &Operation, state: &State) -> bool {
-    let is_same = |kvs: &[KeyValue], read: &Read| {
-        let expected = state.values().filter(|kv| read.contains(&kv.key));
-        kvs.iter().eq(expected)
+/// Checks rule 2, also for the writes whose response says something about the state.
+fn check_result(history: &History, operation: &Operation) -> Result<(), String> {
+    let Some(revision) = operation.outcome.revision() else {
+        return Ok(());
     };
-    match (&operation.request, &operation.outcome) {
-        (Request::Read(read), Outcome::Shown { kvs, .. }) => is_same(kvs, read),
+    if revision > history.last() {
+        return Err(format!("the history ends before {operation:?}"));
+    }
+    let is_right = match (&operation.request, &operation.outcome) {
+        (Request::Read(read), Outcome::Shown { kvs, .. }) => history
+            .list(read.revision.unwrap_or(revision))
+            .filter(|kv| is_in_range(&kv.key, &read.key, &read.end))
+            .eq(kvs),
         (Request::Write(Intent::Increment { key, seen, .. }), Outcome::Shown { kvs, .. }) => {
-            let current = state.get(key);
+            let current = history.get(key, revision);
             current.map_or(0, |kv| kv.mod_revision) != *seen && kvs.iter().eq(current)
         }
-        (Request::Write(Intent::Revoke { lease }), _) => {
-            state.values().all(|kv| kv.lease != *lease)
+        (Request::Write(intent @ Intent::Revoke { .. }), _)
+        | (Request::Write(intent), Outcome::Unchanged { .. }) => {
+            intent.events(history, revision).is_empty()
         }
-        (Request::Write(intent), Outcome::Unchanged { .. }) => {
-            intent.apply(&mut state.clone(), 0).is_empty()
-        }
-        _ => false,
+        (_, outcome) => matches!(outcome, Outcome::Wrote { .. }),
+    };
+    match is_right {
+        true => Ok(()),
+        false => Err(format!("the history contradicts {operation:?}")),
     }
 }
 
 /// When each revision was first observed.
-struct Seen {
+#[derive(Default)]
+pub struct Seen {
     /// The highest revision seen up to each time. Both values increase.
     highest: Vec<Sighting>,
 }
@@ -301,13 +262,8 @@ impl Seen {
     fn gather(operations: &[Operation], sightings: &[Sighting]) -> Seen {
         let mut all = sightings.to_vec();
         for operation in operations {
-            let revision = match operation.outcome {
-                Outcome::Wrote { revision }
-                | Outcome::Unchanged { revision }
-                | Outcome::Shown { revision, .. } => revision,
-                _ => continue,
-            };
-            all.push((operation.returned, revision));
+            let revision = operation.outcome.revision();
+            all.extend(revision.map(|revision| (operation.returned, revision)));
         }
         all.sort_unstable();
         let mut highest: Vec<Sighting> = Vec::new();
@@ -326,7 +282,7 @@ impl Seen {
     }
 
     /// When this revision or a later one was first seen.
-    fn first(&self, revision: i64) -> Option<Duration> {
+    pub fn first(&self, revision: i64) -> Option<Duration> {
         let index = self.highest.partition_point(|(_, seen)| *seen < revision);
         self.highest.get(index).map(|(time, _)| *time)
     }
@@ -358,13 +314,4 @@ impl Seen {
         }
         Ok(())
     }
-}
-
-/// Returns a function that tells other checks when a revision was first seen.
-pub fn first_seen(
-    operations: &[Operation],
-    sightings: &[Sighting],
-) -> impl Fn(i64) -> Option<Duration> {
-    let seen = Seen::gather(operations, sightings);
-    move |revision| seen.first(revision)
 }

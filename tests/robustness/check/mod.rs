@@ -1,14 +1,15 @@
 //! Checks the records of a finished trial against etcd's guarantees.
 //!
-//! [`timeline`] builds the reference history of all revisions. [`linear`] compares requests with
-//! it, [`leases`] checks when leases ended, and [`watches`] checks the watch responses. Each has
-//! tests that plant a fault and expect it to be found.
+//! [`collected`] builds the reference history. [`linear`] compares requests with it, [`dump`] the
+//! members' contents, and [`watches`] the watch responses. [`leases`] checks when leases ended.
+//! The tests in `planted` and `planted_watches` expect the checks to find planted faults.
 
+pub mod collected;
+pub mod dump;
 pub mod leases;
 pub mod linear;
 #[cfg(test)]
 mod planted;
 #[cfg(test)]
 mod planted_watches;
-pub mod timeline;
 pub mod watches;

@@ -3,33 +3,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use stele::proto::client::mvccpb::{Event, KeyValue};
 
-use super::leases;
 use super::linear::{self, Sighting};
-use super::timeline::Timeline;
+use super::{collected, leases};
 use crate::record::{Content, Operation, Outcome, Read, Request, Response, Spec, Watch};
-use crate::support::operation::{Change, Intent, State};
+use crate::support::history::History;
+use crate::support::operation::{Change, Intent};
 use crate::support::read_back::EVERYTHING;
 
 fn at(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
-}
-
-fn put(key: &'static str, value: &'static str, lease: i64) -> Change {
-    Change::Put {
-        key: key.into(),
-        value: value.into(),
-        lease,
-    }
-}
-
-fn delete(key: &'static str) -> Change {
-    Change::Delete {
-        key: key.into(),
-        end: Bytes::new(),
-    }
 }
 
 /// The writes for revisions 2, 3 and so on. The write of revision r starts at r * 100 ms and takes
@@ -37,30 +21,31 @@ fn delete(key: &'static str) -> Change {
 fn intents() -> Vec<Intent> {
     let write = |changes: &[Change]| Intent::Write(changes.to_vec());
     vec![
-        write(&[put("a", "1", 0)]),
-        write(&[put("a", "2", 0), put("b", "2", 0)]),
+        write(&[Change::put("a", "1", 0)]),
+        write(&[Change::put("a", "2", 0), Change::put("b", "2", 0)]),
         Intent::Increment {
             key: "a".into(),
             seen: 3,
             value: "3".into(),
         },
-        write(&[delete("a")]),
-        write(&[put("a", "4", 0)]),
-        write(&[put("c", "5", 7)]),
+        write(&[Change::delete("a", "")]),
+        write(&[Change::put("a", "4", 0)]),
+        write(&[Change::put("c", "5", 7)]),
         Intent::Revoke { lease: 7 },
     ]
 }
 
-fn events() -> Vec<Vec<Event>> {
-    let mut state = State::new();
-    (2..)
-        .zip(intents())
-        .map(|(revision, intent)| intent.apply(&mut state, revision))
-        .collect()
+fn history_of(intents: &[Intent]) -> History {
+    let mut history = History::default();
+    for intent in intents {
+        let events = intent.events(&history, history.last());
+        history.push(events).unwrap();
+    }
+    history
 }
 
-pub fn timeline() -> Timeline {
-    Timeline::new(events()).unwrap()
+pub fn history() -> History {
+    history_of(&intents())
 }
 
 fn operation(request: Request, invoked: u64, returned: u64, outcome: Outcome) -> Operation {
@@ -95,10 +80,10 @@ fn read(when: u64, revision: i64, is_serializable: bool) -> Operation {
     let read = Read {
         key: EVERYTHING,
         end: EVERYTHING,
-        revision: 0,
+        revision: None,
         is_serializable,
     };
-    let kvs: Vec<KeyValue> = timeline().state_at(revision).into_values().collect();
+    let kvs: Vec<KeyValue> = history().list(revision).cloned().collect();
     let outcome = Outcome::Shown { revision, kvs };
     operation(
         Request::Read(read),
@@ -109,12 +94,12 @@ fn read(when: u64, revision: i64, is_serializable: bool) -> Operation {
 }
 
 fn linear(operations: &[Operation]) -> Result<(), String> {
-    linear::check(&timeline(), operations, &[]).map(drop)
+    linear::check(&history(), operations, &[]).map(drop)
 }
 
 #[track_caller]
-pub fn assert_found(result: Result<(), String>, words: &str) {
-    let reason = result.expect_err("the planted fault is not found");
+pub fn assert_found<T>(result: Result<T, String>, words: &str) {
+    let reason = result.err().expect("the planted fault was not found");
     assert!(reason.contains(words), "found for another reason: {reason}");
 }
 
@@ -133,21 +118,21 @@ fn requests_of_unknown_outcome_may_have_happened_or_not() {
     for operation in &mut operations {
         operation.outcome = unknown();
     }
-    let lost = Request::Write(Intent::Write(vec![put("d", "never", 0)]));
+    let lost = Request::Write(Intent::Write(vec![Change::put("d", "never", 0)]));
     operations.push(operation(lost, 100, 200, unknown()));
-    let found = linear::check(&timeline(), &operations, &[]);
+    let found = linear::check(&history(), &operations, &[]);
     assert_eq!(found.map(|found| found.settled), Ok(7));
 }
 
 #[test]
 fn a_lost_write_is_found() {
     let mut operations = writes();
-    let request = Request::Write(Intent::Write(vec![put("d", "6", 0)]));
+    let request = Request::Write(Intent::Write(vec![Change::put("d", "6", 0)]));
     operations.push(operation(request, 900, 950, Outcome::Wrote { revision: 9 }));
     assert_found(linear(&operations), "lost");
     // A write lost in the middle shows up as a revision with another request's events.
     let mut operations = writes();
-    operations[1].request = Request::Write(Intent::Write(vec![put("d", "6", 0)]));
+    operations[1].request = Request::Write(Intent::Write(vec![Change::put("d", "6", 0)]));
     assert_found(linear(&operations), "was acknowledged for");
 }
 
@@ -163,27 +148,24 @@ fn a_write_that_was_refused_or_never_asked_for_is_found() {
 
 #[test]
 fn a_request_that_happened_twice_is_found() {
-    let mut twice = events();
-    let mut state = timeline().state_at(8);
-    twice.push(intents()[0].apply(&mut state, 9));
-    let timeline = Timeline::new(twice).unwrap();
+    let history = history_of(&[&intents(), &intents()[..1]].concat());
     let mut operations = writes();
     operations[0].outcome = unknown();
     assert_found(
-        linear::check(&timeline, &operations, &[]).map(drop),
+        linear::check(&history, &operations, &[]),
         "happened already",
     );
 }
 
 #[test]
 fn half_a_transaction_is_found() {
-    let mut half = events();
-    half[1].pop();
-    let timeline = Timeline::new(half).unwrap();
+    let mut half = intents();
+    half[1] = Intent::Write(vec![Change::put("a", "2", 0)]);
+    let history = history_of(&half);
     for outcome in [Outcome::Wrote { revision: 3 }, unknown()] {
         let mut operations = writes();
         operations[1].outcome = outcome;
-        assert!(linear::check(&timeline, &operations, &[]).is_err());
+        assert!(linear::check(&history, &operations, &[]).is_err());
     }
 }
 
@@ -212,7 +194,7 @@ fn a_stale_read_is_found() {
     assert_eq!(linear(&operations), Ok(()));
     let sightings: [Sighting; 1] = [(at(655), 6)];
     assert_found(
-        linear::check(&timeline(), &operations, &sightings).map(drop),
+        linear::check(&history(), &operations, &sightings),
         "had been seen before",
     );
     operations.push(Operation {
@@ -224,15 +206,15 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_read_of_what_was_not_there_is_found() {
+fn a_read_with_a_wrong_result_is_found() {
     let mut operations = writes();
     let mut wrong = read(5, 5, false);
     wrong.outcome = Outcome::Shown {
         revision: 5,
-        kvs: timeline().state_at(4).into_values().collect(),
+        kvs: history().list(4).cloned().collect(),
     };
     operations.push(wrong);
-    assert_found(linear(&operations), "something else than shown");
+    assert_found(linear(&operations), "contradicts");
     let mut operations = writes();
     operations.push(read(8, 8, false));
     if let Outcome::Shown { revision, .. } = &mut operations[7].outcome {
@@ -242,7 +224,7 @@ fn a_read_of_what_was_not_there_is_found() {
 }
 
 #[test]
-fn a_write_below_what_was_seen_or_seen_before_it_began_is_found() {
+fn a_revision_seen_before_its_request_is_found() {
     let mut operations = writes();
     operations[2].invoked = at(555);
     operations[2].returned = at(560);
@@ -252,38 +234,31 @@ fn a_write_below_what_was_seen_or_seen_before_it_began_is_found() {
     operations[3].invoked = at(405);
     operations[2].invoked = at(415);
     assert_found(
-        linear::check(&timeline(), &operations, &sightings).map(drop),
+        linear::check(&history(), &operations, &sightings),
         "before its request",
     );
 }
 
 #[test]
-fn a_delete_of_what_was_there_is_no_deletion_of_nothing() {
+fn a_delete_that_misses_an_existing_key_is_found() {
     let mut operations = writes();
-    let request = Request::Write(Intent::Write(vec![delete("b")]));
+    let request = Request::Write(Intent::Write(vec![Change::delete("b", "")]));
     let outcome = Outcome::Unchanged { revision: 6 };
     operations.push(operation(request, 660, 670, outcome));
-    assert_found(linear(&operations), "something else than shown");
+    assert_found(linear(&operations), "contradicts");
 }
 
 #[test]
-fn a_timeline_with_a_gap_or_a_wrong_event_is_refused() {
-    let mut lacking = watch(0, Spec { ..all() });
-    lacking.responses.remove(3);
-    assert!(
-        Timeline::collect(&[lacking])
-            .unwrap_err()
-            .contains("was not sent revision")
-    );
-    let mut bare = watch(0, all());
-    events_of(&mut bare.responses[3])[0].prev_kv = None;
-    assert!(Timeline::collect(&[bare]).is_ok());
-    let mut wrong = events();
-    wrong[2][0].prev_kv.as_mut().unwrap().version = 7;
-    assert!(Timeline::new(wrong).is_err());
-    let mut wrong = events();
-    wrong[2][0].kv.as_mut().unwrap().version = 1;
-    assert!(Timeline::new(wrong).is_err());
+fn a_history_with_a_gap_or_a_wrong_event_is_refused() {
+    let changed = |change: fn(&mut Vec<Event>)| {
+        let mut watch = watch(0, Spec::all());
+        change(events_of(&mut watch.responses[3]));
+        collected::history([&watch])
+    };
+    assert_found(changed(Vec::clear), "was not sent revision");
+    assert!(changed(|events| events[0].prev_kv = None).is_ok());
+    assert!(changed(|events| events[0].prev_kv.as_mut().unwrap().version = 7).is_err());
+    assert!(changed(|events| events[0].kv.as_mut().unwrap().version = 1).is_err());
 }
 
 // Leases.
@@ -294,9 +269,9 @@ fn with_leases(more: Vec<Operation>, tolerance: Duration) -> Result<(), String> 
     let mut operations = writes();
     operations.push(operation(grant, 650, 660, granted));
     operations.extend(more);
-    let timeline = timeline();
-    let found = linear::check(&timeline, &operations, &[])?;
-    leases::check(&operations, &found, &[], tolerance).map(drop)
+    let history = history();
+    let found = linear::check(&history, &operations, &[])?;
+    leases::check(&operations, &found, tolerance).map(drop)
 }
 
 fn keep_alive(invoked: u64, ttl_seconds: i64) -> Operation {
@@ -330,9 +305,9 @@ fn a_lease_that_ends_too_early_is_found() {
         operations.push(operation(grant, 650, 660, granted));
         operations.push(keep_alive(800, 3));
         let sightings: [Sighting; 1] = [(at(seen), 8)];
-        let timeline = timeline();
-        let found = linear::check(&timeline, &operations, &sightings)?;
-        leases::check(&operations, &found, &sightings, Duration::ZERO).map(drop)
+        let history = history();
+        let found = linear::check(&history, &operations, &sightings)?;
+        leases::check(&operations, &found, Duration::ZERO).map(drop)
     };
     assert_eq!(check(3_900), Ok(()));
     assert_found(check(3_700), "should live until");
@@ -344,7 +319,7 @@ fn a_revoke_that_came_too_late_has_ended_no_lease() {
     operations[6].invoked = at(4_000);
     operations[6].outcome = unknown();
     let sightings: [Sighting; 1] = [(at(3_900), 8)];
-    let found = linear::check(&timeline(), &operations, &sightings).unwrap();
+    let found = linear::check(&history(), &operations, &sightings).unwrap();
     assert!(matches!(found.causes[&8], linear::Cause::Expiry(7)));
 }
 
@@ -356,19 +331,24 @@ fn a_lease_that_is_missed_and_comes_back_is_found() {
     );
 }
 
-// Correct watches, for the tests of the timeline and of watches.
-
-pub fn all() -> Spec {
-    Spec {
-        key: EVERYTHING,
-        end: EVERYTHING,
-        has_previous: true,
-        is_without_puts: false,
-        is_without_deletes: false,
-        is_fragmented: false,
-        is_notified: true,
-    }
+#[test]
+fn a_lost_or_revoked_lease_in_the_list_is_found() {
+    let granted = Outcome::Lives { ttl_seconds: 3 };
+    let operations = [
+        (Intent::Grant { lease: 1 }, granted.clone()),
+        (Intent::Grant { lease: 2 }, unknown()),
+        (Intent::Grant { lease: 3 }, granted),
+        (Intent::Revoke { lease: 3 }, Outcome::Wrote { revision: 2 }),
+    ]
+    .map(|(intent, outcome)| operation(Request::Write(intent), 0, 0, outcome));
+    let check = |listed| leases::check_list(&operations, &listed);
+    assert_eq!(check([1].into()), Ok(()));
+    assert_eq!(check([1, 2].into()), Ok(()));
+    assert_found(check([2].into()), "lost leases: {1}");
+    assert_found(check([1, 3].into()), "extra leases: {3}");
 }
+
+// Correct watches, for the tests of the history and of watches.
 
 pub fn response(revision: i64, content: Content) -> Response {
     Response {
@@ -388,7 +368,7 @@ pub fn sent(events: &[Event]) -> Content {
 /// A correct watch: one response per revision, then progress.
 pub fn watch(start_revision: i64, spec: Spec) -> Watch {
     let mut responses = vec![response(1, Content::Created)];
-    for (revision, events) in timeline().revisions() {
+    for (revision, events) in history().revisions() {
         if revision >= start_revision {
             responses.push(response(revision, sent(events)));
         }

@@ -1,13 +1,11 @@
 //! Plants faults in watches. Each breaks one of the nine rules, and the error must name that rule.
 
-use bytes::Bytes;
-
-use super::planted::{all, assert_found, events_of, response, sent, timeline, watch};
+use super::planted::{assert_found, events_of, history, response, sent, watch};
 use super::watches::{self, Allowances};
 use crate::record::{Content, Response, Spec, Watch};
 
 fn check(watch: Watch) -> Result<(), String> {
-    watches::check(&timeline(), &[watch], Allowances::default()).map(drop)
+    watches::check(&history(), &[watch], Allowances::default()).map(drop)
 }
 
 fn after_compaction(compacted: i64) -> Allowances {
@@ -19,7 +17,7 @@ fn after_compaction(compacted: i64) -> Allowances {
 
 /// Checks a correct watch of all keys after applying `change` to its responses.
 fn changed(change: impl FnOnce(&mut Vec<Response>)) -> Result<(), String> {
-    let mut watch = watch(0, all());
+    let mut watch = watch(0, Spec::all());
     change(&mut watch.responses);
     check(watch)
 }
@@ -27,10 +25,10 @@ fn changed(change: impl FnOnce(&mut Vec<Response>)) -> Result<(), String> {
 #[test]
 fn right_watches_are_accepted() {
     for start in [0, 1, 2, 5] {
-        assert_eq!(check(watch(start, all())), Ok(()));
+        assert_eq!(check(watch(start, Spec::all())), Ok(()));
     }
     // Fragments.
-    let mut parts = watch(0, all());
+    let mut parts = watch(0, Spec::all());
     parts.spec.is_fragmented = true;
     let second = events_of(&mut parts.responses[2]).pop().unwrap();
     if let Content::Events { is_partial, .. } = &mut parts.responses[2].content {
@@ -42,33 +40,22 @@ fn right_watches_are_accepted() {
 
 #[test]
 fn filter() {
-    let other_key = watch(
-        0,
-        Spec {
-            key: "a".into(),
-            end: Bytes::new(),
-            ..all()
-        },
-    );
-    assert_found(check(other_key), "filter");
-    for spec in [
-        Spec {
-            is_without_puts: true,
-            ..all()
-        },
-        Spec {
-            is_without_deletes: true,
-            ..all()
-        },
-    ] {
-        assert_found(check(watch(0, spec)), "filter");
+    let narrowings: [fn(&mut Spec); 3] = [
+        |spec| (spec.key, spec.end) = ("a".into(), "".into()),
+        |spec| spec.is_without_puts = true,
+        |spec| spec.is_without_deletes = true,
+    ];
+    for narrow in narrowings {
+        let mut watch = watch(0, Spec::all());
+        narrow(&mut watch.spec);
+        assert_found(check(watch), "filter");
     }
-    let mut early = watch(5, all());
+    let mut early = watch(5, Spec::all());
     early
         .responses
-        .insert(1, response(4, sent(timeline().events(4))));
+        .insert(1, response(4, sent(history().events(4))));
     assert_found(check(early), "filter");
-    let mut early = watch(5, all());
+    let mut early = watch(5, Spec::all());
     early.responses.insert(1, response(3, Content::Progress));
     assert_found(check(early), "filter");
 }
@@ -98,7 +85,7 @@ fn atomic() {
         responses.insert(3, response(3, sent(&[second])));
     });
     assert_found(split, "atomic");
-    let mut parts = watch(0, all());
+    let mut parts = watch(0, Spec::all());
     if let Content::Events { is_partial, .. } = &mut parts.responses[2].content {
         *is_partial = true;
     }
@@ -115,11 +102,11 @@ fn reliable() {
     let missing_in_revision = changed(|responses| drop(events_of(&mut responses[2]).pop()));
     assert_found(missing_in_revision, "atomic");
     let needless = |compact_revision, compacted| {
-        let mut watch = watch(5, all());
+        let mut watch = watch(5, Spec::all());
         watch.responses.truncate(2);
         let content = Content::Compacted { compact_revision };
         watch.responses.push(response(0, content));
-        watches::check(&timeline(), &[watch], after_compaction(compacted)).map(drop)
+        watches::check(&history(), &[watch], after_compaction(compacted)).map(drop)
     };
     assert_eq!(needless(7, 7), Ok(()));
     assert_found(needless(6, 7), "reliable");
@@ -128,7 +115,7 @@ fn reliable() {
 
 #[test]
 fn resumable() {
-    let mut late = watch(4, all());
+    let mut late = watch(4, Spec::all());
     late.responses.remove(1);
     assert_found(check(late), "resumable");
 }
@@ -153,12 +140,12 @@ fn previous_values() {
     assert_found(older, "prev_kv");
     let unasked = Spec {
         has_previous: false,
-        ..all()
+        ..Spec::all()
     };
     assert_found(check(watch(0, unasked)), "prev_kv");
-    let mut compacted = watch(0, all());
+    let mut compacted = watch(0, Spec::all());
     events_of(&mut compacted.responses[3])[0].prev_kv = None;
-    let checked = watches::check(&timeline(), &[compacted.clone()], after_compaction(4));
+    let checked = watches::check(&history(), &[compacted.clone()], after_compaction(4));
     assert!(checked.is_ok());
     // The previous value is missing in the third response with events.
     for (bare_responses, is_right) in [(2, false), (3, true)] {
@@ -166,7 +153,7 @@ fn previous_values() {
             bare_responses,
             ..Allowances::default()
         };
-        let checked = watches::check(&timeline(), &[compacted.clone()], allowances);
+        let checked = watches::check(&history(), &[compacted.clone()], allowances);
         assert_eq!(checked.is_ok(), is_right);
     }
 }

@@ -12,7 +12,7 @@
 //! | prev_kv | the previous value is sent exactly when requested, unless it is compacted |
 //! | is-create | create revision, version and value match the history |
 //!
-//! Each stream is compared with the timeline event by event. The trial checks completeness: it ends
+//! Each stream is compared with the history event by event. The trial checks completeness: it ends
 //! only when every watcher has reached the last revision.
 
 use std::time::Duration;
@@ -20,8 +20,8 @@ use std::time::Duration;
 use stele::proto::client::mvccpb::Event;
 
 use super::linear::Sighting;
-use super::timeline::{Timeline, is_put, key_of, revision_of};
-use crate::record::{Content, Response, Spec, Watch, is_in_range};
+use crate::record::{Content, Response, Spec, Watch};
+use crate::support::history::{History, is_in_range, is_put, key_of, revision_of};
 
 /// Counts of the checked items.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,14 +44,14 @@ pub struct Allowances {
 }
 
 pub fn check(
-    timeline: &Timeline,
+    history: &History,
     watches: &[Watch],
     allowances: Allowances,
 ) -> Result<Compared, String> {
     let mut compared = Compared::default();
     for watch in watches {
         let mut reader = Reader {
-            timeline,
+            history,
             spec: &watch.spec,
             allowances,
             responses: 0,
@@ -102,7 +102,7 @@ fn matches(spec: &Spec, event: &Event) -> bool {
 
 /// The checker's position in one stream.
 struct Reader<'a> {
-    timeline: &'a Timeline,
+    history: &'a History,
     spec: &'a Spec,
     allowances: Allowances,
     /// The number of event responses so far.
@@ -151,7 +151,7 @@ impl<'a> Reader<'a> {
 
     fn expect(&mut self) {
         let events = self
-            .timeline
+            .history
             .revisions()
             .skip_while(|(revision, _)| *revision < self.start)
             .flat_map(|(_, events)| events);
@@ -177,8 +177,8 @@ impl<'a> Reader<'a> {
         self.responses += 1;
         for event in events {
             let revision = revision_of(event);
-            if revision > self.timeline.last() {
-                // The event is past the end of the timeline.
+            if revision > self.history.last() {
+                // The event is past the end of the history.
                 return Ok(());
             }
             if revision > response.revision {

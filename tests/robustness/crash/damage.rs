@@ -22,7 +22,7 @@ const PAGE_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy)]
 enum Damage {
-    /// In the put with this number.
+    /// The number selects the put whose record is damaged.
     FlipInValue(usize),
     FlipInLength(usize),
     ZeroPage(usize),
@@ -56,7 +56,7 @@ const CASES: [(Damage, Outcome, Outcome); 13] = [
     // etcd takes these for a torn write, and drops the intact records after them.
     (Damage::FlipInLength(MIDDLE), Refuses, Starts),
     (Damage::ZeroPage(MIDDLE), Refuses, Starts),
-    // etcd takes itself for a new member.
+    // etcd starts as a new member.
     (Damage::RemoveOnlySegment, Refuses, Starts),
 ];
 
@@ -113,12 +113,10 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
         server.terminate().await;
         server.restart().await;
     }
-    let mut kv = server.clients().kv;
+    let mut clients = server.clients();
     for number in 0..KEYS {
         let value = vec![b'v'; 3 * PAGE_BYTES as usize];
-        kv.put(put_request(&key(number), &value.into(), 0))
-            .await
-            .unwrap();
+        clients.put(key(number), value).await;
     }
     if matches!(
         damage,
@@ -127,7 +125,7 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
         // The lease does not exist. So these fill the log, and the store is not flushed.
         let filler = put_request(&"filler".into(), &vec![b'f'; 1 << 20].into(), 1);
         while segments(&server).len() < 2 {
-            kv.put(filler.clone()).await.unwrap_err();
+            clients.kv.put(filler.clone()).await.unwrap_err();
         }
     }
     server.kill();

@@ -6,18 +6,17 @@
 use std::time::{Duration, Instant};
 
 use rand::Rng;
-use stele::proto::client::etcdserverpb::request_op::Request;
-use stele::proto::client::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest,
-};
+use stele::proto::client::etcdserverpb::LeaseRevokeRequest;
 use tokio::task::JoinSet;
 use tonic::Status;
 
+use crate::plan::{Plan, first_seed};
 use crate::support::client::Clients;
+use crate::support::operation::Change;
 use crate::support::process::{Server, Settings};
 use crate::support::read_back;
-use crate::support::settings::{random, seed, setting};
+use crate::support::requests::{delete_request, op, txn_request};
+use crate::support::settings::{random, setting};
 
 /// Puts per transaction.
 const PUTS: usize = 100;
@@ -25,7 +24,7 @@ const WORKERS: usize = 8;
 
 /// The keys of one round.
 #[derive(Clone, Copy)]
-struct Doomed {
+struct KeySet {
     /// A multiple of [`PUTS`].
     keys: usize,
     value_bytes: usize,
@@ -34,12 +33,12 @@ struct Doomed {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deletion_of_many_keys_is_whole_or_not_at_all() {
+async fn a_deletion_of_many_keys_is_atomic() {
     kill_during_deletions(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_takes_all_of_its_many_keys_or_none() {
+async fn revoking_a_lease_with_many_keys_is_atomic() {
     kill_during_deletions(true).await;
 }
 
@@ -48,25 +47,26 @@ async fn kill_during_deletions(is_by_lease: bool) {
     // By default, the deletion is too large for the server to stage in memory.
     let keys = setting("STELE_CRASH_DELETED_KEYS", 40_000_usize).next_multiple_of(PUTS);
     let value_bytes = setting("STELE_CRASH_DELETED_BYTES", 100);
-    let mut random = random(seed("STELE_CRASH_SEED"));
-    let settings = Settings::new(crate::subject()).argument("--quota-backend-bytes=-1");
+    let plan = Plan::new(first_seed());
+    let mut random = random(plan.seed);
+    let settings = Settings::new(plan.program).argument("--quota-backend-bytes=-1");
     let mut server = Server::start(settings).await;
     // The current estimate of a deletion's duration.
     let mut kill_within = Duration::from_millis(100);
     let (mut answered, mut undone) = (0, 0);
     for round in 1..=rounds {
         let lease = if is_by_lease { round } else { 0 };
-        let doomed = Doomed {
+        let set = KeySet {
             keys,
             value_bytes,
             lease,
         };
         let clients = server.clients();
-        let put_at = doomed.put(&clients).await;
+        let put_at = set.put(&clients).await;
         let hash = read_back::hash(&clients).await.unwrap();
         let began = Instant::now();
         let deletion = tokio::spawn(async move {
-            let answer = doomed.delete(&clients).await;
+            let answer = set.delete(&clients).await;
             answer.map(|()| began.elapsed())
         });
         tokio::time::sleep(kill_within.mul_f64(random.random())).await;
@@ -76,35 +76,32 @@ async fn kill_during_deletions(is_by_lease: bool) {
         server.restart().await;
 
         let clients = server.clients();
-        let left = doomed.count(&clients, 0).await;
+        let left = clients.count("key", 0).await;
         assert!(
             left == 0 || (left == keys && answer.is_err()),
             "round {round}: {left} keys are left after {answer:?}"
         );
-        doomed.check_lease(&clients, left).await;
+        set.check_lease(&clients, left).await;
         if left > 0 {
             assert_eq!(read_back::hash(&clients).await.unwrap(), hash);
-            doomed.delete(&clients).await.unwrap();
-            assert_eq!(doomed.count(&clients, 0).await, 0);
-            doomed.check_lease(&clients, 0).await;
+            set.delete(&clients).await.unwrap();
+            assert_eq!(clients.count("key", 0).await, 0);
+            set.check_lease(&clients, 0).await;
         }
-        assert_eq!(doomed.count(&clients, put_at).await, keys, "round {round}");
-        compact(&clients).await;
+        assert_eq!(clients.count("key", put_at).await, keys, "round {round}");
+        // Compact, so that many rounds fit on the disk.
+        clients.compact(put_at + 1).await;
         answered += i64::from(answer.is_ok());
         undone += i64::from(left > 0);
     }
     println!("{rounds} deletions of {keys} keys: {answered} answered, {undone} not begun");
 }
 
-impl Doomed {
+impl KeySet {
     /// Puts every key and returns the last revision.
     async fn put(self, clients: &Clients) -> i64 {
         if self.lease != 0 {
-            let grant = LeaseGrantRequest {
-                id: self.lease,
-                ttl: 24 * 3600,
-            };
-            clients.lease.clone().lease_grant(grant).await.unwrap();
+            clients.grant(self.lease, 24 * 3600).await;
         }
         let mut puts = JoinSet::new();
         for worker in 0..WORKERS {
@@ -112,10 +109,9 @@ impl Doomed {
             puts.spawn(async move {
                 let mut last = 0;
                 for first in (worker * PUTS..self.keys).step_by(WORKERS * PUTS) {
-                    let txn = TxnRequest {
-                        success: (first..first + PUTS).map(|key| self.one_put(key)).collect(),
-                        ..TxnRequest::default()
-                    };
+                    let value = || vec![b'v'; self.value_bytes];
+                    let put = |key| op(&Change::put(format!("key/{key:07}"), value(), self.lease));
+                    let txn = txn_request((first..first + PUTS).map(put));
                     let answer = clients.kv.txn(txn).await.unwrap().into_inner();
                     last = answer.header.unwrap().revision;
                 }
@@ -125,38 +121,16 @@ impl Doomed {
         puts.join_all().await.into_iter().max().unwrap()
     }
 
-    fn one_put(self, key: usize) -> RequestOp {
-        RequestOp {
-            request: Some(Request::RequestPut(PutRequest {
-                key: format!("key/{key:07}").into(),
-                value: vec![b'v'; self.value_bytes].into(),
-                lease: self.lease,
-                ..PutRequest::default()
-            })),
-        }
-    }
-
     async fn delete(self, clients: &Clients) -> Result<(), Status> {
         if self.lease != 0 {
             let revoke = LeaseRevokeRequest { id: self.lease };
             clients.lease.clone().lease_revoke(revoke).await?;
             return Ok(());
         }
-        let answer = clients.kv.clone().delete_range(all()).await?;
+        let request = delete_request(&"key/".into(), &"key0".into());
+        let answer = clients.kv.clone().delete_range(request).await?;
         assert_eq!(answer.get_ref().deleted as usize, self.keys);
         Ok(())
-    }
-
-    async fn count(self, clients: &Clients, revision: i64) -> usize {
-        let request = RangeRequest {
-            key: all().key,
-            range_end: all().range_end,
-            revision,
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let answer = clients.kv.clone().range(request).await.unwrap();
-        usize::try_from(answer.get_ref().count).unwrap()
     }
 
     /// The lease must exist exactly as long as its keys do.
@@ -172,22 +146,4 @@ impl Doomed {
         let attached = read_back::keys_of(clients, self.lease).await.unwrap();
         assert_eq!(attached.len(), left);
     }
-}
-
-fn all() -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: "key/".into(),
-        range_end: "key0".into(),
-        ..DeleteRangeRequest::default()
-    }
-}
-
-/// Compacts the history, so that many rounds fit on the disk.
-async fn compact(clients: &Clients) {
-    let (_, revision, _) = read_back::hash(clients).await.unwrap();
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    clients.kv.clone().compact(request).await.unwrap();
 }

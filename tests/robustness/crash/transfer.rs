@@ -1,51 +1,21 @@
-//! kill -9 around the two changes of a state that are not in the raft log:
-//! `--force-new-cluster`, and the install of another member's state.
+//! Kills a member while it receives or installs a snapshot. It must catch up after a restart.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
-use stele::proto::client::etcdserverpb::MemberListRequest;
 
+use crate::plan::first_seed;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
 use crate::support::requests::put_request;
-use crate::support::settings::{random, seed, setting};
-use crate::{Stop, Trial, subject};
+use crate::support::settings::{random, setting};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forced_new_cluster_survives_a_kill() {
-    let rounds = setting("STELE_CRASH_FORCED_ROUNDS", 2);
-    let mut trial = Trial::begin(subject());
-    for round in 0..rounds {
-        let mut members = Server::start_cluster(&Settings::new(subject()), 3).await;
-        trial.server = members.swap_remove(trial.random.random_range(0..3));
-        trial.history = crate::History::default();
-        drop(members);
-        trial.server.kill();
-
-        let arguments = &mut trial.server.settings_mut().arguments;
-        arguments.push("--force-new-cluster".to_owned());
-        trial.restart().await;
-        trial.server.settings_mut().arguments.pop();
-        trial.round(round, Stop::Kill).await;
-
-        let mut cluster = trial.server.clients().cluster;
-        let list = cluster.member_list(MemberListRequest::default()).await;
-        assert_eq!(list.unwrap().get_ref().members.len(), 1, "round {round}");
-    }
-    println!(
-        "{rounds} rounds, {} acknowledged requests",
-        trial.acknowledged
-    );
-}
-
-/// How a receiver ends, in turn: killed some time after the transfer has begun,
-/// or by itself at one of these failpoints.
-const ENDS: &[Option<&str>] = &[
+/// The failpoint of each round. `None` kills the receiver at a random moment of the transfer.
+const FAILPOINTS: &[Option<&str>] = &[
     None,
     #[cfg(feature = "failpoints")]
     Some("receive_before_chunk=2*off->return"),
@@ -58,26 +28,26 @@ const ENDS: &[Option<&str>] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_killed_while_it_receives_a_state_catches_up() {
-    let rounds = setting("STELE_CRASH_TRANSFER_ROUNDS", ENDS.len());
-    let seed = seed("STELE_CRASH_SEED");
-    println!("STELE_CRASH_SEED={seed}");
+async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
+    let rounds = setting("STELE_CRASH_TRANSFER_ROUNDS", FAILPOINTS.len());
+    let seed = first_seed();
+    println!("STELE_ROBUSTNESS_SEED={seed}");
     let mut random = random(seed);
     let settings = Settings::new(Program::Stele)
         .log_level("info")
         .argument("--snapshot-count=5")
         .argument("--snapshot-catchup-entries=1");
     let mut members = Server::start_cluster(&settings, 3).await;
-    for (round, end) in ENDS.iter().cycle().take(rounds).enumerate() {
+    for (round, end) in FAILPOINTS.iter().cycle().take(rounds).enumerate() {
         members.swap(0, random.random_range(0..3));
         let [receiver, other, _] = &mut members[..] else {
             unreachable!("three were started")
         };
-        // A leader keeps its log for a member that it has heard lately, so it may
-        // take another attempt until the member needs a state.
+        // A leader keeps its log for a recently active member, so the first attempt may not
+        // cause a snapshot.
         let began = Instant::now();
         loop {
-            assert!(began.elapsed() < 2 * PATIENCE, "no state was sent");
+            assert!(began.elapsed() < 2 * PATIENCE, "no snapshot was sent");
             receiver.terminate().await;
             write(other, &mut random).await;
             if crash_in_transfer(receiver, *end, &mut random).await {
@@ -85,7 +55,7 @@ async fn a_member_killed_while_it_receives_a_state_catches_up() {
             }
         }
         receiver.restart().await;
-        // Is ordered after any put in doubt, and shows that the receiver takes part.
+        // This put follows all unanswered ones, and shows that the receiver serves.
         put(receiver, &mut random).await;
         other.wait_until_ready().await.unwrap();
         assert_eq!(
@@ -97,8 +67,8 @@ async fn a_member_killed_while_it_receives_a_state_catches_up() {
     }
 }
 
-/// Writes for longer than two election timeouts, after which a leader cuts its
-/// log without regard to a silent member.
+/// Writes for more than two election timeouts. After that, a leader stops keeping its log for
+/// a silent member.
 async fn write(server: &Server, random: &mut StdRng) {
     for _ in 0..50 {
         put(server, random).await;
@@ -122,7 +92,7 @@ async fn put(server: &Server, random: &mut StdRng) {
     }
 }
 
-/// Starts a member and ends it during a transfer. Returns false, and leaves it
+/// Starts a member and crashes it during a transfer. Returns false, and leaves it
 /// running, if it has caught up without one.
 async fn crash_in_transfer(
     server: &mut Server,
@@ -130,17 +100,11 @@ async fn crash_in_transfer(
     random: &mut StdRng,
 ) -> bool {
     if let Some(point) = failpoint {
-        server.settings_mut().environment = vec![("FAILPOINTS".to_owned(), point.to_owned())];
-        server.spawn();
-        server.settings_mut().environment.clear();
+        server.spawn_with_failpoint(point);
         let Err(reason) = server.wait_until_ready().await else {
             return false;
         };
-        assert!(
-            reason.contains("SIGABRT"),
-            "{reason}\n{}",
-            server.log_tail()
-        );
+        assert!(reason.contains("SIGABRT"), "{reason}");
         return true;
     }
     let incoming = server.data_dir().join("member/snap/incoming");

@@ -1,0 +1,197 @@
+//! Crashes of a single member under load: no acknowledged write may be lost or applied in part.
+//!
+//! After each [`Crash`] the load is suspended, and the restarted member's contents are recorded for
+//! the trial's checks. Then a graceful restart must leave its hash unchanged.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | STELE_CRASH_ROUNDS | crashes at random moments | 24 |
+//! | STELE_CRASH_FAILPOINT_ROUNDS | crashes at each failpoint | 2 |
+//! | STELE_CRASH_FORCED_ROUNDS | kills after `--force-new-cluster` | 2 |
+//! | STELE_CRASH_TRANSFER_ROUNDS | kills during a snapshot [`transfer`] | 5 |
+//! | STELE_CRASH_DELETIONS | kills during a large [`deletion`] | 3 |
+//! | STELE_CRASH_DELETED_KEYS, STELE_CRASH_DELETED_BYTES | that deletion's keys, and the size of each value | 40000, 100 |
+
+mod damage;
+mod deletion;
+mod transfer;
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand::seq::IteratorRandom;
+use tokio::time::sleep;
+
+use crate::check::leases;
+use crate::cluster::Cluster;
+use crate::plan::{Plan, first_seed};
+use crate::support::process::{Program, Server, Settings};
+use crate::support::read_back;
+use crate::support::settings::{random, setting};
+use crate::trial::Trial;
+
+/// Each trial has a new directory. That keeps the checks fast, and tests first starts too.
+const ROUNDS_PER_TRIAL: usize = 8;
+/// A start passes each failpoint fewer times than this.
+const PASSES_OF_A_START: u32 = 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Crash {
+    Kill,
+    /// The second kill comes during the recovery from the first.
+    KillTwice,
+    Terminate,
+    /// The member exits at this failpoint, after passing it a random number of times.
+    AtPoint(&'static str),
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_acknowledged_is_lost() {
+    let first = first_seed();
+    let mut random = random(first);
+    let draw = |_| match random.random_range(0..10) {
+        0 => Crash::Terminate,
+        1 | 2 => Crash::KillTwice,
+        _ => Crash::Kill,
+    };
+    let crashes: Vec<_> = (0..setting("STELE_CRASH_ROUNDS", 24)).map(draw).collect();
+    let mut writes = 0;
+    for (seed, crashes) in (first..).zip(crashes.chunks(ROUNDS_PER_TRIAL)) {
+        writes += run(Trial::start(plan(seed)).await, crashes).await;
+    }
+    assert!(writes >= crashes.len(), "only {writes} writes");
+}
+
+/// The last two points simulate a failing disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn nothing_is_lost_between_log_and_reply() {
+    const POINTS: [&str; 7] = [
+        "raft_before_save",
+        "raft_after_save",
+        "apply_before_commit",
+        "apply_after_commit",
+        "before_reply",
+        "wal_write",
+        "wal_sync",
+    ];
+    let (rounds, mut writes) = (setting("STELE_CRASH_FAILPOINT_ROUNDS", 2), 0);
+    for (seed, point) in (first_seed()..).zip(POINTS) {
+        let mut plan = plan(seed);
+        plan.program = Program::Stele;
+        let crashes = vec![Crash::AtPoint(point); rounds];
+        writes += run(Trial::start(plan).await, &crashes).await;
+    }
+    assert!(writes >= rounds * POINTS.len(), "only {writes} writes");
+}
+
+/// The flag changes the membership without a log entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_new_cluster_survives_a_kill() {
+    for seed in (first_seed()..).take(setting("STELE_CRASH_FORCED_ROUNDS", 2)) {
+        let mut plan = plan(seed);
+        plan.members = 3;
+        let mut cluster = Cluster::start(&plan).await;
+        cluster.force_new(seed as usize % 3).await;
+        run(Trial::on(cluster, plan), &[Crash::Kill]).await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
+async fn a_slow_disk_is_named_in_the_log() {
+    let delay = "raft_before_save=1*sleep(1100)";
+    let settings = Settings::new(Program::Stele).variable("FAILPOINTS", delay);
+    let mut server = Server::start(settings).await;
+    server.stop().await;
+    let log = server.log_tail();
+    assert!(log.contains("slow fdatasync"), "{log}");
+}
+
+fn plan(seed: u64) -> Plan {
+    let mut random = random(seed);
+    let flushes_often = random.random_bool(0.3);
+    Plan {
+        members: 1,
+        arguments: Vec::from_iter(flushes_often.then_some("--snapshot-count=200")),
+        clients: 16,
+        pause: Duration::ZERO,
+        reads: 0.05,
+        leases: 0.2,
+        compacts: random.random(),
+        keys: 100,
+        // Values from 1 KB on are stored apart from their keys.
+        max_value_bytes: [300, 1300, 1300, 30_000][random.random_range(0..4)],
+        // No lease expires, so the store does not change while the load is suspended.
+        ttl_seconds: 100_000,
+        watchers: 0,
+        ..Plan::new(seed)
+    }
+}
+
+/// Injects the crashes and checks the trial. Returns the number of writes up to the last crash.
+async fn run(mut trial: Trial, crashes: &[Crash]) -> usize {
+    let (shared, member) = (trial.shared.clone(), trial.cluster.present()[0]);
+    let mut revision = 1;
+    for &crash in crashes {
+        println!("  {crash:?}");
+        inject(&mut trial, member, crash).await;
+        let _suspended = shared.gate.write().await;
+        if let Crash::KillTwice = crash {
+            trial.cluster.spawn(member, None);
+            sleep(Duration::from_millis(trial.random.random_range(0..80))).await;
+        }
+        trial.cluster.restart(member, None).await;
+        let checked = check_recovery(&mut trial, member, revision).await;
+        revision = checked.unwrap_or_else(|reason| panic!("{reason}\n{}", trial.cluster.logs()));
+    }
+    trial.finish().await;
+    revision as usize - 1
+}
+
+/// Lets the clients work, and returns when the member is down.
+async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
+    let Trial {
+        cluster, random, ..
+    } = trial;
+    let Crash::AtPoint(point) = crash else {
+        sleep(Duration::from_millis(random.random_range(120..400))).await;
+        return match crash {
+            Crash::Terminate => cluster.server(member).stop().await,
+            _ => cluster.server(member).kill(),
+        };
+    };
+    let passes = match random.random_bool(0.2) {
+        true => random.random_range(0..5),
+        false => random.random_range(PASSES_OF_A_START..200),
+    };
+    let suspended = trial.shared.gate.write().await;
+    cluster.server(member).stop().await;
+    cluster.spawn(member, Some(&format!("{point}={passes}*off->return")));
+    if let Err(reason) = cluster.server(member).wait_until_ready().await {
+        assert!(passes < PASSES_OF_A_START, "{passes} passes: {reason}");
+        return;
+    }
+    drop(suspended);
+    let status = cluster.server(member).wait_for_exit().await;
+    assert!(status.is_some(), "no exit at {point}\n{}", cluster.logs());
+}
+
+/// Records the revisions after `after`, checks leases and hash, and returns the last revision.
+async fn check_recovery(trial: &mut Trial, member: usize, after: i64) -> Result<i64, String> {
+    let revision = trial.dump(member, after).await?;
+    let clients = trial.cluster.clients(member);
+    let listed = read_back::leases(&clients).await?;
+    leases::check_list(&trial.shared.operations.lock(), &listed)?;
+    let (_, kvs) = read_back::everything(&clients, 0).await?;
+    for lease in listed.into_iter().choose_multiple(&mut trial.random, 10) {
+        let attached = kvs.iter().filter(|kv| kv.lease == lease);
+        let expected: Vec<_> = attached.map(|kv| kv.key.clone()).collect();
+        assert_eq!(read_back::keys_of(&clients, lease).await?, expected);
+    }
+    let hash = read_back::hash(&clients).await?;
+    trial.cluster.server(member).stop().await;
+    trial.cluster.restart(member, None).await;
+    assert_eq!(read_back::hash(&trial.cluster.clients(member)).await?, hash);
+    Ok(revision)
+}

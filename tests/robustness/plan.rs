@@ -1,0 +1,91 @@
+//! The parameters of a trial, and the state that its clients and watchers share.
+
+use std::sync::atomic::AtomicI64;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::{RwLock, watch};
+
+use crate::record::Operation;
+use crate::support::process::Program;
+use crate::support::settings::{seed, setting};
+
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub seed: u64,
+    pub program: Program,
+    pub members: usize,
+    pub election_ms: u64,
+    pub arguments: Vec<&'static str>,
+    /// Each member has a wall clock that the trial can set.
+    pub has_clocks: bool,
+
+    pub clients: usize,
+    /// A client's mean pause between two requests.
+    pub pause: Duration,
+    /// The share of requests that only read.
+    pub reads: f64,
+    /// The share of the other requests that concern leases.
+    pub leases: f64,
+    pub compacts: bool,
+    /// The number of shared keys. With few keys, clients conflict often.
+    pub keys: usize,
+    pub max_value_bytes: usize,
+    pub ttl_seconds: i64,
+    /// For how many election timeouts after its end a lease may still be renewed.
+    pub lease_tolerance: u32,
+    /// Sends linearizable reads as serializable ones, to test that the checks notice.
+    pub is_sabotaged: bool,
+
+    /// The number of watchers in addition to the collector.
+    pub watchers: usize,
+    /// How often each watcher asks for progress.
+    pub progress_requests: Duration,
+}
+
+impl Plan {
+    /// The defaults, with the overrides from the environment.
+    pub fn new(seed: u64) -> Plan {
+        println!("STELE_ROBUSTNESS_SEED={seed}");
+        Plan {
+            seed,
+            program: Program::subject("STELE_ROBUSTNESS_SUBJECT"),
+            members: setting("STELE_ROBUSTNESS_MEMBERS", 3),
+            election_ms: setting("STELE_ROBUSTNESS_ELECTION_MS", 500),
+            arguments: Vec::new(),
+            has_clocks: false,
+            clients: setting("STELE_ROBUSTNESS_CLIENTS", 8),
+            pause: Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 15)),
+            reads: 0.3,
+            leases: 0.25,
+            compacts: false,
+            keys: 12,
+            max_value_bytes: 100,
+            // Above etcd's minimum for the election timeouts used here.
+            ttl_seconds: 3,
+            lease_tolerance: 2,
+            is_sabotaged: false,
+            watchers: 12,
+            progress_requests: Duration::from_millis(150),
+        }
+    }
+}
+
+pub fn first_seed() -> u64 {
+    seed("STELE_ROBUSTNESS_SEED")
+}
+
+pub struct Shared {
+    pub plan: Plan,
+    pub urls: Vec<String>,
+    /// All recorded times count from here.
+    pub start: Instant,
+    /// The finished requests.
+    pub operations: Mutex<Vec<Operation>>,
+    /// Each request holds this for reading, so a write lock suspends the load.
+    pub gate: RwLock<()>,
+    /// The collector has received every revision up to this one.
+    pub collected: AtomicI64,
+    /// Set when the trial ends. Watchers stop once they reach this revision.
+    pub last: watch::Sender<Option<i64>>,
+}
