@@ -1,27 +1,11 @@
 //! Script commands for users, roles and logins.
 //!
-//! ```text
-//! user add NAME PASSWORD [no_password hashed=]
-//! user passwd NAME PASSWORD [hashed=]
-//! user delete NAME | user get NAME | user list
-//! user grant NAME ROLE | user revoke NAME ROLE
-//! role add NAME | role delete NAME | role get NAME | role list
-//! role grant NAME [read|write|readwrite|NUMBER KEY [END]]     without a permission: none is sent
-//! role revoke NAME KEY [END]
-//! auth enable | auth disable | auth status
-//! login NAME PASSWORD         prints the kind of token; `as NAME` uses it
-//! as NAME | as nobody         sets the token for all later commands
-//! as NAME:PASSWORD COMMAND    sets it for one command; logs in if there is no token yet
-//! as token:TEXT               uses TEXT as the token
-//! ```
-//!
 //! Tokens are never printed. A simple token's format is checked, and a JWT's claims are shown.
-//! A script that enables auth must leave a user `root` who can log in, because the members are
-//! compared at the end.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anyhow::{Result, anyhow, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use stele::proto::client::authpb::{Permission, UserAddOptions};
@@ -32,12 +16,13 @@ use stele::proto::client::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
+    ResponseHeader,
 };
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::script::{Line, ScriptError};
-use crate::session::{CallOutput, Session};
-use crate::words::{self, Arguments, Word, shown};
+use crate::script::Line;
+use crate::session::Session;
+use crate::words::{self, Arguments, name_of, shown};
 
 const PERMISSIONS: [&str; 3] = ["read", "write", "readwrite"];
 
@@ -49,215 +34,169 @@ pub(crate) struct Tokens {
     pub(crate) present: Option<MetadataValue<Ascii>>,
 }
 
-/// Makes a call whose response has only a header.
-macro_rules! header {
-    ($session:ident, $client:ident.$method:ident($request:expr)) => {{
-        let answer = $client.$method($session.request($request)).await;
-        answer.map(|response| {
-            let response = response.into_inner();
-            vec![$session.names.header(response.header.as_ref())]
-        })
-    }};
-}
-
-/// Makes a call whose response has a header and a list.
-macro_rules! list {
-    ($session:ident, $client:ident.$method:ident($request:expr), $field:ident) => {{
-        let answer = $client.$method($session.request($request)).await;
-        answer.map(|response| {
-            let response = response.into_inner();
-            let header = $session.names.header(response.header.as_ref());
-            vec![[vec![header], response.$field].concat().join(" ")]
-        })
-    }};
-}
-
 impl Session {
-    pub(crate) async fn accounts(
-        &mut self,
-        verb: &str,
-        words: &[Word],
-    ) -> Result<Option<CallOutput>, ScriptError> {
-        Ok(Some(match verb {
-            "user" => self.user(words).await?,
-            "role" => self.role(words).await?,
-            "auth" => self.auth(words).await?,
-            "login" => self.login(words).await?,
-            _ => return Ok(None),
-        }))
-    }
-
-    async fn user(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
-        let mut client = AuthClient::new(self.channel.clone());
-        let mut given = Arguments::new(words, &["no_password", "hashed"]);
-        let action = given.need("action")?.text()?.to_owned();
+    pub(crate) async fn user(&mut self, given: &mut Arguments) -> Result<Vec<String>> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let action = given.text()?;
         if action == "list" {
-            return Ok(list!(self, client.user_list(AuthUserListRequest {}), users));
+            let response = auth.user_list(self.request(AuthUserListRequest {})).await?;
+            return Ok(self.list(response.get_ref().header, response.into_inner().users));
         }
-        let name = given.need("user")?.text()?.to_owned();
-        let hashed = given.value("hashed")?;
-        let hashed_password =
-            hashed.map_or(Ok(String::new()), |word| word.text().map(str::to_owned))?;
-        let options = given
-            .flag("no_password")
-            .then_some(UserAddOptions { no_password: true });
-        let mut rest = || Ok::<_, ScriptError>(given.need("one more word")?.text()?.to_owned());
-        let mut new_password = None;
-        let answer = match action.as_str() {
-            "add" => {
-                let password = rest()?;
-                new_password = Some((name.clone(), password.clone()));
-                header!(
-                    self,
-                    client.user_add(AuthUserAddRequest {
-                        name,
-                        password,
-                        options,
-                        hashed_password,
-                    })
-                )
+        let name = given.text()?;
+        let header = match action.as_str() {
+            "add" | "passwd" => self.set_password(&action, name, given).await?,
+            "get" => {
+                let request = self.request(AuthUserGetRequest { name });
+                let response = auth.user_get(request).await?.into_inner();
+                return Ok(self.list(response.header, response.roles));
             }
-            "passwd" => {
-                let password = rest()?;
-                new_password = Some((name.clone(), password.clone()));
-                header!(
-                    self,
-                    client.user_change_password(AuthUserChangePasswordRequest {
-                        name,
-                        password,
-                        hashed_password,
-                    })
-                )
+            "delete" => {
+                let request = self.request(AuthUserDeleteRequest { name });
+                auth.user_delete(request).await?.get_ref().header
             }
-            "delete" => header!(self, client.user_delete(AuthUserDeleteRequest { name })),
-            "get" => list!(self, client.user_get(AuthUserGetRequest { name }), roles),
             "grant" => {
-                let request = AuthUserGrantRoleRequest {
-                    user: name,
-                    role: rest()?,
-                };
-                header!(self, client.user_grant_role(request))
+                let role = given.text()?;
+                let request = self.request(AuthUserGrantRoleRequest { user: name, role });
+                auth.user_grant_role(request).await?.get_ref().header
             }
             "revoke" => {
-                let request = AuthUserRevokeRoleRequest {
-                    name,
-                    role: rest()?,
-                };
-                header!(self, client.user_revoke_role(request))
+                let role = given.text()?;
+                let request = self.request(AuthUserRevokeRoleRequest { name, role });
+                auth.user_revoke_role(request).await?.get_ref().header
             }
-            other => return Err(ScriptError::new(format!("no such command: user {other}"))),
+            other => bail!("no such command: user {other}"),
         };
-        given.done()?;
-        if let Some((user, password)) = new_password
-            && user == "root"
-            && answer.is_ok()
-        {
-            self.server.set_root_password(&password);
-        }
-        Ok(answer)
+        Ok(vec![self.names.header(header)])
     }
 
-    async fn role(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
-        let mut client = AuthClient::new(self.channel.clone());
-        let mut given = Arguments::new(words, &[]);
-        let action = given.need("action")?.text()?.to_owned();
+    /// Runs `user add` or `user passwd`, and remembers root's password.
+    async fn set_password(
+        &mut self,
+        action: &str,
+        name: String,
+        given: &mut Arguments,
+    ) -> Result<Option<ResponseHeader>> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let (password, no_password) = (given.text()?, given.flag("no_password"));
+        let hashed = given.value("hashed")?.unwrap_or_default();
+        let hashed_password = hashed.text()?.to_owned();
+        let of_root = (name == "root").then(|| password.clone());
+        let header = if action == "add" {
+            let request = self.request(AuthUserAddRequest {
+                name,
+                password,
+                options: no_password.then_some(UserAddOptions { no_password }),
+                hashed_password,
+            });
+            auth.user_add(request).await?.get_ref().header
+        } else {
+            let request = self.request(AuthUserChangePasswordRequest {
+                name,
+                password,
+                hashed_password,
+            });
+            auth.user_change_password(request).await?.get_ref().header
+        };
+        self.target.root_password = of_root.or(self.target.root_password.take());
+        Ok(header)
+    }
+
+    pub(crate) async fn role(&mut self, given: &mut Arguments) -> Result<Vec<String>> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let action = given.text()?;
         if action == "list" {
-            return Ok(list!(self, client.role_list(AuthRoleListRequest {}), roles));
+            let response = auth.role_list(self.request(AuthRoleListRequest {})).await?;
+            return Ok(self.list(response.get_ref().header, response.into_inner().roles));
         }
-        let name = given.need("role")?.text()?.to_owned();
-        let answer = match action.as_str() {
-            "add" => header!(self, client.role_add(AuthRoleAddRequest { name })),
-            "delete" => header!(
-                self,
-                client.role_delete(AuthRoleDeleteRequest { role: name })
-            ),
+        let name = given.text()?;
+        let header = match action.as_str() {
+            "add" => {
+                let request = self.request(AuthRoleAddRequest { name });
+                auth.role_add(request).await?.get_ref().header
+            }
+            "delete" => {
+                let request = self.request(AuthRoleDeleteRequest { role: name });
+                auth.role_delete(request).await?.get_ref().header
+            }
             "get" => {
                 let request = self.request(AuthRoleGetRequest { role: name });
-                client.role_get(request).await.map(|response| {
-                    let response = response.into_inner();
-                    let header = self.names.header(response.header.as_ref());
-                    let permissions = response.perm.iter().map(permission);
-                    [header].into_iter().chain(permissions).collect()
-                })
+                let response = auth.role_get(request).await?.into_inner();
+                let mut lines = vec![self.names.header(response.header)];
+                lines.extend(response.perm.iter().map(permission));
+                return Ok(lines);
             }
             "grant" => {
                 let perm = match given.next() {
                     None => None,
                     Some(kind) => Some(Permission {
                         perm_type: words::choice(kind.text()?, &PERMISSIONS)?,
-                        key: given.need("key")?.bytes,
+                        key: given.need()?.bytes,
                         range_end: given.bytes(),
                     }),
                 };
-                let request = AuthRoleGrantPermissionRequest { name, perm };
-                header!(self, client.role_grant_permission(request))
+                let request = self.request(AuthRoleGrantPermissionRequest { name, perm });
+                auth.role_grant_permission(request).await?.get_ref().header
             }
             "revoke" => {
-                let request = AuthRoleRevokePermissionRequest {
+                let request = self.request(AuthRoleRevokePermissionRequest {
                     role: name,
-                    key: given.need("key")?.bytes,
+                    key: given.need()?.bytes,
                     range_end: given.bytes(),
-                };
-                header!(self, client.role_revoke_permission(request))
+                });
+                auth.role_revoke_permission(request).await?.get_ref().header
             }
-            other => return Err(ScriptError::new(format!("no such command: role {other}"))),
+            other => bail!("no such command: role {other}"),
         };
-        given.done()?;
-        Ok(answer)
+        Ok(vec![self.names.header(header)])
     }
 
-    async fn auth(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
-        let mut client = AuthClient::new(self.channel.clone());
-        let mut given = Arguments::new(words, &[]);
-        let action = given.need("action")?;
-        given.done()?;
-        Ok(match action.text()? {
-            "enable" => header!(self, client.auth_enable(AuthEnableRequest {})),
-            "disable" => header!(self, client.auth_disable(AuthDisableRequest {})),
-            "status" => {
-                let answer = client.auth_status(self.request(AuthStatusRequest {})).await;
-                answer.map(|response| {
-                    let response = response.into_inner();
-                    let header = self.names.header(response.header.as_ref());
-                    let (enabled, revision) = (response.enabled, response.auth_revision);
-                    vec![format!(
-                        "{header} enabled={enabled} authRevision={revision}"
-                    )]
-                })
+    fn list(&mut self, header: Option<ResponseHeader>, names: Vec<String>) -> Vec<String> {
+        vec![[vec![self.names.header(header)], names].concat().join(" ")]
+    }
+
+    pub(crate) async fn auth(&mut self, given: &mut Arguments) -> Result<Vec<String>> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let text = match given.text()?.as_str() {
+            "enable" => {
+                let call = auth.auth_enable(self.request(AuthEnableRequest {}));
+                self.names.header(call.await?.get_ref().header)
             }
-            other => return Err(ScriptError::new(format!("no such command: auth {other}"))),
-        })
+            "disable" => {
+                let call = auth.auth_disable(self.request(AuthDisableRequest {}));
+                self.names.header(call.await?.get_ref().header)
+            }
+            "status" => {
+                let request = self.request(AuthStatusRequest {});
+                let response = auth.auth_status(request).await?.into_inner();
+                let header = self.names.header(response.header);
+                let (enabled, revision) = (response.enabled, response.auth_revision);
+                format!("{header} enabled={enabled} authRevision={revision}")
+            }
+            other => bail!("no such command: auth {other}"),
+        };
+        Ok(vec![text])
     }
 
-    async fn login(&mut self, words: &[Word]) -> Result<CallOutput, ScriptError> {
-        let mut client = AuthClient::new(self.channel.clone());
-        let mut given = Arguments::new(words, &[]);
-        let name = given.need("user")?.text()?.to_owned();
-        let password = given.need("password")?.text()?.to_owned();
-        given.done()?;
-        let request = AuthenticateRequest {
+    pub(crate) async fn login(&mut self, name: String, password: String) -> Result<Vec<String>> {
+        let mut auth = AuthClient::new(self.channel.clone());
+        let request = self.request(AuthenticateRequest {
             name: name.clone(),
             password,
-        };
-        let response = match client.authenticate(self.request(request)).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => return Ok(Err(status)),
-        };
-        let header = self.names.header(response.header.as_ref());
-        let kind = described(&response.token);
-        let token = sendable(&response.token)?;
-        self.tokens.by_user.insert(name, token);
-        Ok(Ok(vec![format!("{header} {kind}")]))
+        });
+        let response = auth.authenticate(request).await?.into_inner();
+        self.tokens.by_user.insert(name, response.token.parse()?);
+        let header = self.names.header(response.header);
+        Ok(vec![format!("{header} {}", described(&response.token))])
     }
 
     /// Runs `as NAME`. If a command follows the name, the token applies only to that command.
-    pub(crate) async fn speak_as(&mut self, line: &Line) -> Result<Vec<String>, ScriptError> {
+    pub(crate) async fn speak_as(&mut self, line: &Line) -> Result<Vec<String>> {
         let rest = line.text.trim_start_matches("as").trim_start();
         let (name, command) = rest.split_once(' ').unwrap_or((rest, ""));
         let (name, password) = name.split_once(':').unwrap_or((name, ""));
         let token = match name {
             "nobody" => None,
-            "token" => Some(sendable(password)?),
+            "token" => Some(password.parse()?),
             name => Some(self.token_of(name, password).await?),
         };
         if command.is_empty() {
@@ -274,35 +213,18 @@ impl Session {
         printed
     }
 
-    async fn token_of(
-        &mut self,
-        name: &str,
-        password: &str,
-    ) -> Result<MetadataValue<Ascii>, ScriptError> {
+    async fn token_of(&mut self, name: &str, password: &str) -> Result<MetadataValue<Ascii>> {
         if !self.tokens.by_user.contains_key(name) {
-            let words = [name, password].map(|text| Word {
-                bytes: text.to_owned().into(),
-                is_quoted: true,
-            });
-            let answer = self.login(&words).await?;
-            answer.map_err(|status| ScriptError::new(format!("{name} cannot log in: {status}")))?;
+            let login = self.login(name.to_owned(), password.to_owned()).await;
+            login.map_err(|error| anyhow!("{name} cannot log in: {error}"))?;
         }
         Ok(self.tokens.by_user[name].clone())
     }
 }
 
-fn sendable(token: &str) -> Result<MetadataValue<Ascii>, ScriptError> {
-    let token = MetadataValue::try_from(token);
-    token.map_err(|_| ScriptError::new("no such token can be sent"))
-}
-
 fn permission(permission: &Permission) -> String {
-    let kind = usize::try_from(permission.perm_type).ok();
-    let kind = kind.and_then(|kind| PERMISSIONS.get(kind));
-    let mut text = match kind {
-        Some(kind) => format!("  {kind} {}", shown(&permission.key)),
-        None => format!("  {} {}", permission.perm_type, shown(&permission.key)),
-    };
+    let kind = name_of(permission.perm_type, &PERMISSIONS);
+    let mut text = format!("  {kind} {}", shown(&permission.key));
     if !permission.range_end.is_empty() {
         text.push_str(&format!(" {}", shown(&permission.range_end)));
     }

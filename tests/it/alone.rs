@@ -1,39 +1,24 @@
-//! Lists the scripts whose output may differ in a cluster, with the reasons.
-//! `scripts_against_a_cluster_of_etcd` checks the list against real etcd.
+//! Lists the scripts that do not run against a cluster, with the reasons.
+//! `scripts_against_a_cluster_of_etcd` checks that all others pass on real etcd.
 
-use crate::member::Program;
-use crate::server::{Kind, Role};
+use crate::support::process::Program;
+use crate::target::Role;
 
-/// These differ on any follower.
-const AT_A_FOLLOWER: [(&str, &str); 2] = [
-    (
-        "lease/list_follows_renewals",
-        "renewals are the leader's, so the list of a follower does not follow them",
-    ),
-    ("maintenance/move_leader", "only the leader can hand over"),
-];
+/// These areas test how a request is parsed and evaluated, which does not depend on the member's
+/// role. `tests/differential` sends such requests through all members.
+const SAME_EVERYWHERE: [&str; 6] = ["delete/", "gateway/", "put/", "range/", "revision/", "txn/"];
 
-/// These differ on etcd's followers, but not on ours.
-const AT_A_FOLLOWER_OF_ETCD: [(&str, &str); 3] = [
-    ("lease/grants_survive", NO_ORDER),
-    ("lease/list", NO_ORDER),
-    ("lease/vector_grants", NO_ORDER),
-];
-
-/// After these, the members' data cannot be compared.
-const IN_A_CLUSTER: [(&str, &str); 1] = [(
-    "auth/jwt_verify_only",
-    "no server of this script lets anybody log in",
-)];
-
-const NO_ORDER: &str = "etcd sorts leases by their end, which its followers do not know";
-
-pub(crate) fn is_exempt(script: &str, kind: &Kind) -> bool {
-    let is_named = |table: &[(&str, &str)]| table.iter().any(|(name, _)| *name == script);
-    if kind.role != Role::Alone && is_named(&IN_A_CLUSTER) {
-        return true;
+pub(crate) fn is_exempt(script: &str, program: Program, role: Role) -> bool {
+    match script {
+        _ if role == Role::Alone => false,
+        // Logins are impossible, so the members' data cannot be compared.
+        "auth/jwt_verify_only" => true,
+        // Only the leader sees renewals, and only the leader can transfer leadership.
+        "lease/list_follows_renewals" | "maintenance/move_leader" => role == Role::Follower,
+        // etcd sorts leases by their expiry, which its followers do not know.
+        "lease/grants_survive" | "lease/list" | "lease/vector_grants" => {
+            role == Role::Follower && program == Program::Etcd
+        }
+        _ => SAME_EVERYWHERE.iter().any(|area| script.starts_with(area)),
     }
-    kind.role == Role::Follower
-        && (is_named(&AT_A_FOLLOWER)
-            || matches!(kind.program, Program::Etcd(_)) && is_named(&AT_A_FOLLOWER_OF_ETCD))
 }

@@ -11,14 +11,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use stele::config::{self, Config};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::member::Program;
-use crate::server::{Kind, Role, Server};
+use crate::support::web::fetch;
+use crate::target::Target;
 
 const API: &str = include_str!("../data/api.tsv");
 const FLAGS: &str = include_str!("../data/flags.tsv");
@@ -110,17 +108,11 @@ struct Row {
 
 impl Page {
     async fn find() -> Page {
-        let kind = Kind {
-            program: Program::InProcess,
-            role: Role::Alone,
-        };
         let needed = rows(ENDPOINTS)
             .map(|row| row[2])
             .filter(|flag| !flag.is_empty());
         let needed: BTreeSet<&str> = needed.collect();
-        let flags = needed.into_iter().map(str::to_owned).collect();
-        let server = Server::start(&kind, flags).await;
-        let mut server = server.expect("a node starts");
+        let mut server = Target::single(&Vec::from_iter(needed)).await;
         let (calls, endpoints) = (calls(server.channel()).await, endpoints(&server).await);
         let metrics = metrics(&server).await;
         server.stop(false).await.expect("a node stops");
@@ -356,11 +348,10 @@ fn config_of(flags: &[&str]) -> Config {
     }
 }
 
-async fn endpoints(server: &Server) -> Section {
+async fn endpoints(server: &Target) -> Section {
     let mut found = Vec::new();
     for row in rows(ENDPOINTS) {
-        let answer = ask(server, row[0], row[1]).await;
-        let status = answer.split(' ').nth(1).unwrap_or_default();
+        let (status, _) = fetch(&server.address(), row[0], row[1]).await.unwrap();
         let needs = match row[2] {
             "" => String::new(),
             flag => format!(" with `{flag}`"),
@@ -368,7 +359,7 @@ async fn endpoints(server: &Server) -> Section {
         found.push(Row {
             name: row[1].to_owned(),
             remark: format!("{}{needs}", row[0]),
-            is_there: !["404", "405", "501"].contains(&status),
+            is_there: ![404, 405, 501].contains(&status),
             difference: None,
         });
     }
@@ -379,8 +370,8 @@ async fn endpoints(server: &Server) -> Section {
     }
 }
 
-async fn metrics(server: &Server) -> Section {
-    let scrape = ask(server, "GET", "/metrics").await;
+async fn metrics(server: &Target) -> Section {
+    let (_, scrape) = fetch(&server.address(), "GET", "/metrics").await.unwrap();
     let typed = scrape
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE "));
@@ -400,20 +391,4 @@ async fn metrics(server: &Server) -> Section {
         columns: ["metric", "type"],
         rows: rows.collect(),
     }
-}
-
-/// Sends an HTTP request without a body and returns the whole response.
-async fn ask(server: &Server, method: &str, path: &str) -> String {
-    let address = server.address();
-    let exchange = async {
-        let mut stream = TcpStream::connect(&address).await?;
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-        );
-        stream.write_all(head.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await?;
-        Ok::<_, std::io::Error>(String::from_utf8_lossy(&answer).into_owned())
-    };
-    exchange.await.expect("the node answers")
 }

@@ -1,20 +1,11 @@
-//! Runs the scripts of `tests/scripts` against four servers: a node inside this process, a
-//! child process, a member of a three-member cluster, and a single real etcd. Expected output
-//! is recorded only from etcd.
-//!
-//! - `STELE_SCRIPTS=watch/*` runs some of them;
-//! - `-- --ignored against_etcd` runs real etcd (`STELE_REFERENCE_ETCD` or `etcd` in
-//!   the path), which checks the recorded output; `certainty.rs` says when a
-//!   difference counts;
-//! - `STELE_RECORD=1` with that test writes etcd's answers into the scripts;
-//! - `-- --ignored a_cluster_of_etcd` runs a leader and a follower of real etcd,
-//!   which checks the list of scripts for a single server.
-//!
-//! `script.rs` describes the file format and `show.rs` the output. The commands are in
-//! `session.rs`, `requests.rs`, `streams.rs`, `accounts.rs`, `contenders.rs` and `web.rs`.
+//! Runs the scripts of `tests/scripts`, which the README there describes. Also tests the API where
+//! no script can: [`protocols`], [`slow_readers`] and [`watch_rights`].
+
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod accounts;
 mod alone;
+mod calls;
 mod certainty;
 mod certified;
 mod compat;
@@ -24,79 +15,55 @@ mod coverage;
 #[allow(dead_code, reason = "other test binaries share the file")]
 mod frames;
 mod gather;
-#[path = "../support/web.rs"]
-#[allow(unreachable_pub, reason = "other test binaries share the file")]
-mod http_client;
-mod in_process;
-mod member;
-#[path = "../support/ports.rs"]
-#[allow(unreachable_pub, reason = "other test binaries share the file")]
-mod ports;
 mod protocols;
 mod requests;
 mod run;
 mod script;
-mod server;
 mod session;
 mod show;
 mod slow_readers;
 #[path = "../support/socket.rs"]
-#[allow(unreachable_pub, reason = "other test binaries share the file")]
 mod socket;
 #[path = "../support/statements.rs"]
-#[allow(unreachable_pub, reason = "other test binaries share the file")]
 mod statements;
 mod streams;
+#[path = "../support/mod.rs"]
+mod support;
+mod target;
 mod watch_rights;
 mod web;
 mod words;
 
-use std::path::PathBuf;
+use std::process::Command;
 
-use member::Program;
-use server::{Kind, Role};
+use run::run_all;
+use support::process::Program;
+use support::settings::is_set;
+use target::Role;
 
 #[test]
-fn scripts_in_process() {
-    run_all(Program::InProcess, Role::Alone);
+fn scripts_against_a_single_member() {
+    run_all(Program::Stele, Role::Alone, false);
 }
 
 #[test]
-fn scripts_against_a_child_process() {
-    run_all(child(), Role::Alone);
-}
-
-#[test]
-fn scripts_against_a_follower() {
-    run_all(child(), Role::Follower);
-}
-
-#[test]
-#[ignore = "slow, and a follower covers most of it; `make compat` runs it"]
-fn scripts_against_a_leader() {
-    run_all(child(), Role::Leader);
+#[ignore = "slow; `make compat` runs it"]
+fn scripts_against_members_of_a_cluster() {
+    run_all(Program::Stele, Role::Leader, false);
+    run_all(Program::Stele, Role::Follower, false);
 }
 
 #[test]
 #[ignore = "needs real etcd; `make compat` runs it"]
 fn scripts_against_etcd() {
-    let kind = Kind {
-        program: reference(),
-        role: Role::Alone,
-    };
-    run::run_all(&kind, is_set("STELE_RECORD"));
+    run_all(reference(), Role::Alone, is_set("STELE_RECORD"));
 }
 
 #[test]
 #[ignore = "needs real etcd and is slow; run it after a change of alone.rs"]
 fn scripts_against_a_cluster_of_etcd() {
-    run_all(reference(), Role::Leader);
-    run_all(reference(), Role::Follower);
-}
-
-#[test]
-fn every_statement_has_a_script_or_a_reason() {
-    coverage::check();
+    run_all(reference(), Role::Leader, false);
+    run_all(reference(), Role::Follower, false);
 }
 
 /// `STELE_WRITE_COMPAT=1` (`make compat-page`) writes the page instead.
@@ -105,30 +72,10 @@ async fn the_page_on_compatibility_is_current() {
     compat::check(is_set("STELE_WRITE_COMPAT")).await;
 }
 
-fn run_all(program: Program, role: Role) {
-    run::run_all(&Kind { program, role }, false);
-}
-
-fn child() -> Program {
-    Program::Child(PathBuf::from(env!("CARGO_BIN_EXE_stele")))
-}
-
-fn is_set(variable: &str) -> bool {
-    std::env::var_os(variable).is_some_and(|value| value == "1")
-}
-
 fn reference() -> Program {
-    let binary = std::env::var_os("STELE_REFERENCE_ETCD")
-        .map_or_else(|| PathBuf::from("etcd"), PathBuf::from);
-    let version = std::process::Command::new(&binary)
-        .arg("--version")
-        .output();
-    let version =
-        version.unwrap_or_else(|error| panic!("{}, the reference: {error}", binary.display()));
-    let version = String::from_utf8_lossy(&version.stdout).into_owned();
-    assert!(
-        version.contains("etcd Version: 3.7."),
-        "the reference must be etcd 3.7, this is: {version}"
-    );
-    Program::Etcd(binary)
+    let output = Command::new(Program::Etcd.path()).arg("--version").output();
+    let output = output.expect("etcd is in STELE_REFERENCE_ETCD or in PATH");
+    let version = String::from_utf8_lossy(&output.stdout);
+    assert!(version.contains("etcd Version: 3.7."), "{version}");
+    Program::Etcd
 }

@@ -7,8 +7,6 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use stele::proto::client::etcdserverpb::PutRequest;
-use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::body::Body;
@@ -16,10 +14,10 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
 use crate::frames::{self, ACK, DATA, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, frame};
-use crate::http_client::Web;
-use crate::member::Program;
-use crate::ports::free_port;
-use crate::server::{Kind, Role, Server};
+use crate::support::client::Clients;
+use crate::support::ports::free_port;
+use crate::support::web::Web;
+use crate::target::Target;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -49,7 +47,7 @@ async fn any_authority_is_served_on_any_call_of_a_connection() {
         "x y",
         "",
     ];
-    let mut server = start(&[]).await;
+    let mut server = Target::single(&[]).await;
     let mut client = RawClient::connect(&server).await;
     for authority in authorities.iter().cycle().take(1200) {
         let id = client.open(RANGE, &[(":authority", authority)]).await;
@@ -61,7 +59,7 @@ async fn any_authority_is_served_on_any_call_of_a_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_number_of_empty_or_small_data_frames_is_accepted() {
-    let mut server = start(&[]).await;
+    let mut server = Target::single(&[]).await;
     let mut client = RawClient::connect(&server).await;
     for _ in 0..3 {
         let id = client.open(RANGE, &[]).await;
@@ -86,7 +84,7 @@ async fn any_number_of_empty_or_small_data_frames_is_accepted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_beyond_1_mib_fails_only_its_call() {
-    let mut server = start(&[]).await;
+    let mut server = Target::single(&[]).await;
     let mut client = RawClient::connect(&server).await;
     for (len, is_served) in [(1_000_000, true), (1_100_000, false), (20_000, true)] {
         let id = client.open(RANGE, &[("name", &"v".repeat(len))]).await;
@@ -100,13 +98,9 @@ async fn metadata_beyond_1_mib_fails_only_its_call() {
 async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     const WATCH_A_FROM_1: &[u8] = b"\0\0\0\0\x07\x0a\x05\x0a\x01a\x18\x01";
     const CANCEL: u32 = 8;
-    let mut server = start(&[]).await;
-    let put = PutRequest {
-        key: "a".into(),
-        value: vec![0; 100_000].into(),
-        ..PutRequest::default()
-    };
-    KvClient::new(server.channel()).put(put).await.unwrap();
+    let mut server = Target::single(&[]).await;
+    let clients = Clients::new(server.channel());
+    clients.put("a", vec![0; 100_000]).await;
     let mut client = RawClient::connect(&server).await;
     let small_window = frames::setting(frames::INITIAL_WINDOW_SIZE, 1000);
     client.send(&small_window).await;
@@ -129,7 +123,7 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
 async fn flags_limit_streams_and_pings() {
     for (min_time, is_limited) in [("1h", true), ("0s", false)] {
         let min_time = format!("--grpc-keepalive-min-time={min_time}");
-        let mut server = start(&[&min_time, "--max-concurrent-streams=1"]).await;
+        let mut server = Target::single(&[&min_time, "--max-concurrent-streams=1"]).await;
         let mut client = RawClient::connect(&server).await;
         let first = client.open(RANGE, &[]).await;
         let second = client.open(RANGE, &[]).await;
@@ -147,7 +141,7 @@ async fn flags_limit_streams_and_pings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_ignores_pings_is_disconnected() {
-    let mut server = start(&[
+    let mut server = Target::single(&[
         "--grpc-keepalive-interval=1s",
         "--grpc-keepalive-timeout=100ms",
     ])
@@ -162,7 +156,7 @@ async fn a_client_that_ignores_pings_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_sends_goaway_and_finishes_open_calls() {
-    let mut server = start(&[]).await;
+    let mut server = Target::single(&[]).await;
     let mut client = RawClient::connect(&server).await;
     let id = client.open(RANGE, &[]).await;
     client.wait_for(frames::SETTINGS).await;
@@ -188,7 +182,7 @@ async fn grpc_web_is_served_to_allowed_origins_and_hosts() {
     ];
     // With and without plain HTTP on the same port.
     for flags in [&flags[..2], &flags] {
-        let mut server = start(flags).await;
+        let mut server = Target::single(flags).await;
         let http1 = HttpClient::Http1(server.address());
         check_grpc_web(&http1).await;
         check_grpc_web(&HttpClient::Http2(server.channel())).await;
@@ -251,7 +245,8 @@ async fn check_grpc_web(client: &HttpClient) {
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_serves_the_gateway_only_with_tls() {
     let pem = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls/server.pem");
-    let mut server = start(&[&format!("--cert-file={pem}"), &format!("--key-file={pem}")]).await;
+    let mut server =
+        Target::single(&[&format!("--cert-file={pem}"), &format!("--key-file={pem}")]).await;
     let tls = HttpClient::Http2(server.certified_channel("ann"));
     // Larger than the windows in both directions.
     let value = "dmFs".repeat(100_000);
@@ -278,15 +273,6 @@ async fn http2_serves_the_gateway_only_with_tls() {
     let http1 = HttpClient::Http1(server.address());
     assert_eq!(http1.send("POST", RANGE, &grpc, GET_A).await.status(), 404);
     server.stop(false).await.unwrap();
-}
-
-async fn start(flags: &[&str]) -> Server {
-    let kind = Kind {
-        program: Program::InProcess,
-        role: Role::Alone,
-    };
-    let flags = flags.iter().map(ToString::to_string).collect();
-    Server::start(&kind, flags).await.unwrap()
 }
 
 enum HttpClient {
@@ -334,7 +320,7 @@ struct RawClient {
 }
 
 impl RawClient {
-    async fn connect(server: &Server) -> RawClient {
+    async fn connect(server: &Target) -> RawClient {
         let stream = TcpStream::connect(server.address()).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let mut client = RawClient { stream, next_id: 1 };

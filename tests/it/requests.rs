@@ -1,29 +1,15 @@
 //! Builds requests from script commands. A script can set every field, and nothing is
 //! validated, because many scripts test invalid requests.
-//!
-//! ```text
-//! get KEY [END] [limit= revision= order= target= serializable keys_only count_only
-//!                min_mod= max_mod= min_create= max_create= brief parts]
-//! put KEY VALUE [lease= prev_kv ignore_value ignore_lease]
-//! del KEY [END] [prev_kv]
-//! txn
-//!   if TARGET KEY [END] =|!=|<|> VALUE [union= result=]
-//!   then
-//!     get, put, del, txn as above, or `empty` for an operation without content
-//!   else
-//!     ...
-//! ```
-//!
-//! An enum value is a name or a number. The number may be out of range.
 
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::compare::TargetUnion;
 use stele::proto::client::etcdserverpb::{
-    AlarmRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, request_op,
 };
 
-use crate::script::{Line, ScriptError};
+use crate::script::Line;
 use crate::words::{self, Arguments, Word};
 
 const RANGE_OPTIONS: [&str; 13] = [
@@ -54,7 +40,6 @@ const ORDERS: [&str; 3] = ["none", "ascend", "descend"];
 const SORT_TARGETS: [&str; 5] = ["key", "version", "create", "mod", "value"];
 const COMPARE_TARGETS: [&str; 5] = ["version", "create", "mod", "value", "lease"];
 const COMPARE_RESULTS: [&str; 4] = ["=", ">", "<", "!="];
-const ALARMS: [&str; 3] = ["none", "nospace", "corrupt"];
 
 /// How to print the response to a read.
 #[derive(Clone, Copy, Default)]
@@ -65,10 +50,10 @@ pub(crate) struct PrintOptions {
     pub(crate) parts: bool,
 }
 
-pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, PrintOptions), ScriptError> {
+pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, PrintOptions)> {
     let mut given = Arguments::new(words, &RANGE_OPTIONS);
     let request = RangeRequest {
-        key: given.need("key")?.bytes,
+        key: given.need()?.bytes,
         range_end: given.bytes(),
         limit: given.number("limit")?,
         revision: given.number("revision")?,
@@ -90,10 +75,10 @@ pub(crate) fn range(words: &[Word]) -> Result<(RangeRequest, PrintOptions), Scri
     Ok((request, wanted))
 }
 
-pub(crate) fn put(words: &[Word]) -> Result<PutRequest, ScriptError> {
+pub(crate) fn put(words: &[Word]) -> Result<PutRequest> {
     let mut given = Arguments::new(words, &PUT_OPTIONS);
     let request = PutRequest {
-        key: given.need("key")?.bytes,
+        key: given.need()?.bytes,
         value: given.bytes(),
         lease: given.number("lease")?,
         prev_kv: given.flag("prev_kv"),
@@ -104,10 +89,10 @@ pub(crate) fn put(words: &[Word]) -> Result<PutRequest, ScriptError> {
     Ok(request)
 }
 
-pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest, ScriptError> {
+pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest> {
     let mut given = Arguments::new(words, &["prev_kv"]);
     let request = DeleteRangeRequest {
-        key: given.need("key")?.bytes,
+        key: given.need()?.bytes,
         range_end: given.bytes(),
         prev_kv: given.flag("prev_kv"),
     };
@@ -115,7 +100,7 @@ pub(crate) fn delete(words: &[Word]) -> Result<DeleteRangeRequest, ScriptError> 
     Ok(request)
 }
 
-pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest, ScriptError> {
+pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest> {
     let mut request = TxnRequest::default();
     for line in lines {
         let words = words::split(&line.text)?;
@@ -127,13 +112,13 @@ pub(crate) fn txn(lines: &[Line]) -> Result<TxnRequest, ScriptError> {
                 let mut repeated = txn(&unrolled(line)?)?;
                 request.compare.append(&mut repeated.compare);
             }
-            other => return Err(ScriptError::new(format!("a txn has no part {other}"))),
+            other => bail!("a txn has no part {other}"),
         }
     }
     Ok(request)
 }
 
-fn operations(lines: &[Line]) -> Result<Vec<RequestOp>, ScriptError> {
+fn operations(lines: &[Line]) -> Result<Vec<RequestOp>> {
     let mut operations = Vec::new();
     for line in lines {
         let words = words::split(&line.text)?;
@@ -148,25 +133,24 @@ fn operations(lines: &[Line]) -> Result<Vec<RequestOp>, ScriptError> {
                 operations.append(&mut self::operations(&unrolled(line)?)?);
                 continue;
             }
-            other => return Err(ScriptError::new(format!("a txn has no operation {other}"))),
+            other => bail!("a txn has no operation {other}"),
         };
         operations.push(RequestOp { request });
     }
     Ok(operations)
 }
 
-fn unrolled(line: &Line) -> Result<Vec<Line>, ScriptError> {
-    line.unrolled()?
-        .ok_or_else(|| ScriptError::new("a loop is: for NAME FROM TO"))
+fn unrolled(line: &Line) -> Result<Vec<Line>> {
+    line.unrolled()?.context("a loop is: for NAME FROM TO")
 }
 
 /// `TARGET KEY [END] RESULT VALUE`. The value goes into the oneof field that
 /// belongs to the target; `union=` names another one, or `none`.
-fn compare(words: &[Word]) -> Result<Compare, ScriptError> {
+fn compare(words: &[Word]) -> Result<Compare> {
     let mut given = Arguments::new(words, &["union"]);
-    let target = words::choice(given.need("target")?.text()?, &COMPARE_TARGETS)?;
-    let key = given.need("key")?.bytes;
-    let mut word = given.need("result")?;
+    let target = words::choice(given.need()?.text()?, &COMPARE_TARGETS)?;
+    let key = given.need()?.bytes;
+    let mut word = given.need()?;
     let mut range_end = Bytes::new();
     let is_result = |word: &Word| {
         !word.is_quoted
@@ -175,11 +159,11 @@ fn compare(words: &[Word]) -> Result<Compare, ScriptError> {
     };
     if !is_result(&word) {
         range_end = word.bytes;
-        word = given.need("result")?;
+        word = given.need()?;
     }
     // `?9` sends the invalid enum value 9 as the result.
     let result = words::choice(word.text()?.trim_start_matches('?'), &COMPARE_RESULTS)?;
-    let value = given.need("value")?;
+    let value = given.need()?;
     let union = match given.value("union")? {
         Some(word) if word.text()? == "none" => None,
         Some(word) => Some(words::choice(word.text()?, &COMPARE_TARGETS)?),
@@ -193,7 +177,7 @@ fn compare(words: &[Word]) -> Result<Compare, ScriptError> {
         Some(2) => Some(TargetUnion::ModRevision(value.number()?)),
         Some(3) => Some(TargetUnion::Value(value.bytes)),
         Some(4) => Some(TargetUnion::Lease(value.number()?)),
-        Some(other) => return Err(ScriptError::new(format!("target {other} needs union="))),
+        Some(other) => bail!("target {other} needs union="),
     };
     Ok(Compare {
         result,
@@ -204,10 +188,10 @@ fn compare(words: &[Word]) -> Result<Compare, ScriptError> {
     })
 }
 
-pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest, ScriptError> {
+pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest> {
     let mut given = Arguments::new(words, &WATCH_OPTIONS);
     let mut request = WatchCreateRequest {
-        key: given.need("key")?.bytes,
+        key: given.need()?.bytes,
         range_end: given.bytes(),
         start_revision: given.number("revision")?,
         progress_notify: given.flag("progress_notify"),
@@ -225,28 +209,4 @@ pub(crate) fn watch(words: &[Word]) -> Result<WatchCreateRequest, ScriptError> {
     }
     given.done()?;
     Ok(request)
-}
-
-/// `alarm get|activate|deactivate [none|nospace|corrupt] [member=]`.
-pub(crate) fn alarm(words: &[Word], own_member_id: u64) -> Result<AlarmRequest, ScriptError> {
-    let mut given = Arguments::new(words, &["member"]);
-    let action = words::choice(
-        given.need("action")?.text()?,
-        &["get", "activate", "deactivate"],
-    )?;
-    let alarm = match given.next() {
-        Some(word) => words::choice(word.text()?, &ALARMS)?,
-        None => 0,
-    };
-    let member_id = match given.value("member")? {
-        None => 0,
-        Some(word) if word.text()? == "self" => own_member_id,
-        Some(word) => word.number()?.cast_unsigned(),
-    };
-    given.done()?;
-    Ok(AlarmRequest {
-        action,
-        member_id,
-        alarm,
-    })
 }

@@ -1,28 +1,28 @@
 //! Runs all scripts against one kind of server, several at a time, and reports
 //! what differs from the recorded output.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::alone;
 use crate::certainty::{Failure, announce, certain};
-use crate::member::Program;
-use crate::script::{Line, Script, ScriptError};
-use crate::server::{Kind, Server};
+use crate::script::{Line, Script};
 use crate::session::Session;
+use crate::support::process::Program;
+use crate::target::{Role, Target};
 
-/// The time limit for one command or for stopping a server. A command may be a loop of
+/// The time limit for one command. A command may be a loop of
 /// thousands of replicated writes, on a machine that runs a dozen servers.
 const TIME_LIMIT: Duration = Duration::from_secs(240);
 
 /// How many servers run at a time; starting one is mostly waiting.
-const SERVERS_AT_A_TIME: usize = 4;
+const SERVERS_AT_A_TIME: usize = 6;
 
 /// Selects scripts by `STELE_SCRIPTS`, a pattern for `area/name` with the wildcard `*`. The
 /// default is all scripts.
@@ -35,7 +35,8 @@ pub(crate) fn chosen_scripts() -> Vec<PathBuf> {
 }
 
 pub(crate) fn all_scripts() -> Vec<PathBuf> {
-    let mut scripts: Vec<PathBuf> = files(&root()).iter().flat_map(|area| files(area)).collect();
+    let areas = files(&root()).into_iter().filter(|path| path.is_dir());
+    let mut scripts: Vec<PathBuf> = areas.flat_map(|area| files(&area)).collect();
     scripts.sort();
     scripts
 }
@@ -53,7 +54,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn name(path: &Path) -> String {
-    let relative = path.strip_prefix(root()).expect("scripts lie in the root");
+    let relative = path.strip_prefix(root()).expect("a path below the root");
     relative.display().to_string()
 }
 
@@ -69,96 +70,62 @@ fn matches(pattern: &str, name: &str) -> bool {
 
 /// Runs the selected scripts and panics with a report if any fails. With `record`, it writes
 /// the output into the scripts instead.
-pub(crate) fn run_all(kind: &Kind, record: bool) {
+pub(crate) fn run_all(program: Program, role: Role, record: bool) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-    let failures = runtime.block_on(async {
-        let turns = Arc::new(Semaphore::new(SERVERS_AT_A_TIME));
-        let mut running = JoinSet::new();
-        for path in chosen_scripts() {
-            if alone::is_exempt(&name(&path), kind) {
-                continue;
-            }
-            let (turns, kind) = (turns.clone(), kind.clone());
-            running.spawn(async move {
-                let _turn = turns
-                    .acquire_owned()
-                    .await
-                    .expect("the semaphore is never closed");
-                let is_reference = matches!(kind.program, Program::Etcd(_));
-                let outcome = certain(
-                    is_reference,
-                    || run_file(&kind, &path, record),
-                    |failure| announce(&name(&path), failure),
-                )
-                .await;
-                println!(
-                    "{} {}",
-                    if outcome.is_ok() { "ok    " } else { "FAILED" },
-                    name(&path)
-                );
-                outcome.map_err(|failure| format!("{}\n{}", name(&path), failure.report()))
-            });
+    let turns = Arc::new(Semaphore::new(SERVERS_AT_A_TIME));
+    let mut running = JoinSet::new();
+    for path in chosen_scripts() {
+        let (turns, name) = (turns.clone(), name(&path));
+        if alone::is_exempt(&name, program, role) {
+            continue;
         }
-        let mut failures: Vec<String> = running
-            .join_all()
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-            .collect();
-        failures.sort();
-        failures
-    });
-    assert!(
-        failures.is_empty(),
-        "{} scripts failed:\n\n{}",
-        failures.len(),
-        failures.join("\n")
-    );
+        let run = async move {
+            let _turn = turns.acquire().await;
+            let attempt = || run_file(program, role, &path, record);
+            let announce = |failure: &Failure| announce(&name, failure);
+            let outcome = certain(program == Program::Etcd, attempt, announce).await;
+            outcome.err().map(|failure| format!("{name}\n{failure}\n"))
+        };
+        running.spawn_on(run, runtime.handle());
+    }
+    let mut failures = runtime.block_on(running.join_all());
+    failures.sort();
+    let report: String = failures.into_iter().flatten().collect();
+    assert!(report.is_empty(), "scripts failed as {role:?}:\n\n{report}");
 }
 
-async fn run_file(kind: &Kind, path: &Path, record: bool) -> Result<(), Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    let script = Script::parse(&text);
-    if script.crashes_etcd() && matches!(kind.program, Program::Etcd(_)) {
+async fn run_file(program: Program, role: Role, path: &Path, record: bool) -> Result<(), Failure> {
+    let mut script = Script::parse(&std::fs::read_to_string(path).context("cannot read it")?);
+    if program == Program::Etcd && !script.directives("etcd-crashes").is_empty() {
         return Ok(());
     }
-    let server = Server::start(kind, script.server_flags()).await?;
-    let mut session = Session::new(server);
-    let (mut outputs, mut report) = (Vec::new(), String::new());
-    for block in script.blocks() {
-        let output = run_block(&mut session, &block.commands).await;
-        let output = output.map_err(|mistake| format!("{report}line {}: {mistake}", block.line))?;
-        if !record && block.expected.as_ref() != Some(&output) {
-            let expected = block.expected.clone().unwrap_or_default();
-            writeln!(
-                report,
-                "line {}:\n{}",
-                block.line,
-                difference(&block.commands, &expected, &output)
-            )
-            .expect("a String takes any text");
+    let mut session = Session::new(Target::start(program, role, script.server_flags()).await?);
+    let mut report = String::new();
+    for block in script.paragraphs.iter_mut().filter(|it| it.has_commands()) {
+        let output = run_block(&mut session, &block.lines).await;
+        let output = output.with_context(|| format!("{report}line {}", block.number))?;
+        let expected = block.output.replace(output.clone());
+        if !record && expected.as_ref() != Some(&output) {
+            let difference = difference(&block.lines, &expected.unwrap_or_default(), &output);
+            report += &format!("line {}:\n{difference}\n", block.number);
         }
-        outputs.push(output);
     }
-    let has_kept_role = session.has_kept_role().await;
-    if report.is_empty() {
-        report.extend(session.members_agree().await.err());
+    let target = &mut session.target;
+    let has_kept_role = target.has_kept_role().await;
+    if report.is_empty()
+        && let Err(error) = target.members_agree().await
+    {
+        report = error.to_string();
     }
-    let stopped = timeout(TIME_LIMIT, session.stop()).await;
-    let complaints = stopped
-        .unwrap_or_else(|_| Err("the server does not stop".to_owned()))
-        .map_err(|error| format!("{report}{error}"))?;
-    let announced = script.expected_logs();
-    for complaint in complaints {
-        if !announced.iter().any(|text| complaint.contains(text)) {
-            writeln!(report, "logged: {complaint}").expect("a String takes any text");
+    target.stop(true).await.with_context(|| report.clone())?;
+    let expected = script.directives("logs ");
+    for line in target.complaints()? {
+        if program == Program::Stele && !expected.iter().any(|text| line.contains(text)) {
+            report += &format!("logged: {line}\n");
         }
     }
     if record {
-        let recorded = script.recorded(&outputs);
-        if recorded != text {
-            std::fs::write(path, recorded).map_err(|error| error.to_string())?;
-        }
+        std::fs::write(path, script.text()).context("cannot write it")?;
     }
     match report.is_empty() {
         true => Ok(()),
@@ -167,16 +134,11 @@ async fn run_file(kind: &Kind, path: &Path, record: bool) -> Result<(), Failure>
     }
 }
 
-async fn run_block(session: &mut Session, commands: &[String]) -> Result<Vec<String>, ScriptError> {
+async fn run_block(session: &mut Session, commands: &[String]) -> Result<Vec<String>> {
     let mut output = Vec::new();
     for line in Line::tree(commands)? {
-        let printed = match timeout(TIME_LIMIT, session.run(&line)).await {
-            Ok(printed) => printed,
-            Err(_) => Err(ScriptError::new("hangs")),
-        };
-        output.extend(
-            printed.map_err(|mistake| ScriptError::new(format!("{}: {mistake}", line.text)))?,
-        );
+        let printed = timeout(TIME_LIMIT, session.run(&line)).await;
+        output.extend(printed.context(line.text.clone())?.context(line.text)?);
     }
     Ok(output)
 }
@@ -212,7 +174,7 @@ fn difference(commands: &[String], expected: &[String], actual: &[String]) -> St
             a += 1;
             ('+', &actual[a - 1])
         };
-        writeln!(text, "    {sign} {line}").expect("a String takes any text");
+        text += &format!("    {sign} {line}\n");
     }
     text
 }

@@ -1,174 +1,72 @@
-//! The file format of scripts: paragraphs separated by blank lines.
-//!
-//! ```text
-//! # DEL-2. A delete that removes nothing is no revision.      a comment
-//!
-//! server --max-txn-ops=10                                     flags, if any
-//!
-//! logs raised an alarm                                        an expected warning
-//!
-//! etcd-crashes                                                skipped on etcd
-//!
-//! put a 1                                                     commands ...
-//! del b
-//! ---
-//! rev=2                                                       ... and what they print
-//! rev=2 deleted=0
-//! ```
-//!
-//! - Commands end at `---`, and etcd's recorded output follows. A paragraph without `---` has
-//!   not been recorded yet.
-//! - Our server may log only the warnings and errors that `logs` announces.
-//! - `etcd-crashes` marks a script that crashes etcd. Its output is the correct response.
-//! - Indented lines belong to the command above, such as a txn or a loop.
-//! - A line that begins with `#` is a comment.
-//! - `for` repeats lines. It is the only command that this file interprets.
+//! Parses and records script files. `tests/scripts/README.md` describes the format.
 
-use std::fmt::Write as _;
+use anyhow::{Result, ensure};
 
-/// An error in the script itself, as opposed to a wrong response.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{text}")]
-pub(crate) struct ScriptError {
-    pub(crate) text: String,
-}
-
-impl ScriptError {
-    pub(crate) fn new(text: impl Into<String>) -> ScriptError {
-        ScriptError { text: text.into() }
-    }
-}
+/// Files that a server's flags may name.
+const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 
 pub(crate) struct Script {
     pub(crate) paragraphs: Vec<Paragraph>,
 }
 
-/// Files that a server's flags may name.
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
-
-const ETCD_CRASHES: &str = "etcd-crashes";
-
-pub(crate) enum Paragraph {
-    Comment(Vec<String>),
-    Server(String),
-    Logs(String),
-    EtcdCrashes,
-    Commands(Block),
-}
-
-pub(crate) struct Block {
-    /// The paragraph's first line in the file, counted from 1.
-    pub(crate) line: usize,
-    pub(crate) commands: Vec<String>,
-    pub(crate) expected: Option<Vec<String>>,
+pub(crate) struct Paragraph {
+    /// The number of its first line in the file, counted from 1.
+    pub(crate) number: usize,
+    pub(crate) lines: Vec<String>,
+    /// The lines after `---`.
+    pub(crate) output: Option<Vec<String>>,
 }
 
 impl Script {
     pub(crate) fn parse(text: &str) -> Script {
-        let lines: Vec<(usize, &str)> = text.lines().enumerate().collect();
-        let paragraphs = lines
-            .split(|(_, line)| line.trim().is_empty())
-            .filter(|paragraph| !paragraph.is_empty())
-            .map(parse_paragraph)
+        let numbered: Vec<_> = (1..).zip(text.lines().map(str::trim_end)).collect();
+        let paragraphs = numbered
+            .split(|(_, line)| line.is_empty())
+            .filter_map(Paragraph::parse)
             .collect();
         Script { paragraphs }
     }
 
-    /// The flags the server must be started with; `$data` is `tests/data`.
+    /// The rest of each one-line paragraph that begins with `prefix`.
+    pub(crate) fn directives(&self, prefix: &str) -> Vec<&str> {
+        let paragraphs = self.paragraphs.iter().filter(|it| !it.has_commands());
+        let found = paragraphs.filter_map(|it| it.lines[0].strip_prefix(prefix));
+        found.collect()
+    }
+
     pub(crate) fn server_flags(&self) -> Vec<String> {
-        let lines = self
-            .paragraphs
-            .iter()
-            .filter_map(|paragraph| match paragraph {
-                Paragraph::Server(line) => Some(line),
-                _ => None,
-            });
-        lines
-            .flat_map(|line| line.split_whitespace().skip(1))
-            .map(|flag| flag.replace("$data", DATA))
-            .collect()
+        let lines = self.directives("server ");
+        let flags = lines.into_iter().flat_map(str::split_whitespace);
+        flags.map(|flag| flag.replace("$data", DATA)).collect()
     }
 
-    /// Substrings of the warnings and errors that our server may log.
-    pub(crate) fn expected_logs(&self) -> Vec<&str> {
-        let lines = self
-            .paragraphs
-            .iter()
-            .filter_map(|paragraph| match paragraph {
-                Paragraph::Logs(line) => line.strip_prefix("logs "),
-                _ => None,
-            });
-        lines.collect()
-    }
-
-    pub(crate) fn crashes_etcd(&self) -> bool {
-        self.paragraphs
-            .iter()
-            .any(|paragraph| matches!(paragraph, Paragraph::EtcdCrashes))
-    }
-
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = &Block> {
-        self.paragraphs
-            .iter()
-            .filter_map(|paragraph| match paragraph {
-                Paragraph::Commands(block) => Some(block),
-                _ => None,
-            })
-    }
-
-    /// The script's text with `outputs` in place of the expected ones.
-    pub(crate) fn recorded(&self, outputs: &[Vec<String>]) -> String {
-        let mut outputs = outputs.iter();
-        let paragraphs: Vec<String> = self
-            .paragraphs
-            .iter()
-            .map(|paragraph| match paragraph {
-                Paragraph::Comment(lines) => lines.join("\n"),
-                Paragraph::Server(line) | Paragraph::Logs(line) => line.clone(),
-                Paragraph::EtcdCrashes => ETCD_CRASHES.to_owned(),
-                Paragraph::Commands(block) => {
-                    let mut text = block.commands.join("\n");
-                    text.push_str("\n---");
-                    for line in outputs.next().expect("one output for each block") {
-                        write!(text, "\n{line}").expect("a String takes any text");
-                    }
-                    text
-                }
-            })
-            .collect();
-        paragraphs.join("\n\n") + "\n"
+    pub(crate) fn text(&self) -> String {
+        let paragraphs = self.paragraphs.iter().map(|it| match &it.output {
+            Some(output) => [&it.lines[..], &["---".into()], output].concat().join("\n"),
+            None => it.lines.join("\n"),
+        });
+        paragraphs.collect::<Vec<_>>().join("\n\n") + "\n"
     }
 }
 
-fn parse_paragraph(lines: &[(usize, &str)]) -> Paragraph {
-    let texts: Vec<String> = lines
-        .iter()
-        .map(|(_, text)| text.trim_end().to_owned())
-        .collect();
-    if texts.iter().all(|text| text.starts_with('#')) {
-        return Paragraph::Comment(texts);
+impl Paragraph {
+    fn parse(numbered: &[(usize, &str)]) -> Option<Paragraph> {
+        let lines: Vec<_> = numbered.iter().map(|(_, line)| line.to_string()).collect();
+        let mut parts = lines.splitn(2, |line| line == "---").map(<[_]>::to_vec);
+        Some(Paragraph {
+            number: numbered.first()?.0,
+            lines: parts.next()?,
+            output: parts.next(),
+        })
     }
-    if texts.len() == 1 && texts[0].starts_with("server ") {
-        return Paragraph::Server(texts[0].clone());
-    }
-    if texts.len() == 1 && texts[0].starts_with("logs ") {
-        return Paragraph::Logs(texts[0].clone());
-    }
-    if texts == [ETCD_CRASHES] {
-        return Paragraph::EtcdCrashes;
-    }
-    let line = lines[0].0 + 1;
-    match texts.iter().position(|text| text == "---") {
-        None => Paragraph::Commands(Block {
-            line,
-            commands: texts,
-            expected: None,
-        }),
-        Some(at) => Paragraph::Commands(Block {
-            line,
-            commands: texts[..at].to_vec(),
-            expected: Some(texts[at + 1..].to_vec()),
-        }),
+
+    /// False for comments and directives.
+    pub(crate) fn has_commands(&self) -> bool {
+        const DIRECTIVES: [&str; 3] = ["server ", "logs ", "etcd-crashes"];
+        match &self.lines[..] {
+            [line] if DIRECTIVES.iter().any(|word| line.starts_with(word)) => false,
+            lines => !lines.iter().all(|line| line.starts_with('#')),
+        }
     }
 }
 
@@ -181,56 +79,29 @@ pub(crate) struct Line {
 
 impl Line {
     /// The commands of a paragraph as a tree by indentation, comments left out.
-    pub(crate) fn tree(lines: &[String]) -> Result<Vec<Line>, ScriptError> {
-        let lines: Vec<&String> = lines
-            .iter()
-            .filter(|line| !line.trim_start().starts_with('#'))
-            .collect();
-        let (tree, rest) = Line::siblings(&lines)?;
-        if !rest.is_empty() {
-            return Err(ScriptError::new(format!("odd indentation: {}", rest[0])));
+    pub(crate) fn tree(lines: &[String]) -> Result<Vec<Line>> {
+        let mut lines = lines.to_vec();
+        lines.retain(|line| !line.trim_start().starts_with('#'));
+        let level = lines.first().map_or(0, |line| indentation(line));
+        let mut tree = Vec::new();
+        for group in lines.chunk_by(|_, next| indentation(next) > level) {
+            let text = group[0].trim().to_owned();
+            ensure!(indentation(&group[0]) == level, "odd indentation: {text}");
+            let children = Line::tree(&group[1..])?;
+            tree.push(Line { text, children });
         }
         Ok(tree)
     }
 
-    fn siblings<'a>(
-        mut lines: &'a [&'a String],
-    ) -> Result<(Vec<Line>, &'a [&'a String]), ScriptError> {
-        let mut tree = Vec::new();
-        let Some(first) = lines.first() else {
-            return Ok((tree, lines));
-        };
-        let level = indentation(first);
-        while let Some((line, rest)) = lines.split_first() {
-            if indentation(line) < level {
-                break;
-            }
-            if indentation(line) > level {
-                return Err(ScriptError::new(format!("odd indentation: {line}")));
-            }
-            lines = rest;
-            let mut children = Vec::new();
-            if lines.first().is_some_and(|next| indentation(next) > level) {
-                (children, lines) = Line::siblings(lines)?;
-            }
-            tree.push(Line {
-                text: line.trim().to_owned(),
-                children,
-            });
-        }
-        Ok((tree, lines))
-    }
-
     /// Expands `for NAME FROM TO`. The body is repeated for each number in `FROM..TO`, which
     /// replaces `$NAME` and `${NAME:03}`.
-    pub(crate) fn unrolled(&self) -> Result<Option<Vec<Line>>, ScriptError> {
+    pub(crate) fn unrolled(&self) -> Result<Option<Vec<Line>>> {
         let words: Vec<&str> = self.text.split_whitespace().collect();
         let ["for", name, from, to] = words[..] else {
             return Ok(None);
         };
-        let bound = |text: &str| crate::words::number(text);
         let mut lines = Vec::new();
-        for number in bound(from)?..bound(to)? {
+        for number in from.parse::<i64>()?..to.parse()? {
             lines.extend(self.children.iter().map(|child| child.with(name, number)));
         }
         Ok(Some(lines))
@@ -275,13 +146,14 @@ mod tests {
     #[test]
     fn a_script_is_recorded_in_place() {
         let text = "# why\n\nserver --a=b --c\n\nput a 1\nget a\n---\nold\n\nget b\n";
-        let script = Script::parse(text);
+        let mut script = Script::parse(text);
         assert_eq!(script.server_flags(), ["--a=b", "--c"]);
-        let lines: Vec<usize> = script.blocks().map(|block| block.line).collect();
-        assert_eq!(lines, [5, 10]);
-        let outputs = [vec!["new".to_owned()], vec![]];
+        let blocks = script.paragraphs.iter().filter(|it| it.has_commands());
+        assert!(blocks.map(|block| block.number).eq([5, 10]));
+        script.paragraphs[2].output = Some(vec!["new".to_owned()]);
+        script.paragraphs[3].output = Some(Vec::new());
         assert_eq!(
-            script.recorded(&outputs),
+            script.text(),
             "# why\n\nserver --a=b --c\n\nput a 1\nget a\n---\nnew\n\nget b\n---\n"
         );
     }

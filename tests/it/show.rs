@@ -10,16 +10,19 @@
 //!   members are omitted if all are listed correctly.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use stele::proto::client::etcdserverpb::{
-    AlarmMember, DeleteRangeResponse, LeaseTimeToLiveResponse, Member, PutResponse, RangeResponse,
-    ResponseHeader, StatusResponse, TxnResponse, WatchResponse, response_op,
+    AlarmResponse, DeleteRangeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, Member,
+    MemberListResponse, PutResponse, RangeResponse, ResponseHeader, StatusResponse, TxnResponse,
+    WatchResponse, response_op,
 };
 use stele::proto::client::mvccpb::{Event, KeyValue};
+use stele::proto::client::v3electionpb::LeaderResponse;
 use tonic::Status;
 
-use crate::words::shown;
+use crate::words::{name_of, shown};
+
+pub(crate) const ALARMS: [&str; 3] = ["none", "nospace", "corrupt"];
 
 /// The IDs and terms that the server has chosen during a script.
 #[derive(Default)]
@@ -29,8 +32,8 @@ pub(crate) struct Names {
     cluster_id: u64,
     raft_term: u64,
     /// Calls that were running during the change may report the old term.
-    has_changed_leader: bool,
-    cluster: Option<Cluster>,
+    pub(crate) has_changed_leader: bool,
+    pub(crate) cluster: Option<Cluster>,
 }
 
 /// The cluster as the test started it.
@@ -40,17 +43,6 @@ pub(crate) struct Cluster {
 }
 
 impl Names {
-    /// Sets the expected cluster. Call it again when the leader changes.
-    pub(crate) fn meet(&mut self, cluster: Option<Cluster>) {
-        self.cluster = cluster;
-    }
-
-    /// Sets the expected cluster after a leader change that the script requested.
-    pub(crate) fn meet_new_leader(&mut self, cluster: Option<Cluster>) {
-        self.has_changed_leader = true;
-        self.meet(cluster);
-    }
-
     /// Names a lease whose ID the server picked.
     pub(crate) fn name_lease(&mut self, id: i64) {
         let name = format!("$lease{}", self.leases.len() + 1);
@@ -93,8 +85,8 @@ impl Names {
         }
     }
 
-    /// A header that must be complete.
-    pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) -> String {
+    /// Prints the revision, and any other field that is missing or wrong.
+    pub(crate) fn header(&mut self, header: Option<ResponseHeader>) -> String {
         let Some(header) = header else {
             return "no-header".to_owned();
         };
@@ -104,13 +96,13 @@ impl Names {
         }
         let mut text = format!("rev={}", header.revision);
         if header.cluster_id == 0 || header.cluster_id != self.cluster_id {
-            write!(text, " cluster_id={}", header.cluster_id).expect("a String takes any text");
+            text += &format!(" cluster_id={}", header.cluster_id);
         }
         if header.member_id == 0 || header.member_id != self.member_id {
-            write!(text, " member_id={}", header.member_id).expect("a String takes any text");
+            text += &format!(" member_id={}", header.member_id);
         }
         if header.raft_term == 0 || header.raft_term < self.raft_term {
-            write!(text, " raft_term={}", header.raft_term).expect("a String takes any text");
+            text += &format!(" raft_term={}", header.raft_term);
         }
         if !self.has_changed_leader {
             self.raft_term = self.raft_term.max(header.raft_term);
@@ -119,47 +111,53 @@ impl Names {
     }
 
     pub(crate) fn key_value(&self, pair: &KeyValue) -> String {
-        let mut text = format!("{} = {}", shown(&pair.key), shown(&pair.value));
-        self.revisions(&mut text, pair);
-        text
+        format!("{} = {}", shown(&pair.key), shown(&pair.value)) + &self.metadata(pair)
     }
 
-    fn revisions(&self, text: &mut String, pair: &KeyValue) {
+    fn metadata(&self, pair: &KeyValue) -> String {
+        let mut text = String::new();
         for (name, number) in [
             ("create", pair.create_revision),
             ("mod", pair.mod_revision),
             ("version", pair.version),
         ] {
             if number != 0 {
-                write!(text, " {name}={number}").expect("a String takes any text");
+                text += &format!(" {name}={number}");
             }
         }
         if pair.lease != 0 {
-            write!(text, " lease={}", self.lease(pair.lease)).expect("a String takes any text");
+            text += &format!(" lease={}", self.lease(pair.lease));
         }
+        text
     }
 
     /// A `DELETE` event prints a value only if the server wrongly sent one.
     pub(crate) fn event(&self, event: &Event) -> Vec<String> {
-        let kind = match event.r#type {
-            0 => "PUT".to_owned(),
-            1 => "DELETE".to_owned(),
-            other => format!("type={other}"),
-        };
-        let mut lines = Vec::new();
-        match &event.kv {
-            Some(pair) if event.r#type == 1 && pair.value.is_empty() => {
-                let mut text = format!("{kind} {}", shown(&pair.key));
-                self.revisions(&mut text, pair);
-                lines.push(text);
+        let kind = name_of(event.r#type, &["PUT", "DELETE"]);
+        let pair = match &event.kv {
+            Some(pair) if kind == "DELETE" && pair.value.is_empty() => {
+                shown(&pair.key) + &self.metadata(pair)
             }
-            Some(pair) => lines.push(format!("{kind} {}", self.key_value(pair))),
-            None => lines.push(format!("{kind} no-kv")),
-        }
-        if let Some(pair) = &event.prev_kv {
-            lines.push(format!("  prev {}", self.key_value(pair)));
-        }
-        lines
+            Some(pair) => self.key_value(pair),
+            None => "no-kv".to_owned(),
+        };
+        self.with_previous(format!("{kind} {pair}"), event.prev_kv.as_slice())
+    }
+
+    fn with_previous(&self, first_line: String, previous: &[KeyValue]) -> Vec<String> {
+        let pairs = previous.iter().map(|pair| self.key_value(pair));
+        [vec![first_line], labelled("  prev", pairs)].concat()
+    }
+
+    pub(crate) fn keep_alive(&mut self, response: &LeaseKeepAliveResponse) -> Vec<String> {
+        let (header, id) = (self.header(response.header), self.lease(response.id));
+        vec![format!("{header} id={id} ttl={}", response.ttl)]
+    }
+
+    pub(crate) fn election(&mut self, response: &LeaderResponse) -> Vec<String> {
+        let header = self.header(response.header);
+        let pair = response.kv.as_ref().map(|pair| self.key_value(pair));
+        vec![format!("{header} {}", pair.as_deref().unwrap_or("nobody"))]
     }
 
     pub(crate) fn watch(&mut self, response: &WatchResponse) -> Vec<String> {
@@ -170,14 +168,13 @@ impl Names {
         if response.canceled {
             text.push_str("canceled ");
         }
-        let header = self.header(response.header.as_ref());
-        write!(text, "id={} {header}", response.watch_id).expect("a String takes any text");
+        let header = self.header(response.header);
+        text += &format!("id={} {header}", response.watch_id);
         if response.compact_revision != 0 {
-            write!(text, " compact_revision={}", response.compact_revision)
-                .expect("a String takes any text");
+            text += &format!(" compact_revision={}", response.compact_revision);
         }
         if !response.cancel_reason.is_empty() {
-            write!(text, " reason: {}", response.cancel_reason).expect("a String takes any text");
+            text += &format!(" reason: {}", response.cancel_reason);
         }
         if response.fragment {
             text.push_str(" fragment");
@@ -190,12 +187,8 @@ impl Names {
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse) -> Vec<String> {
-        let header = self.header(status.header.as_ref());
-        let short_version = status
-            .version
-            .rsplit_once('.')
-            .map_or("", |(short, _)| short)
-            .to_owned();
+        let header = self.header(status.header);
+        let (short_version, _) = status.version.rsplit_once('.').unwrap_or_default();
         let claims = [
             ("dbSize > 0", status.db_size > 0),
             (
@@ -226,39 +219,31 @@ impl Names {
                 info.enabled, info.target_version
             ),
         });
-        lines.extend(
-            claims
-                .iter()
-                .map(|(claim, holds)| format!("{claim}: {holds}")),
-        );
+        lines.extend(claims.map(|(claim, holds)| format!("{claim}: {holds}")));
         let own_id = self.member_id.to_string();
-        let errors = status
-            .errors
-            .iter()
-            .map(|error| error.replace(&own_id, "self"));
-        let mut errors: Vec<_> = errors
-            .map(|error| format!("error: {}", error.trim_end()))
-            .collect();
+        let anonymous = |error: &String| error.trim_end().replace(&own_id, "self");
+        let mut errors = labelled("error:", status.errors.iter().map(anonymous));
         errors.sort();
         lines.extend(errors);
         lines
     }
 
-    pub(crate) fn alarm(&self, alarm: &AlarmMember) -> String {
-        let kind = match alarm.alarm {
-            0 => "none".to_owned(),
-            1 => "nospace".to_owned(),
-            2 => "corrupt".to_owned(),
-            other => other.to_string(),
-        };
-        format!("  {kind} member={}", self.member(alarm.member_id))
+    pub(crate) fn alarms(&mut self, response: &AlarmResponse) -> Vec<String> {
+        let mut lines = vec![self.header(response.header)];
+        for alarm in &response.alarms {
+            let kind = name_of(alarm.alarm, &ALARMS);
+            lines.push(format!("  {kind} member={}", self.member(alarm.member_id)));
+        }
+        // etcd lists alarms in random order.
+        lines[1..].sort();
+        lines
     }
 
-    pub(crate) fn members(&self, members: &[Member]) -> Vec<String> {
+    pub(crate) fn members(&mut self, response: &MemberListResponse) -> Vec<String> {
+        let mut lines = vec![self.header(response.header)];
         let others = self.cluster.iter().flat_map(|cluster| &cluster.others);
         let mut missing: BTreeSet<u64> = others.copied().collect();
-        let mut lines = Vec::new();
-        for member in members {
+        for member in &response.members {
             let is_whole = !member.name.is_empty()
                 && (member.peer_ur_ls.len(), member.client_ur_ls.len()) == (1, 1)
                 && !member.is_learner;
@@ -301,25 +286,12 @@ pub(crate) fn range(
 }
 
 pub(crate) fn put(header: &str, response: &PutResponse, names: &Names) -> Vec<String> {
-    let mut lines = vec![header.to_owned()];
-    lines.extend(
-        response
-            .prev_kv
-            .iter()
-            .map(|pair| format!("  prev {}", names.key_value(pair))),
-    );
-    lines
+    names.with_previous(header.to_owned(), response.prev_kv.as_slice())
 }
 
 pub(crate) fn delete(header: &str, response: &DeleteRangeResponse, names: &Names) -> Vec<String> {
-    let mut lines = vec![format!("{header} deleted={}", response.deleted)];
-    lines.extend(
-        response
-            .prev_kvs
-            .iter()
-            .map(|pair| format!("  prev {}", names.key_value(pair))),
-    );
-    lines
+    let first_line = format!("{header} deleted={}", response.deleted);
+    names.with_previous(first_line, &response.prev_kvs)
 }
 
 pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<String> {
@@ -331,18 +303,17 @@ pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<St
     }
     for operation in &response.responses {
         let shown = match &operation.response {
-            Some(response_op::Response::ResponseRange(inner)) => prefixed(
-                "get",
-                range(&nested(inner.header.as_ref()), inner, names, false),
-            ),
+            Some(response_op::Response::ResponseRange(inner)) => {
+                prefixed("get", range(&nested(inner.header), inner, names, false))
+            }
             Some(response_op::Response::ResponsePut(inner)) => {
-                prefixed("put", put(&nested(inner.header.as_ref()), inner, names))
+                prefixed("put", put(&nested(inner.header), inner, names))
             }
             Some(response_op::Response::ResponseDeleteRange(inner)) => {
-                prefixed("del", delete(&nested(inner.header.as_ref()), inner, names))
+                prefixed("del", delete(&nested(inner.header), inner, names))
             }
             Some(response_op::Response::ResponseTxn(inner)) => {
-                prefixed("txn", txn(&nested(inner.header.as_ref()), inner, names))
+                prefixed("txn", txn(&nested(inner.header), inner, names))
             }
             None => vec!["no response".to_owned()],
         };
@@ -352,10 +323,10 @@ pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<St
 }
 
 /// Header of a response inside a txn: only its revision may be set.
-fn nested(header: Option<&ResponseHeader>) -> String {
+fn nested(header: Option<ResponseHeader>) -> String {
     match header {
         None => "no-header".to_owned(),
-        Some(header) if *header == ResponseHeader::default() => "empty-header".to_owned(),
+        Some(header) if header == ResponseHeader::default() => "empty-header".to_owned(),
         Some(header) => {
             let mut text = format!("rev={}", header.revision);
             if header.cluster_id != 0 || header.member_id != 0 || header.raft_term != 0 {
@@ -366,11 +337,8 @@ fn nested(header: Option<&ResponseHeader>) -> String {
     }
 }
 
-pub(crate) fn time_to_live(
-    header: &str,
-    response: &LeaseTimeToLiveResponse,
-    names: &Names,
-) -> Vec<String> {
+pub(crate) fn time_to_live(response: &LeaseTimeToLiveResponse, names: &mut Names) -> String {
+    let header = names.header(response.header);
     // The previous command may have been slow, so three quarters of the TTL count as the full
     // TTL.
     let tolerance = (response.granted_ttl / 4).max(2);
@@ -387,13 +355,19 @@ pub(crate) fn time_to_live(
         response.granted_ttl
     );
     if !keys.is_empty() {
-        write!(text, " keys: {}", keys.join(" ")).expect("a String takes any text");
+        text += &format!(" keys: {}", keys.join(" "));
     }
-    vec![text]
+    text
 }
 
 pub(crate) fn error(status: &Status) -> String {
     format!("error {:?}: {}", status.code(), status.message())
+}
+
+/// Puts `label` before each line.
+pub(crate) fn labelled(label: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    let lines = lines.into_iter();
+    lines.map(|line| format!("{label} {line}")).collect()
 }
 
 fn prefixed(word: &str, mut lines: Vec<String>) -> Vec<String> {

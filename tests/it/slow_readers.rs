@@ -11,8 +11,8 @@ use tonic::client::Grpc;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::http_client::{Lines, Web};
-use crate::server::{Kind, Role, Server};
+use crate::support::web::{Lines, Web, fetch};
+use crate::target::Target;
 
 /// Their responses total 1.6 GB. Sockets and windows hold a few megabytes of each.
 const CLIENTS: usize = 100;
@@ -20,7 +20,7 @@ const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// Enough for a few responses.
-const ROOM_BYTES: usize = 64 << 20;
+const BUDGET_BYTES: usize = 64 << 20;
 
 /// Far more than the budget plus overhead, and far less than all responses.
 const MAX_GROWTH_BYTES: usize = 500 << 20;
@@ -34,8 +34,8 @@ const NEVER: Duration = Duration::from_secs(3600);
 const REFUSAL: &str = "etcdserver: too many requests";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_readers_hold_no_more_than_their_room() {
-    let server = filled_server(ROOM_BYTES).await;
+async fn slow_readers_stay_within_the_memory_budget() {
+    let server = filled_server(BUDGET_BYTES).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
     let before = resident_bytes(&server).await;
 
@@ -53,8 +53,8 @@ async fn slow_readers_hold_no_more_than_their_room() {
     let (held, refused): (Vec<_>, Vec<_>) = asked.into_iter().partition(Result::is_ok);
     let growth = resident_bytes(&server).await.saturating_sub(before);
     assert!(growth < MAX_GROWTH_BYTES, "the server holds {growth} bytes");
-    assert!(!held.is_empty(), "nobody was answered");
-    assert!(!refused.is_empty(), "everybody was answered");
+    assert!(!held.is_empty(), "all calls were refused");
+    assert!(!refused.is_empty(), "no call was refused");
     for refusal in refused {
         assert_eq!(refusal.err().as_deref(), Some(REFUSAL));
     }
@@ -67,7 +67,7 @@ async fn slow_readers_hold_no_more_than_their_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unread_answer_releases_its_room_at_the_deadline() {
+async fn an_unread_response_releases_its_memory_at_the_deadline() {
     // Each response takes the whole budget.
     let server = filled_server(1 << 20).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
@@ -92,17 +92,10 @@ async fn an_unread_answer_releases_its_room_at_the_deadline() {
     }
 }
 
-async fn filled_server(room_bytes: usize) -> Server {
-    let kind = Kind {
-        program: crate::child(),
-        role: Role::Alone,
-    };
-    let flags = [
-        format!("--stele-max-inflight-bytes={room_bytes}"),
-        "--heartbeat-interval=10".to_owned(),
-        "--election-timeout=100".to_owned(),
-    ];
-    let server = Server::start(&kind, flags.to_vec()).await.unwrap();
+async fn filled_server(budget_bytes: usize) -> Target {
+    let budget = format!("--stele-max-inflight-bytes={budget_bytes}");
+    let flags = [&budget, "--heartbeat-interval=10", "--election-timeout=100"];
+    let server = Target::single(&flags).await;
     let mut kv = KvClient::new(server.channel());
     for number in 0..KEYS {
         kv.put(put(number)).await.unwrap();
@@ -135,7 +128,7 @@ fn everything() -> RangeRequest {
 
 /// Makes a streaming call, which returns before the first message has arrived.
 fn by_grpc(
-    server: &Server,
+    server: &Target,
     path: &'static str,
     timeout: Duration,
 ) -> impl Future<Output = Result<tonic::Streaming<RangeResponse>, String>> + use<> {
@@ -153,7 +146,7 @@ fn by_grpc(
 }
 
 fn by_gateway(
-    server: &Server,
+    server: &Target,
     timeout: Duration,
 ) -> impl Future<Output = Result<Lines, String>> + use<> {
     let address = server.address();
@@ -179,18 +172,8 @@ fn by_gateway(
 }
 
 /// Reads the server's memory use from its metrics.
-async fn resident_bytes(server: &Server) -> usize {
-    const NAME: &[u8] = b"process_resident_memory_bytes ";
-    let mut web = Web::connect(&server.address()).await.unwrap();
-    let answer = web.send("GET", "/metrics", &[], "").await.unwrap();
-    let mut lines = Lines::new(answer.into_body());
-    while let Some(line) = lines.next().await.unwrap() {
-        if let Some(number) = line.strip_prefix(NAME) {
-            return String::from_utf8_lossy(number)
-                .trim()
-                .parse::<f64>()
-                .unwrap() as usize;
-        }
-    }
-    panic!("no metric tells the memory");
+async fn resident_bytes(server: &Target) -> usize {
+    let (_, text) = fetch(&server.address(), "GET", "/metrics").await.unwrap();
+    let (_, rest) = text.split_once("\nprocess_resident_memory_bytes ").unwrap();
+    rest.lines().next().unwrap().parse::<f64>().unwrap() as usize
 }

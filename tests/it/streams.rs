@@ -1,27 +1,12 @@
 //! Script commands for watch, keep-alive and election streams. Sending and receiving are
 //! separate commands.
 //!
-//! ```text
-//! w create KEY [END] [revision= prev_kv progress_notify filters= id= fragment]
-//! w cancel ID | w progress | w empty        one message each
-//! w expect N [sort]      prints the next N responses (sorted by watch id)
-//! w expect N count       counts them by kind
-//! w expect-progress      asks every 100 ms until a progress response comes
-//! w gather N             receives until N events have come or a watcher is
-//!                        canceled; prints a summary (gather.rs)
-//! w silence              prints responses until a pause of 400 ms
-//! w halfclose            ends the sending side
-//! w end                  receives until the server ends the stream
-//! k send ID | k expect N | k silence | k halfclose | k end
-//! o expect N | o silence | o end        for an Observe stream
-//! ```
-//!
 //! A task reads each stream into a queue. A stream opened with `slow` is read only when the
 //! script asks, so flow control keeps the other responses at the server.
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use anyhow::{Context as _, Result, bail};
 use stele::proto::client::etcdserverpb::lease_client::LeaseClient;
 use stele::proto::client::etcdserverpb::watch_client::WatchClient;
 use stele::proto::client::etcdserverpb::{
@@ -34,16 +19,13 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::contenders;
 use crate::gather::EventSummary;
 use crate::requests;
-use crate::script::ScriptError;
 use crate::show::{self, Names};
-use crate::words::{self, Word};
+use crate::words::{Arguments, Word};
 
 /// A response that does not come within this time is reported as missing.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -104,13 +86,38 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
 
     /// Sending on a refused stream is not an error, because the time of the refusal varies. As
     /// in gRPC clients, the next read reports the status.
-    async fn send(&self, request: Q) -> Result<(), ScriptError> {
+    async fn send(&self, request: Q) -> Result<()> {
         let requests = self
             .requests
             .as_ref()
-            .ok_or_else(|| ScriptError::new("the stream is half-closed"))?;
+            .context("the stream is half-closed")?;
         let _ = requests.send(request).await;
         Ok(())
+    }
+
+    /// Runs a command that all streams have. Returns the responses, and why no more came.
+    async fn receive(&mut self, verb: &str, words: &[Word]) -> Result<(Vec<A>, Option<String>)> {
+        let (most, patience) = match verb {
+            "expect" => (argument(words)?, TIME_LIMIT),
+            "silence" => (i64::MAX, SILENCE),
+            "end" => (i64::MAX, TIME_LIMIT),
+            "halfclose" => {
+                self.requests = None;
+                return Ok((Vec::new(), None));
+            }
+            other => bail!("no such command of a stream: {other}"),
+        };
+        let (mut received, mut ending) = (Vec::new(), None);
+        while ending.is_none() && (received.len() as i64) < most {
+            match self.next(patience).await {
+                Next::Response(response) => received.push(response),
+                Next::End(Ok(())) => ending = Some("end".to_owned()),
+                Next::End(Err(error)) => ending = Some(format!("end with {}", show::error(&error))),
+                Next::Nothing if verb == "silence" => ending = Some("silence".to_owned()),
+                Next::Nothing => ending = Some("no response came".to_owned()),
+            }
+        }
+        Ok((received, ending))
     }
 
     async fn next(&mut self, patience: Duration) -> Next<A> {
@@ -136,165 +143,92 @@ async fn forward<A>(
     Ok(())
 }
 
-pub(crate) fn watch(channel: Channel, metadata: MetadataMap, is_slow: bool) -> AnyStream {
-    let (requests, outgoing) = mpsc::channel(REQUESTS);
-    let mut request = Request::new(ReceiverStream::new(outgoing));
-    *request.metadata_mut() = metadata;
-    let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-    let call = async move { client.watch(request).await };
-    AnyStream::Watch(Stream::start(requests, call, is_slow))
-}
-
-pub(crate) fn keep_alive(channel: Channel, metadata: MetadataMap) -> AnyStream {
-    let (requests, outgoing) = mpsc::channel(REQUESTS);
-    let mut request = Request::new(ReceiverStream::new(outgoing));
-    *request.metadata_mut() = metadata;
-    let mut client = LeaseClient::new(channel);
-    let call = async move { client.lease_keep_alive(request).await };
-    AnyStream::KeepAlive(Stream::start(requests, call, false))
-}
-
-pub(crate) fn observe(channel: Channel, metadata: MetadataMap, name: Bytes) -> AnyStream {
-    let mut request = Request::new(LeaderRequest { name });
-    *request.metadata_mut() = metadata;
-    let call = async move { ElectionClient::new(channel).observe(request).await };
-    // Nothing more is sent.
-    let (requests, _) = mpsc::channel(1);
-    AnyStream::Observe(Stream::start(requests, call, false))
+/// Opens the kind of stream that the command names. `request` provides the metadata.
+pub(crate) fn open(
+    channel: Channel,
+    request: Request<()>,
+    given: &mut Arguments,
+) -> Result<AnyStream> {
+    Ok(match given.text()?.as_str() {
+        "watch" => {
+            let (requests, outgoing) = mpsc::channel(REQUESTS);
+            let request = request.map(|()| ReceiverStream::new(outgoing));
+            let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+            let call = async move { client.watch(request).await };
+            AnyStream::Watch(Stream::start(requests, call, given.flag("slow")))
+        }
+        "keepalive" => {
+            let (requests, outgoing) = mpsc::channel(REQUESTS);
+            let request = request.map(|()| ReceiverStream::new(outgoing));
+            let call = async move { LeaseClient::new(channel).lease_keep_alive(request).await };
+            AnyStream::KeepAlive(Stream::start(requests, call, false))
+        }
+        "observe" => {
+            let name = given.need()?.bytes;
+            let request = request.map(|()| LeaderRequest { name });
+            let call = async move { ElectionClient::new(channel).observe(request).await };
+            AnyStream::Observe(Stream::start(mpsc::channel(1).0, call, false))
+        }
+        other => bail!("no such kind of stream: {other}"),
+    })
 }
 
 impl AnyStream {
-    /// Runs one command; `name` is what the stream is called in the output.
-    pub(crate) async fn run(
-        &mut self,
-        name: &str,
-        words: &[Word],
-        names: &mut Names,
-    ) -> Result<Vec<String>, ScriptError> {
-        let verb = words
-            .first()
-            .ok_or_else(|| ScriptError::new("what shall the stream do?"))?
-            .text()?;
-        let words = &words[1..];
-        let lines = match self {
-            AnyStream::Watch(stream) => match verb {
-                "create" => {
-                    stream
-                        .request(RequestUnion::CreateRequest(requests::watch(words)?))
-                        .await?
-                }
-                "cancel" => {
-                    let watch_id = argument(words)?;
-                    stream
-                        .request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))
-                        .await?
-                }
-                "progress" => {
-                    stream
-                        .request(RequestUnion::ProgressRequest(WatchProgressRequest {}))
-                        .await?
-                }
-                "empty" => {
-                    stream
-                        .send(WatchRequest {
-                            request_union: None,
-                        })
-                        .await?;
-                    Vec::new()
-                }
-                "expect-progress" => stream.ask_for_progress(names).await?,
-                "gather" => stream.gather(argument(words)?, names).await,
-                _ => stream.receive(verb, words, names, Names::watch).await?,
-            },
-            AnyStream::KeepAlive(stream) => match verb {
-                "send" => {
-                    stream
-                        .send(LeaseKeepAliveRequest {
-                            id: argument(words)?,
-                        })
-                        .await?;
-                    Vec::new()
-                }
-                _ => stream.receive(verb, words, names, shown_keep_alive).await?,
-            },
-            AnyStream::Observe(stream) => {
-                let show = contenders::leader;
-                stream.receive(verb, words, names, show).await?
+    pub(crate) async fn run(&mut self, words: &[Word], names: &mut Names) -> Result<Vec<String>> {
+        let (verb, words) = words.split_first().context("the command is missing")?;
+        match (self, verb.text()?) {
+            (AnyStream::Watch(stream), verb) => stream.run(verb, words, names).await,
+            (AnyStream::KeepAlive(stream), "send") => {
+                let id = argument(words)?;
+                stream.send(LeaseKeepAliveRequest { id }).await?;
+                Ok(Vec::new())
             }
-        };
-        Ok(lines
-            .into_iter()
-            .map(|line| format!("{name} {line}"))
-            .collect())
-    }
-}
-
-impl<Q: Send + 'static, A: Ordered + Send + 'static> Stream<Q, A> {
-    /// The commands that only receive.
-    async fn receive(
-        &mut self,
-        verb: &str,
-        words: &[Word],
-        names: &mut Names,
-        show: fn(&mut Names, &A) -> Vec<String>,
-    ) -> Result<Vec<String>, ScriptError> {
-        let (most, patience) = match verb {
-            "expect" => (argument(&words[..1.min(words.len())])?, TIME_LIMIT),
-            "silence" => (i64::MAX, SILENCE),
-            "end" => (i64::MAX, TIME_LIMIT),
-            "halfclose" => {
-                self.requests = None;
-                return Ok(Vec::new());
+            (AnyStream::KeepAlive(stream), verb) => {
+                let (received, ending) = stream.receive(verb, words).await?;
+                let lines = received.iter().flat_map(|each| names.keep_alive(each));
+                Ok(lines.chain(ending).collect())
             }
-            other => {
-                return Err(ScriptError::new(format!(
-                    "no such command of a stream: {other}"
-                )));
-            }
-        };
-        let (mut received, mut lines, mut ending) = (Vec::new(), Vec::new(), None);
-        for _ in 0..most {
-            match self.next(patience).await {
-                Next::Response(response) => received.push(response),
-                Next::End(Ok(())) => ending = Some("end".to_owned()),
-                Next::End(Err(status)) => {
-                    ending = Some(format!("end with {}", show::error(&status)));
-                }
-                Next::Nothing if verb == "silence" => ending = Some("silence".to_owned()),
-                Next::Nothing => ending = Some("no response came".to_owned()),
-            }
-            if ending.is_some() {
-                break;
+            (AnyStream::Observe(stream), verb) => {
+                let (received, ending) = stream.receive(verb, words).await?;
+                let lines = received.iter().flat_map(|each| names.election(each));
+                Ok(lines.chain(ending).collect())
             }
         }
-        match words.get(1).map(Word::text).transpose()? {
-            Some("sort") => received.sort_by_key(A::order),
-            Some("count") => return Ok(A::counts(&received)),
-            _ => {}
-        }
-        for response in &received {
-            lines.extend(show(names, response));
-        }
-        lines.extend(ending);
-        Ok(lines)
     }
 }
 
 impl Stream<WatchRequest, WatchResponse> {
-    async fn request(&mut self, request: RequestUnion) -> Result<Vec<String>, ScriptError> {
-        self.send(WatchRequest {
-            request_union: Some(request),
-        })
-        .await?;
+    async fn run(&mut self, verb: &str, words: &[Word], names: &mut Names) -> Result<Vec<String>> {
+        let request_union = match verb {
+            "create" => Some(RequestUnion::CreateRequest(requests::watch(words)?)),
+            "cancel" => Some(RequestUnion::CancelRequest(WatchCancelRequest {
+                watch_id: argument(words)?,
+            })),
+            "progress" => Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+            "empty" => None,
+            "expect-progress" => return self.ask_for_progress(names).await,
+            "gather" => return Ok(self.gather(argument(words)?, names).await),
+            _ => {
+                let (mut received, ending) = self.receive(verb, words).await?;
+                match words.get(1).map(Word::text).transpose()? {
+                    Some("sort") => received.sort_by_key(|response| response.watch_id),
+                    Some("count") => return Ok(vec![counts(&received)]),
+                    _ => {}
+                }
+                let lines = received.iter().flat_map(|each| names.watch(each));
+                return Ok(lines.chain(ending).collect());
+            }
+        };
+        self.send(WatchRequest { request_union }).await?;
         Ok(Vec::new())
     }
 
     /// A server ignores progress requests while watchers are behind, so this repeats the
     /// request. Other responses are printed too.
-    async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>, ScriptError> {
+    async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>> {
         for _ in 0..100 {
-            self.request(RequestUnion::ProgressRequest(WatchProgressRequest {}))
-                .await?;
+            let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            self.send(WatchRequest { request_union }).await?;
             match self.next(Duration::from_millis(100)).await {
                 Next::Response(response) => return Ok(names.watch(&response)),
                 Next::End(_) => return Ok(vec!["end".to_owned()]),
@@ -330,63 +264,16 @@ impl Stream<WatchRequest, WatchResponse> {
     }
 }
 
-/// Responses that can be printed sorted or counted.
-pub(crate) trait Ordered: Sized {
-    /// The sort key for responses whose order is unspecified.
-    fn order(&self) -> (i64, i64);
-
-    /// Summarises a long list of responses by counting them.
-    fn counts(all: &[Self]) -> Vec<String> {
-        vec![format!("{} responses", all.len())]
-    }
+fn counts(all: &[WatchResponse]) -> String {
+    let created = all.iter().filter(|response| response.created).count();
+    let canceled = all.iter().filter(|response| response.canceled).count();
+    let events: usize = all.iter().map(|response| response.events.len()).sum();
+    let total = all.len();
+    format!("{total} responses: {created} created, {canceled} canceled, {events} events")
 }
 
-impl Ordered for WatchResponse {
-    fn order(&self) -> (i64, i64) {
-        (
-            self.watch_id,
-            self.header.as_ref().map_or(0, |header| header.revision),
-        )
-    }
-
-    fn counts(all: &[WatchResponse]) -> Vec<String> {
-        let created = all.iter().filter(|response| response.created).count();
-        let canceled = all.iter().filter(|response| response.canceled).count();
-        let events: usize = all.iter().map(|response| response.events.len()).sum();
-        let text = format!(
-            "{} responses: {created} created, {canceled} canceled, {events} events",
-            all.len()
-        );
-        vec![text]
-    }
-}
-
-impl Ordered for LeaseKeepAliveResponse {
-    fn order(&self) -> (i64, i64) {
-        (self.id, self.ttl)
-    }
-}
-
-impl Ordered for LeaderResponse {
-    fn order(&self) -> (i64, i64) {
-        (0, self.header.as_ref().map_or(0, |header| header.revision))
-    }
-}
-
-fn shown_keep_alive(names: &mut Names, response: &LeaseKeepAliveResponse) -> Vec<String> {
-    let header = names.header(response.header.as_ref());
-    vec![format!(
-        "{header} id={} ttl={}",
-        names.lease(response.id),
-        response.ttl
-    )]
-}
-
-fn argument(words: &[Word]) -> Result<i64, ScriptError> {
-    match words {
-        [word] => word.number(),
-        _ => Err(ScriptError::new("this command takes one number")),
-    }
+fn argument(words: &[Word]) -> Result<i64> {
+    words.first().context("a number is missing")?.number()
 }
 
 #[cfg(test)]
@@ -394,17 +281,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_sent_after_the_end_is_no_mistake() {
+    async fn sending_on_a_refused_stream_is_no_error() {
         // The sending side is gone before the script sends anything.
         let (requests, _) = mpsc::channel(1);
         let refused = async { Err(Status::unauthenticated("no")) };
         let mut stream = AnyStream::Watch(Stream::start(requests, refused, false));
         let mut run = async |text| {
-            let words = words::split(text).expect("words");
-            stream.run("w", &words, &mut Names::default()).await
+            let words = crate::words::split(text).expect("words");
+            stream.run(&words, &mut Names::default()).await
         };
         assert_eq!(run("create a").await.expect("sent"), Vec::<String>::new());
         let lines = run("expect 1").await.expect("read");
-        assert_eq!(lines, ["w end with error Unauthenticated: no"]);
+        assert_eq!(lines, ["end with error Unauthenticated: no"]);
     }
 }

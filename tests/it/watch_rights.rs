@@ -6,8 +6,8 @@ use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tonic::{Code, Request, Streaming};
 
-use crate::http_client::{Lines, Web};
-use crate::server::{Kind, Role, Server};
+use crate::support::web::{Lines, Web};
+use crate::target::Target;
 
 /// These requests use the key `a`.
 const PUT: &str = r#"{"key":"YQ=="}"#;
@@ -19,12 +19,7 @@ const ANN: &str = r#"{"name":"ann","password":"p"}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_gets_events_only_while_its_user_may_read() {
-    let kind = Kind {
-        program: crate::child(),
-        role: Role::Alone,
-    };
-    let flags = ["--bcrypt-cost=4", "--unsafe-no-fsync"].map(str::to_owned);
-    let server = Server::start(&kind, flags.to_vec()).await.unwrap();
+    let server = Target::single(&["--bcrypt-cost=4", "--unsafe-no-fsync"]).await;
     let mut anonymous = watch(&server, None).await;
     for (path, body) in [
         ("auth/user/add", ROOT),
@@ -65,7 +60,7 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
     );
 }
 
-async fn post(server: &Server, token: Option<&str>, path: &str, body: &str) -> serde_json::Value {
+async fn post(server: &Target, token: Option<&str>, path: &str, body: &str) -> serde_json::Value {
     let mut web = Web::connect(&server.address()).await.unwrap();
     let header = token.map(|token| ("authorization".to_owned(), token.to_owned()));
     let path = format!("/v3/{path}");
@@ -79,7 +74,7 @@ async fn post(server: &Server, token: Option<&str>, path: &str, body: &str) -> s
 }
 
 /// Watches `a` and skips the `created` response.
-async fn watch(server: &Server, token: Option<&str>) -> Streaming<WatchResponse> {
+async fn watch(server: &Target, token: Option<&str>) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest {
         key: "a".into(),
         ..WatchCreateRequest::default()

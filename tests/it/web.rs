@@ -1,16 +1,6 @@
 //! Script commands for the JSON gateway and other HTTP paths. The lines below a command are its
 //! body or message.
 //!
-//! ```text
-//! post PATH [NAME:VALUE ...] [fields]     prints the status and the answer
-//! request METHOD PATH [NAME:VALUE ...] [cors]      the same with any method
-//! follow NAME PATH [NAME:VALUE ...]       opens a streamed response
-//! socket NAME PATH [NAME:VALUE ...]       a WebSocket
-//! NAME send              a message of a WebSocket
-//! NAME next N            prints the next N lines, or messages
-//! NAME end               prints the rest of the stream
-//! ```
-//!
 //! JSON is printed without white space and with sorted keys. Values that the server chooses are
 //! named as in `show`. Errors show only the keys that etcd 3.7 has. `fields` prints only field
 //! names, and `cors` adds the CORS headers.
@@ -18,14 +8,17 @@
 use std::io;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
+use http::HeaderMap;
 use serde_json::{Map, Value};
 use stele::proto::client::etcdserverpb::ResponseHeader;
 use tokio::time::timeout;
 
-use crate::http_client::{Lines, Web};
-use crate::script::{Line, ScriptError};
-use crate::show::Names;
+use crate::script::Line;
+use crate::session::Session;
+use crate::show::{Names, labelled};
 use crate::socket::{Frame, Socket};
+use crate::support::web::{Lines, Web, fetch};
 use crate::words::{Arguments, Word};
 
 /// A response or line that takes longer is reported as missing.
@@ -37,65 +30,60 @@ pub(crate) enum WebStream {
     Socket(Socket),
 }
 
-/// The stream that a command has opened, with its name.
-pub(crate) type Opened = Option<(String, WebStream)>;
-
-/// The parsed arguments of a command.
-struct WebOptions {
-    path: String,
-    headers: Vec<(String, String)>,
-    /// Print field names without their values.
-    fields: bool,
-    cors: bool,
-}
-
-impl WebOptions {
-    fn read(given: &mut Arguments) -> Result<WebOptions, ScriptError> {
-        let path = given.need("path")?.text()?.to_owned();
+impl Session {
+    pub(crate) async fn web(
+        &mut self,
+        verb: &str,
+        given: &mut Arguments,
+        line: &Line,
+    ) -> Result<Vec<String>> {
+        let address = self.target.address();
+        let (method, name) = match verb {
+            "request" => (given.text()?, String::new()),
+            "follow" | "socket" => ("POST".to_owned(), given.text()?),
+            _ => ("POST".to_owned(), String::new()),
+        };
+        let path = given.text()?;
+        if verb == "http" {
+            let (status, text) = in_time(fetch(&address, "GET", &path)).await?;
+            let lines = labelled(" ", text.lines().map(str::to_owned));
+            return Ok([vec![status.to_string()], lines].concat());
+        }
         let mut headers = Vec::new();
         while let Some(word) = given.next() {
             let header = word.text()?.split_once(':');
-            let (name, value) =
-                header.ok_or_else(|| ScriptError::new("headers are given as NAME:VALUE"))?;
+            let (name, value) = header.context("expected NAME:VALUE")?;
             headers.push((name.to_owned(), value.to_owned()));
         }
-        Ok(WebOptions {
-            path,
-            headers,
-            fields: given.flag("fields"),
-            cors: given.flag("cors"),
-        })
-    }
-}
-
-/// Runs one command. Returns `None` if the command is not from this file.
-pub(crate) async fn run(
-    address: &str,
-    words: &[Word],
-    line: &Line,
-    names: &mut Names,
-) -> Result<Option<(Vec<String>, Opened)>, ScriptError> {
-    let mut given = Arguments::new(&words[1..], &["fields", "cors"]);
-    let verb = words[0].text()?;
-    let method = match verb {
-        "post" => "POST".to_owned(),
-        "request" => given.need("method")?.text()?.to_owned(),
-        "follow" | "socket" => {
-            let name = given.need("name")?.text()?.to_owned();
-            let wanted = WebOptions::read(&mut given)?;
-            given.done()?;
-            let (printed, opened) = match verb {
-                "follow" => follow(address, &wanted, body(line), names).await?,
-                _ => open_socket(address, &wanted).await?,
-            };
-            return Ok(Some((printed, opened.map(|exchange| (name, exchange)))));
+        if verb == "socket" {
+            let header = |(name, value): &(String, String)| format!("{name}: {value}\r\n");
+            let headers: String = headers.iter().map(header).collect();
+            let socket = in_time(Socket::open(&address, &path, &headers)).await?;
+            let printed = handshake(&socket.head);
+            self.web_streams.insert(name, WebStream::Socket(socket));
+            return Ok(printed);
         }
-        _ => return Ok(None),
-    };
-    let wanted = WebOptions::read(&mut given)?;
-    given.done()?;
-    let printed = exchange(address, &method, &wanted, body(line), names).await?;
-    Ok(Some((printed, None)))
+        let mut web = Web::connect(&address).await?;
+        let response = in_time(web.send(&method, &path, &headers, body(line))).await?;
+        let (head, mut lines) = response.map(Lines::new).into_parts();
+        let mut printed = vec![head.status.as_u16().to_string()];
+        if verb == "follow" && head.status.is_success() {
+            self.web_streams.insert(name, WebStream::Lines(lines));
+            return Ok(printed);
+        }
+        if given.flag("cors") {
+            printed.extend(cors_headers(&head.headers));
+        }
+        let fields = given.flag("fields");
+        while let Some(text) = in_time(lines.next()).await? {
+            if !text.is_empty() {
+                printed.push(format!("  {}", document(&text, fields, &mut self.names)));
+            }
+        }
+        // Text that is not JSON may differ between servers.
+        printed.dedup_by(|next, before| next == before && next.ends_with(OWN_WORDS));
+        Ok(printed)
+    }
 }
 
 /// The lines below a command, without their indentation.
@@ -109,86 +97,23 @@ fn body(line: &Line) -> String {
     text
 }
 
-async fn exchange(
-    address: &str,
-    method: &str,
-    wanted: &WebOptions,
-    body: String,
-    names: &mut Names,
-) -> Result<Vec<String>, ScriptError> {
-    let answering = async {
-        let mut web = Web::connect(address).await?;
-        let response = web
-            .send(method, &wanted.path, &wanted.headers, body)
-            .await?;
-        let (head, body) = response.into_parts();
-        let (mut lines, mut texts) = (Lines::new(body), Vec::new());
-        while let Some(text) = lines.next().await? {
-            texts.push(text);
-        }
-        Ok::<_, io::Error>((head, texts))
-    };
-    let (head, texts) = in_time(answering).await?;
-    let mut printed = vec![head.status.as_u16().to_string()];
-    if wanted.cors {
-        let mut headers: Vec<String> = head
-            .headers
-            .iter()
-            .filter(|(name, _)| name.as_str().starts_with("access-control-"))
-            .map(|(name, value)| format!("  {name}: {}", String::from_utf8_lossy(value.as_bytes())))
-            .collect();
-        headers.sort();
-        printed.extend(headers);
-    }
-    let shown = texts.iter().filter(|text| !text.is_empty());
-    printed.extend(shown.map(|text| format!("  {}", document(text, wanted.fields, names))));
-    // Text that is not JSON may differ between servers.
-    printed.dedup_by(|next, before| next == before && next.ends_with(OWN_WORDS));
-    Ok(printed)
-}
-
-/// Sends a request and leaves the response open. An immediate failure is printed.
-async fn follow(
-    address: &str,
-    wanted: &WebOptions,
-    body: String,
-    names: &mut Names,
-) -> Result<(Vec<String>, Option<WebStream>), ScriptError> {
-    let answering = async {
-        let mut web = Web::connect(address).await?;
-        web.send("POST", &wanted.path, &wanted.headers, body).await
-    };
-    let response = in_time(answering).await?;
-    let status = response.status();
-    let mut lines = Lines::new(response.into_body());
-    let mut printed = vec![status.as_u16().to_string()];
-    if !status.is_success() {
-        while let Some(text) = in_time(lines.next()).await? {
-            printed.push(format!("  {}", document(&text, false, names)));
-        }
-        return Ok((printed, None));
-    }
-    Ok((printed, Some(WebStream::Lines(lines))))
-}
-
-async fn open_socket(
-    address: &str,
-    wanted: &WebOptions,
-) -> Result<(Vec<String>, Option<WebStream>), ScriptError> {
-    let headers = wanted.headers.iter();
-    let headers: String = headers
-        .map(|(name, value)| format!("{name}: {value}\r\n"))
+fn cors_headers(headers: &HeaderMap) -> Vec<String> {
+    let mut lines: Vec<String> = headers
+        .iter()
+        .filter(|(name, _)| name.as_str().starts_with("access-control-"))
+        .map(|(name, value)| format!("  {name}: {}", String::from_utf8_lossy(value.as_bytes())))
         .collect();
-    let socket = in_time(Socket::open(address, &wanted.path, &headers)).await?;
-    let status = socket.head.split(' ').nth(1).unwrap_or("no status");
-    let mut printed = vec![status.to_owned()];
-    let protocol = socket
-        .head
-        .lines()
-        .find(|line| line.starts_with("sec-websocket-protocol:"));
+    lines.sort();
+    lines
+}
+
+/// Prints the status and the chosen protocol of a WebSocket handshake.
+fn handshake(head: &str) -> Vec<String> {
+    let mut printed = vec![head.split(' ').nth(1).unwrap_or("no status").to_owned()];
+    let is_protocol = |line: &&str| line.starts_with("sec-websocket-protocol:");
+    let protocol = head.lines().find(is_protocol);
     printed.extend(protocol.map(|line| format!("  {line}")));
-    let is_open = status == "101";
-    Ok((printed, is_open.then_some(WebStream::Socket(socket))))
+    printed
 }
 
 impl WebStream {
@@ -198,16 +123,16 @@ impl WebStream {
         words: &[Word],
         line: &Line,
         names: &mut Names,
-    ) -> Result<Vec<String>, ScriptError> {
-        let mut given = Arguments::new(&words[1..], &[]);
-        let most = match (given.need("next, end or send")?.text()?, &mut *self) {
-            ("next", _) => given.need("how many")?.number()?,
+    ) -> Result<Vec<String>> {
+        let mut given = Arguments::new(words, &[]);
+        let most = match (given.need()?.text()?, &mut *self) {
+            ("next", _) => given.need()?.number()?,
             ("end", _) => i64::MAX,
             ("send", WebStream::Socket(socket)) => {
                 in_time(socket.send(body(line).trim_end())).await?;
                 return Ok(Vec::new());
             }
-            (other, _) => return Err(ScriptError::new(format!("nothing can {other} here"))),
+            (other, _) => bail!("no such command of this stream: {other}"),
         };
         given.done()?;
         let mut printed = Vec::new();
@@ -243,11 +168,8 @@ impl WebStream {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, ScriptError> {
-    match timeout(TIME_LIMIT, work).await {
-        Ok(done) => done.map_err(|error| ScriptError::new(format!("http: {error}"))),
-        Err(_) => Err(ScriptError::new("no answer came")),
-    }
+async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T> {
+    Ok(timeout(TIME_LIMIT, work).await??)
 }
 
 const OWN_WORDS: &str = "(in words of its own)";
@@ -303,7 +225,7 @@ fn header(object: &Map<String, Value>, names: &mut Names) -> Value {
         revision: number("revision").cast_signed(),
         raft_term: number("raft_term"),
     };
-    names.header(Some(&header)).into()
+    names.header(Some(header)).into()
 }
 
 fn id_named(id: &str, names: &Names) -> String {

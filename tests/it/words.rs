@@ -1,19 +1,14 @@
 //! Splits a script line into words, and words into arguments and options. Also formats bytes as
 //! a word, so that output can be pasted into a script.
-//!
-//! A word is bytes. `\xff`, `\0`, `\n`, `\t`, `\\` and `\"` are escapes in bare
-//! and quoted words alike; `""` is the empty word; `x*1000` (bare) is a
-//! thousand times `x`.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
-
-use crate::script::ScriptError;
 
 /// Longer values are abbreviated. Only tests of limits have them, and theirs are megabytes
 /// long.
 const LONGEST_SHOWN_BYTES: usize = 64;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Word {
     pub(crate) bytes: Bytes,
     /// A quoted word is never an option.
@@ -21,21 +16,16 @@ pub(crate) struct Word {
 }
 
 impl Word {
-    pub(crate) fn text(&self) -> Result<&str, ScriptError> {
-        std::str::from_utf8(&self.bytes).map_err(|_| ScriptError::new("this word must be text"))
+    pub(crate) fn text(&self) -> Result<&str> {
+        Ok(std::str::from_utf8(&self.bytes)?)
     }
 
-    pub(crate) fn number(&self) -> Result<i64, ScriptError> {
-        number(self.text()?)
+    pub(crate) fn number(&self) -> Result<i64> {
+        Ok(self.text()?.parse()?)
     }
 }
 
-pub(crate) fn number(text: &str) -> Result<i64, ScriptError> {
-    text.parse()
-        .map_err(|_| ScriptError::new(format!("not a number: {text}")))
-}
-
-pub(crate) fn split(line: &str) -> Result<Vec<Word>, ScriptError> {
+pub(crate) fn split(line: &str) -> Result<Vec<Word>> {
     let mut words = Vec::new();
     let mut rest = line.trim().chars().peekable();
     while let Some(&first) = rest.peek() {
@@ -44,26 +34,19 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, ScriptError> {
             continue;
         }
         let (mut bytes, mut is_quoted, mut inside) = (Vec::new(), false, false);
-        while let Some(&c) = rest.peek() {
+        while let Some(c) = rest.next() {
             match c {
                 ' ' if !inside => break,
                 '"' => {
                     is_quoted |= bytes.is_empty();
                     inside = !inside;
-                    rest.next();
                 }
-                '\\' => {
-                    rest.next();
-                    bytes.push(escaped(&mut rest)?);
-                }
-                _ => {
-                    bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-                    rest.next();
-                }
+                '\\' => bytes.push(escaped(&mut rest).context("unknown escape")?),
+                _ => bytes.extend(c.to_string().bytes()),
             }
         }
         if inside {
-            return Err(ScriptError::new("a quote is not closed"));
+            bail!("a quote is not closed");
         }
         words.push(Word {
             bytes: if is_quoted {
@@ -77,20 +60,15 @@ pub(crate) fn split(line: &str) -> Result<Vec<Word>, ScriptError> {
     Ok(words)
 }
 
-fn escaped(rest: &mut impl Iterator<Item = char>) -> Result<u8, ScriptError> {
-    let bad = || ScriptError::new("unknown escape");
-    Ok(match rest.next().ok_or_else(bad)? {
+fn escaped(rest: &mut impl Iterator<Item = char>) -> Option<u8> {
+    Some(match rest.next()? {
         '0' => 0,
         'n' => b'\n',
         't' => b'\t',
         '\\' => b'\\',
         '"' => b'"',
-        'x' => {
-            let high = rest.next().and_then(|c| c.to_digit(16)).ok_or_else(bad)?;
-            let low = rest.next().and_then(|c| c.to_digit(16)).ok_or_else(bad)?;
-            u8::try_from(high * 16 + low).expect("two hex digits are a byte")
-        }
-        _ => return Err(bad()),
+        'x' => (rest.next()?.to_digit(16)? * 16 + rest.next()?.to_digit(16)?) as u8,
+        _ => return None,
     })
 }
 
@@ -168,11 +146,15 @@ impl Arguments {
         self.plain.next()
     }
 
-    pub(crate) fn need(&mut self, what: &str) -> Result<Word, ScriptError> {
-        self.next()
-            .ok_or_else(|| ScriptError::new(format!("missing: {what}")))
+    pub(crate) fn need(&mut self) -> Result<Word> {
+        self.next().context("an argument is missing")
     }
 
+    pub(crate) fn text(&mut self) -> Result<String> {
+        Ok(self.need()?.text()?.to_owned())
+    }
+
+    /// The next argument, which is empty if there is none.
     pub(crate) fn bytes(&mut self) -> Bytes {
         self.next().map(|word| word.bytes).unwrap_or_default()
     }
@@ -187,48 +169,49 @@ impl Arguments {
         self.option(name).is_some()
     }
 
-    pub(crate) fn value(&mut self, name: &str) -> Result<Option<Word>, ScriptError> {
+    pub(crate) fn value(&mut self, name: &str) -> Result<Option<Word>> {
         match self.option(name) {
             None => Ok(None),
             Some(Some(word)) => Ok(Some(word)),
-            Some(None) => Err(ScriptError::new(format!("{name} needs a value"))),
+            Some(None) => bail!("{name} needs a value"),
         }
     }
 
     /// The number given for the option `name`. The default is 0, as in protobuf.
-    pub(crate) fn number(&mut self, name: &str) -> Result<i64, ScriptError> {
+    pub(crate) fn number(&mut self, name: &str) -> Result<i64> {
         self.value(name)?.map_or(Ok(0), |word| word.number())
     }
 
     /// An enum option: the index of a name in `values`, or any number.
-    pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32, ScriptError> {
+    pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32> {
         match self.value(name)? {
             None => Ok(0),
             Some(word) => choice(word.text()?, values),
         }
     }
 
-    pub(crate) fn done(mut self) -> Result<(), ScriptError> {
+    pub(crate) fn done(mut self) -> Result<()> {
         match (self.plain.next(), self.options.first()) {
-            (Some(word), _) => Err(ScriptError::new(format!(
-                "one word too many: {}",
-                shown(&word.bytes)
-            ))),
-            (None, Some((name, _))) => Err(ScriptError::new(format!(
-                "option not understood here: {name}"
-            ))),
+            (Some(word), _) => bail!("one word too many: {}", shown(&word.bytes)),
+            (None, Some((name, _))) => bail!("option not understood here: {name}"),
             (None, None) => Ok(()),
         }
     }
 }
 
-pub(crate) fn choice(text: &str, values: &[&str]) -> Result<i32, ScriptError> {
+pub(crate) fn choice(text: &str, values: &[&str]) -> Result<i32> {
     match values.iter().position(|value| *value == text) {
         Some(position) => Ok(i32::try_from(position).expect("enums are short")),
         None => text
             .parse()
-            .map_err(|_| ScriptError::new(format!("{text}: give one of {values:?} or a number"))),
+            .map_err(|_| anyhow!("{text}: give one of {values:?} or a number")),
     }
+}
+
+/// The inverse of [`choice`].
+pub(crate) fn name_of(number: i32, values: &[&str]) -> String {
+    let name = values.get(number as usize);
+    name.map_or(number.to_string(), ToString::to_string)
 }
 
 fn option(word: &Word, names: &[&str]) -> Option<(String, Option<Word>)> {
@@ -271,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_typed() {
+    fn printed_words_parse_back() {
         for bytes in [
             &b"a"[..],
             b"",
@@ -288,12 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn options_are_taken_or_refused() {
+    fn an_unused_option_is_an_error() {
         let words = split("a limit=3 \"limit=4\" brief").expect("a good line");
         let mut given = Arguments::new(&words, &["limit", "brief"]);
         assert_eq!(given.bytes(), "a");
         assert_eq!(given.bytes(), "limit=4");
         assert_eq!(given.number("limit").expect("a number"), 3);
-        assert!(given.done().is_err(), "nobody took the option brief");
+        assert!(given.done().is_err(), "brief was not used");
     }
 }

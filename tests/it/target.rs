@@ -6,30 +6,30 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Error, Result, bail, ensure};
 use stele::proto::client::etcdserverpb::auth_client::AuthClient;
-use stele::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use stele::proto::client::etcdserverpb::{
     AuthenticateRequest, HashKvRequest, MoveLeaderRequest, StatusRequest,
 };
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request};
 
-use crate::member::{Member, Program};
+use crate::certified;
 use crate::show::Cluster;
+use crate::support::ports::{Port, free_port};
+use crate::support::process::{Program, Server, Settings};
 
 /// The time limit for a cluster to settle.
 const TIME_LIMIT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Warnings that a busy machine can cause in any script.
-const BUSY_MACHINE: [&str; 3] = [
+const BUSY_MACHINE: [&str; 4] = [
+    "slow fdatasync",
     "heartbeats leave late",
     "the log has not been written for an election timeout",
     "the log is still not written",
 ];
-
-/// Enough for a majority without the member that a script talks to.
-const CLUSTER_SIZE: usize = 3;
 
 /// The role of the member that the script talks to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,75 +39,87 @@ pub(crate) enum Role {
     Follower,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Kind {
-    pub(crate) program: Program,
-    pub(crate) role: Role,
-}
-
-pub(crate) struct Server {
+pub(crate) struct Target {
     role: Role,
-    flags: Vec<String>,
-    /// The first is the one that scripts talk to.
-    members: Vec<Member>,
+    members: Vec<Server>,
+    /// The first member listens here if the flags name a certificate.
+    tls_port: Port,
     /// In a cluster, the members' IDs and the leader's index.
     ids: Vec<u64>,
     leader: usize,
     /// Used to query the members once auth is enabled.
-    root_password: Option<String>,
+    pub(crate) root_password: Option<String>,
 }
 
-impl Server {
-    pub(crate) async fn start(kind: &Kind, flags: Vec<String>) -> Result<Server, String> {
-        let names: &[&str] = match kind.role {
-            Role::Alone => &["default"],
-            _ => &["default", "second", "third"][..CLUSTER_SIZE],
-        };
-        let mut tries = 0;
-        loop {
-            let members = names.iter().map(|name| Member::create(&kind.program, name));
-            let mut server = Server {
-                role: kind.role,
-                flags: flags.clone(),
-                members: members.collect::<Result<_, _>>()?,
-                ids: Vec::new(),
-                leader: 0,
-                root_password: None,
-            };
-            tries += 1;
-            match server.run().await {
-                Ok(()) => return Ok(server),
-                // Another process took one of the ports first.
-                Err(error)
-                    if tries < 3 && error.to_lowercase().contains("address already in use") => {}
-                Err(error) => return Err(error),
+impl Target {
+    pub(crate) async fn start(program: Program, role: Role, flags: Vec<String>) -> Result<Target> {
+        // A slow machine must not cause warnings.
+        let mut settings = Settings::new(program)
+            .argument("--warning-apply-duration=1h")
+            .argument("--warning-unary-request-duration=1h");
+        if program == Program::Etcd {
+            // etcd responds the same without fsync, and a run takes a third of the time.
+            settings = settings.argument("--unsafe-no-fsync");
+        }
+        let has_tls = flags.iter().any(|flag| flag.starts_with("--cert-file="));
+        settings.arguments.extend(flags);
+        let tls_port = free_port();
+        let prepare = |members: &mut [Server]| {
+            if has_tls {
+                let url = members[0].url();
+                let flag = format!("--listen-client-urls={url},https://127.0.0.1:{tls_port}");
+                members[0].settings_mut().arguments.push(flag);
             }
-        }
+        };
+        let names: &[&str] = match role {
+            Role::Alone => &["default"],
+            _ => &["default", "second", "third"],
+        };
+        let members = Server::start_named(&settings, names, prepare).await;
+        let mut target = Target {
+            role,
+            members: members.map_err(Error::msg)?,
+            tls_port,
+            ids: Vec::new(),
+            leader: 0,
+            root_password: None,
+        };
+        target.take_role().await?;
+        Ok(target)
     }
 
-    /// Restarts all members together on the same directories. `kill` uses SIGKILL; a node
-    /// inside this process always stops gracefully.
-    pub(crate) async fn restart(&mut self, kill: bool) -> Result<(), String> {
+    /// Starts a single member of stele.
+    pub(crate) async fn single(flags: &[&str]) -> Target {
+        let flags = flags.iter().map(ToString::to_string).collect();
+        let started = Target::start(Program::Stele, Role::Alone, flags).await;
+        started.unwrap()
+    }
+
+    pub(crate) async fn restart(&mut self, kill: bool) -> Result<()> {
         self.stop(kill).await?;
-        self.run().await
+        let started = Server::restart_all(&mut self.members).await;
+        started.map_err(Error::msg)?;
+        self.take_role().await
     }
 
-    pub(crate) async fn stop(&mut self, kill: bool) -> Result<(), String> {
+    /// Stops all members together, with SIGKILL or SIGTERM.
+    pub(crate) async fn stop(&mut self, kill: bool) -> Result<()> {
         for member in &mut self.members {
-            member.signal(kill)?;
+            ensure!(
+                member.is_running(),
+                "a member exited\n{}",
+                member.log_tail()
+            );
+            member.signal(if kill { "KILL" } else { "TERM" });
         }
         for member in &mut self.members {
-            member.stopped().await?;
+            ensure!(member.wait_for_exit().await.is_some(), "SIGTERM is ignored");
         }
         Ok(())
     }
 
-    pub(crate) fn set_root_password(&mut self, password: &str) {
-        self.root_password = Some(password.to_owned());
-    }
-
     /// Builds a request for a member, with root's token if auth is enabled.
-    async fn signed<T>(&self, member: &Member, message: T) -> Result<Request<T>, Status> {
+    async fn signed<T>(&self, member: &Server, message: T) -> Result<Request<T>> {
         let mut request = Request::new(message);
         if let Some(password) = &self.root_password {
             let login = AuthenticateRequest {
@@ -116,13 +128,12 @@ impl Server {
             };
             match AuthClient::new(member.channel()).authenticate(login).await {
                 Ok(response) => {
-                    let token = response.into_inner().token.parse();
-                    let token = token.map_err(|_| Status::internal("no token"))?;
+                    let token = response.into_inner().token.parse()?;
                     request.metadata_mut().insert("token", token);
                 }
                 // Auth is off.
                 Err(status) if status.code() == Code::FailedPrecondition => {}
-                Err(status) => return Err(status),
+                Err(status) => bail!("root cannot log in: {status}"),
             }
         }
         Ok(request)
@@ -134,40 +145,26 @@ impl Server {
 
     /// A new channel, which connects on first use.
     pub(crate) fn channel(&self) -> Channel {
-        self.members[0].channel()
+        endpoint(&self.address()).connect_lazy()
     }
 
     /// A new TLS channel with a certificate from `tests/data/tls`.
     pub(crate) fn certified_channel(&self, certificate: &str) -> Channel {
-        self.members[0].certified_channel(certificate)
+        let address = format!("127.0.0.1:{}", self.tls_port);
+        endpoint(&address).connect_with_connector_lazy(certified::connector(address, certificate))
     }
 
-    /// The warnings and errors that our binaries have logged, except those that are normal when
-    /// a cluster starts or stops.
-    pub(crate) fn complaints(&self) -> Vec<String> {
-        let mut complaints: Vec<_> = self.members.iter().flat_map(Member::complaints).collect();
-        complaints.retain(|line| !BUSY_MACHINE.iter().any(|text| line.contains(text)));
-        if self.role != Role::Alone {
-            // Members warn about peers that are down or slow. The runs with a single member
-            // check warnings.
-            complaints.retain(|line| !line.contains("\"level\":\"warn\""));
+    /// The logged warnings and errors, except those that a busy machine causes.
+    pub(crate) fn complaints(&self) -> Result<Vec<String>> {
+        let mut lines = Vec::new();
+        for member in &self.members {
+            let log = std::fs::read_to_string(member.log_path())?;
+            lines.extend(log.lines().map(str::to_owned));
         }
-        complaints
-    }
-
-    async fn run(&mut self) -> Result<(), String> {
-        let introductions: Vec<String> = self.members.iter().map(Member::introduction).collect();
-        let cluster = introductions.join(",");
-        for member in &mut self.members {
-            member.run(&cluster, &self.flags).await?;
-        }
-        for member in &mut self.members {
-            member.ready().await?;
-        }
-        if self.role != Role::Alone {
-            self.take_role().await?;
-        }
-        Ok(())
+        lines.retain(|line| !BUSY_MACHINE.iter().any(|text| line.contains(text)));
+        // In a cluster, members warn about peers that are down or slow.
+        lines.retain(|line| self.role == Role::Alone || !line.contains(r#""level":"warn""#));
+        Ok(lines)
     }
 
     /// The cluster as responses should describe it. `None` for a single member.
@@ -186,7 +183,7 @@ impl Server {
     }
 
     /// Gives the first member its role.
-    async fn take_role(&mut self) -> Result<(), String> {
+    async fn take_role(&mut self) -> Result<()> {
         let leads = self.role == Role::Leader;
         let target = usize::from(!leads);
         self.move_leader(target, |leader| (leader == 0) == leads)
@@ -194,21 +191,17 @@ impl Server {
     }
 
     /// In a cluster, moves leadership to another member, but never to the first one.
-    pub(crate) async fn change_leader(&mut self) -> Result<(), String> {
+    pub(crate) async fn change_leader(&mut self) -> Result<()> {
         let target = if self.leader == 1 { 2 } else { 1 };
-        match self.role {
-            Role::Alone => Ok(()),
-            _ => self.move_leader(target, |leader| leader == target).await,
-        }
+        self.move_leader(target, |leader| leader == target).await
     }
 
     /// Makes `target` the leader unless the current leader is acceptable. Waits until all
     /// members agree.
-    async fn move_leader(
-        &mut self,
-        target: usize,
-        is_good: impl Fn(usize) -> bool,
-    ) -> Result<(), String> {
+    async fn move_leader(&mut self, target: usize, is_good: impl Fn(usize) -> bool) -> Result<()> {
+        if self.role == Role::Alone {
+            return Ok(());
+        }
         let started = Instant::now();
         let mut last = String::new();
         while started.elapsed() < TIME_LIMIT {
@@ -226,16 +219,14 @@ impl Server {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(format!(
-            "member {target} does not become the leader: {last}"
-        ))
+        bail!("member {target} does not become the leader: {last}")
     }
 
     /// Returns the members' IDs, and the leader's index if all members agree on it.
-    async fn ask(&self) -> Result<(Vec<u64>, Option<usize>), Status> {
+    async fn ask(&self) -> Result<(Vec<u64>, Option<usize>)> {
         let (mut ids, mut leaders) = (Vec::new(), Vec::new());
         for member in &self.members {
-            let mut client = MaintenanceClient::new(member.channel());
+            let mut client = member.clients().maintenance;
             let request = self.signed(member, StatusRequest {}).await?;
             let status = client.status(request).await?.into_inner();
             ids.push(status.header.map_or(0, |header| header.member_id));
@@ -246,8 +237,8 @@ impl Server {
         Ok((ids, leader.filter(|_| is_unanimous)))
     }
 
-    async fn hand_over(&self, from: usize, target_id: u64) -> Result<(), Status> {
-        let mut client = MaintenanceClient::new(self.members[from].channel());
+    async fn hand_over(&self, from: usize, target_id: u64) -> Result<()> {
+        let mut client = self.members[from].clients().maintenance;
         let request = MoveLeaderRequest { target_id };
         let request = self.signed(&self.members[from], request).await?;
         client.move_leader(request).await?;
@@ -256,7 +247,7 @@ impl Server {
 
     /// Waits until all members hold the same data. On timeout, the error describes the
     /// difference.
-    pub(crate) async fn members_agree(&self) -> Result<(), String> {
+    pub(crate) async fn members_agree(&self) -> Result<()> {
         if self.role == Role::Alone {
             return Ok(());
         }
@@ -264,26 +255,24 @@ impl Server {
         loop {
             let mut hashes = Vec::new();
             for member in &self.members {
-                let mut client = MaintenanceClient::new(member.channel());
-                let request = HashKvRequest { revision: 0 };
-                let answer = match self.signed(member, request).await {
-                    Ok(request) => client.hash_kv(request).await,
-                    Err(status) => Err(status),
-                };
-                let answer = answer
-                    .map_err(|status| format!("hashkv: {status}"))?
-                    .into_inner();
+                let mut client = member.clients().maintenance;
+                let request = self.signed(member, HashKvRequest::default()).await?;
+                let answer = client.hash_kv(request).await?.into_inner();
                 hashes.push((answer.hash_revision, answer.compact_revision, answer.hash));
             }
             if hashes.iter().all(|hash| *hash == hashes[0]) {
                 return Ok(());
             }
             if started.elapsed() > TIME_LIMIT {
-                return Err(format!(
-                    "the members differ (revision, compacted, hash): {hashes:?}"
-                ));
+                bail!("the members differ (revision, compacted, hash): {hashes:?}");
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Uses HTTP/2's small default window, so that the server soon notices a client that stops reading.
+fn endpoint(address: &str) -> Endpoint {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    endpoint.initial_stream_window_size(65_535)
 }
