@@ -1,5 +1,4 @@
-//! The compiled descriptors against etcd's API as a table
-//! (`tests/data/api.tsv`): nothing missing, nothing different, nothing more.
+//! The compiled descriptors must match the table of etcd's API in `tests/data/api.tsv` exactly.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +9,7 @@ use prost_types::{
     FileDescriptorSet, ServiceDescriptorProto,
 };
 
-/// One row of the table: kind, full name and whatever else must agree.
+/// Each row has a kind, a full name, and the attributes that must match.
 type Rows = BTreeSet<String>;
 
 #[test]
@@ -30,7 +29,7 @@ fn descriptors_are_those_of_etcd() {
     );
 }
 
-/// The table's rows, reduced to what descriptors say too.
+/// The table's rows, without the columns that descriptors lack.
 fn table(text: &str) -> Rows {
     let mut rows = Rows::new();
     for line in text.lines().filter(|line| !line.starts_with('#')).skip(1) {

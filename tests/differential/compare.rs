@@ -62,13 +62,7 @@ pub fn compare(request: &Request, reference: &Outcome, subject: &Outcome) -> Ver
 }
 
 fn is_internal(outcome: &Outcome) -> bool {
-    matches!(
-        outcome,
-        Outcome::Failure(Failure {
-            code: Code::Internal,
-            ..
-        })
-    )
+    matches!(outcome, Outcome::Failure(failure) if failure.code == Code::Internal)
 }
 
 fn is_undecodable(outcome: &Outcome) -> bool {
@@ -140,20 +134,15 @@ fn compare_ranges(
         return Verdict::Different;
     }
     let mut start = 0;
-    while start < ranks.len() {
-        let ties = ranks[start..]
-            .iter()
-            .take_while(|&rank| *rank == ranks[start])
-            .count();
-        let end = start + ties;
-        if !are_same_keys(&reference.kvs[start..end], &subject.kvs[start..end]) {
-            return if is_cut && end == ranks.len() {
-                Verdict::CutThroughTies(request.clone())
-            } else {
-                Verdict::Different
-            };
+    for ties in ranks.chunk_by(PartialEq::eq) {
+        let end = start + ties.len();
+        match are_same_keys(&reference.kvs[start..end], &subject.kvs[start..end]) {
+            true => start = end,
+            false if is_cut && end == ranks.len() => {
+                return Verdict::CutThroughTies(request.clone());
+            }
+            false => return Verdict::Different,
         }
-        start = end;
     }
     Verdict::Same
 }
@@ -252,6 +241,11 @@ mod tests {
         }
     }
 
+    fn failure(code: Code, text: &str) -> Outcome {
+        let text = text.to_owned();
+        Outcome::Failure(Failure { code, text })
+    }
+
     fn by_value(limit: i64) -> RangeRequest {
         RangeRequest {
             sort_target: SortTarget::Value.into(),
@@ -306,22 +300,13 @@ mod tests {
 
     #[test]
     fn ties_may_come_in_any_order() {
-        let left = reply(
-            vec![kv("a", "1", 3), kv("b", "1", 4), kv("c", "2", 5)],
-            false,
-        );
-        let right = reply(
-            vec![kv("b", "1", 4), kv("a", "1", 3), kv("c", "2", 5)],
-            false,
-        );
+        let kvs = [kv("a", "1", 3), kv("b", "1", 4), kv("c", "2", 5)];
+        let ordered = |order: [usize; 3]| reply(order.map(|at| kvs[at].clone()).into(), false);
+        let [left, right, crossed] = [[0, 1, 2], [1, 0, 2], [2, 0, 1]].map(ordered);
         assert_eq!(verdict(&by_value(0), &left, &right), Verdict::Same);
         assert_eq!(
             verdict(&RangeRequest::default(), &left, &right),
             Verdict::Different
-        );
-        let crossed = reply(
-            vec![kv("c", "2", 5), kv("a", "1", 3), kv("b", "1", 4)],
-            false,
         );
         assert_eq!(verdict(&by_value(0), &left, &crossed), Verdict::Different);
     }
@@ -352,12 +337,6 @@ mod tests {
     #[test]
     fn planted_differences_in_failures_are_found() {
         let request = Request::Range(RangeRequest::default());
-        let failure = |code, text: &str| {
-            Outcome::Failure(Failure {
-                code,
-                text: text.to_owned(),
-            })
-        };
         let right = failure(Code::OutOfRange, "etcdserver: mvcc: required revision");
         assert_eq!(compare(&request, &right, &right), Verdict::Same);
         for wrong in [
@@ -427,12 +406,7 @@ mod tests {
 
     #[test]
     fn bodies_that_cannot_be_decoded_need_the_same_code_only() {
-        let internal = |text: &str| {
-            Outcome::Failure(Failure {
-                code: Code::Internal,
-                text: text.to_owned(),
-            })
-        };
+        let internal = |text| failure(Code::Internal, text);
         let malformed = |damage| Request::Malformed {
             meaning: Box::new(Request::Range(RangeRequest::default())),
             body: Bytes::from_static(b"\x0a"),
@@ -440,10 +414,7 @@ mod tests {
         };
         let refused = internal("grpc: error unmarshalling request: unexpected EOF");
         let ours = internal("failed to decode");
-        let invalid = Outcome::Failure(Failure {
-            code: Code::InvalidArgument,
-            text: "etcdserver: key is not provided".to_owned(),
-        });
+        let invalid = failure(Code::InvalidArgument, "etcdserver: key is not provided");
         let structured = malformed(Damage::Structured);
         assert_eq!(compare(&structured, &refused, &ours), Verdict::Same);
         assert_eq!(compare(&structured, &refused, &invalid), Verdict::Different);

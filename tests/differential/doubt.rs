@@ -9,7 +9,9 @@
 //! Each repetition is reported directly on stderr, bypassing the test runner's capture.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// How often a seed runs at most.
 pub const RUNS: usize = 3;
@@ -50,7 +52,7 @@ impl Ledger {
 
     /// Counts a comparison in which the reference has answered `answer`.
     pub fn compared(&self, answer: &dyn Debug) {
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         entries.compared += 1;
         let number = entries.compared;
         let is_confirmed =
@@ -61,18 +63,14 @@ impl Ledger {
     /// Describes a difference in the latest comparison.
     pub fn differs(&self, subject: &dyn Debug) -> Cause {
         Cause::Either(Doubt {
-            number: self.entries().compared,
+            number: self.0.lock().compared,
             subject: format!("{subject:?}"),
         })
     }
 
     /// Whether no doubt remains, because the reference has confirmed the subject's response.
     pub fn is_settled(&self) -> bool {
-        self.entries().doubt.is_none()
-    }
-
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().expect("nothing panics while it counts")
+        self.0.lock().doubt.is_none()
     }
 }
 
@@ -131,28 +129,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_etcd_takes_back_is_no_difference() {
+    async fn a_flaky_response_of_etcd_is_tolerated() {
         assert_eq!(play(&[("2", "2")]).await, (true, 1));
         assert_eq!(play(&[("3", "2"), ("2", "2")]).await, (true, 2));
         assert_eq!(play(&[("3", "2"), ("4", "2"), ("2", "2")]).await, (true, 3));
     }
 
     #[tokio::test]
-    async fn an_answer_that_etcd_repeats_is_one() {
+    async fn a_repeated_difference_fails() {
         assert_eq!(
             play(&[("2", "3"), ("2", "3"), ("2", "3")]).await,
             (false, 3)
         );
     }
 
-    /// An occasional wrong response from the subject is a failure.
     #[tokio::test]
-    async fn an_answer_that_the_subject_takes_back_is_one() {
+    async fn a_flaky_response_of_the_subject_fails() {
         assert_eq!(play(&[("2", "3"), ("2", "2")]).await, (false, 2));
     }
 
     #[tokio::test]
-    async fn a_side_that_fails_alone_is_known() {
+    async fn only_a_failure_of_etcd_is_retried() {
         for (cause, expected) in [(Cause::Reference, (true, 2)), (Cause::Subject, (false, 1))] {
             let mut made = 0;
             let attempt = |_| {

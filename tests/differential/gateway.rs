@@ -5,13 +5,16 @@
 //! So two responses are equal exactly when their messages are, and the usual comparison applies.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
+use tokio::time::timeout;
 use tonic::Code;
 
 use crate::call::{Answer, Failure, PATIENCE};
@@ -69,7 +72,8 @@ impl Gateway {
     pub async fn call(&self, path: &str, body: &Bytes) -> Option<Answer> {
         let (method, path) = METHODS.get(path)?;
         let text = request_text(method, body)?;
-        let mut answer = self.exchange(method, path, &text).await;
+        let attempt = || async { timeout(PATIENCE, self.exchange(method, path, &text)).await? };
+        let mut answer = attempt().await;
         for _ in 0..TRIES {
             match &answer {
                 Ok(Answer {
@@ -79,62 +83,44 @@ impl Gateway {
                 _ => break,
             }
             tokio::time::sleep(PAUSE).await;
-            answer = self.exchange(method, path, &text).await;
+            answer = attempt().await;
         }
         Some(answer.unwrap_or_else(|reason| Answer {
             messages: Vec::new(),
             failure: Some(Failure {
                 code: Code::Unknown,
-                text: format!("(tester: {reason})"),
+                text: format!("(tester: {reason:#})"),
             }),
         }))
     }
 
-    async fn exchange(
-        &self,
-        method: &MethodDescriptor,
-        path: &str,
-        text: &str,
-    ) -> Result<Answer, String> {
-        let exchange = self.exchange_in_time(method, path, text);
-        let answered = tokio::time::timeout(PATIENCE, exchange).await;
-        answered.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}")))
-    }
-
-    async fn exchange_in_time(
-        &self,
-        method: &MethodDescriptor,
-        path: &str,
-        text: &str,
-    ) -> Result<Answer, String> {
-        let idle = self.idle.lock().expect("nobody panics").pop();
+    async fn exchange(&self, method: &MethodDescriptor, path: &str, text: &str) -> Result<Answer> {
+        let idle = self.idle.lock().pop();
         let mut web = match idle {
             Some(web) => web,
-            None => Web::connect(&self.address)
-                .await
-                .map_err(|error| error.to_string())?,
+            None => Web::connect(&self.address).await?,
         };
         let response = web.send("POST", path, &[], text.to_owned()).await;
-        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
+        let (head, body) = response?.into_parts();
         let mut lines = Lines::new(body);
         let mut answer = Answer {
             messages: Vec::new(),
             failure: None,
         };
-        while let Some(line) = lines.next().await.map_err(|error| error.to_string())? {
-            let document: Value = serde_json::from_slice(&line)
-                .map_err(|error| format!("{error}: {}", String::from_utf8_lossy(&line)))?;
+        while let Some(line) = lines.next().await? {
+            let document: Value =
+                serde_json::from_slice(&line).with_context(|| format!("{line:?}"))?;
             match read(method, document)? {
                 Ok(message) => answer.messages.push(message),
                 Err(failure) => {
                     if head.status.as_u16() != http_status(failure.code) {
-                        return Err(format!("{} for {failure:?}", head.status));
+                        bail!("{} for {failure:?}", head.status);
                     }
                     answer.failure = Some(failure);
                 }
             }
         }
-        self.idle.lock().expect("nobody panics").push(web);
+        self.idle.lock().push(web);
         Ok(answer)
     }
 }
@@ -187,36 +173,28 @@ fn nesting(text: &str) -> usize {
 }
 
 /// Converts a JSON response to its message or error.
-fn read(method: &MethodDescriptor, mut document: Value) -> Result<Result<Bytes, Failure>, String> {
+fn read(method: &MethodDescriptor, mut document: Value) -> Result<Result<Bytes, Failure>> {
     if method.is_server_streaming() {
         document = match (document.get("result"), document.get("error")) {
             (Some(result), None) => result.clone(),
             (None, Some(error)) => error.clone(),
-            _ => return Err(format!("neither a result nor an error: {document}")),
+            _ => bail!("neither a result nor an error: {document}"),
         };
     }
     if let (Some(code), Some(Value::String(text))) = (document.get("code"), document.get("message"))
     {
         let code = code.as_i64().and_then(|code| i32::try_from(code).ok());
         return Ok(Err(Failure {
-            code: Code::from_i32(code.ok_or("no code")?),
+            code: Code::from_i32(code.context("no code")?),
             text: text.clone(),
         }));
     }
     let message = DynamicMessage::deserialize(method.output(), document.clone())
-        .map_err(|error| format!("{error}: {document}"))?;
-    let canonical = canonical(&message)?;
-    if document != canonical {
-        return Err(format!("{document} should be {canonical}"));
-    }
-    Ok(Ok(message.encode_to_vec().into()))
-}
-
-fn canonical(message: &DynamicMessage) -> Result<Value, String> {
+        .with_context(|| document.to_string())?;
     let options = SerializeOptions::new().use_proto_field_name(true);
-    message
-        .serialize_with_options(serde_json::value::Serializer, &options)
-        .map_err(|error| error.to_string())
+    let canonical = message.serialize_with_options(serde_json::value::Serializer, &options)?;
+    ensure!(document == canonical, "{document} should be {canonical}");
+    Ok(Ok(message.encode_to_vec().into()))
 }
 
 /// The HTTP status required for each gRPC code.

@@ -4,7 +4,7 @@
 //! A seed determines all requests ([`generate`]). Both servers start empty. Every response, error
 //! code and error text is compared ([`compare`]), and watch events are compared at sync points
 //! ([`watches`]). A difference fails the test if etcd repeats its response ([`doubt`]).
-//! `make compat` runs these tests.
+//! `make differential` runs these tests.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -18,8 +18,7 @@
 //! | STELE_DIFF_GATEWAY | use the JSON gateways of both servers | unset: gRPC |
 //! | STELE_DIFF_SUBJECT | `etcd` compares etcd with itself, to test the harness | `stele` |
 
-// `pub` only shares items between the files of this test.
-#![allow(unreachable_pub)]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod accounts;
 mod call;
@@ -45,7 +44,7 @@ use self::support::settings::{is_set, seed, setting};
 use tokio::task::JoinSet;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs real etcd; `make compat` runs it"]
+#[ignore = "needs real etcd; `make differential` runs it"]
 async fn random_requests_get_the_same_answers() {
     let members = setting("STELE_DIFF_MEMBERS", 1);
     let speaks_json = is_set("STELE_DIFF_GATEWAY");
@@ -65,30 +64,26 @@ async fn random_requests_get_the_same_answers() {
 
 /// Mixes changes to users, roles and permissions with logins and key requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs real etcd; `make compat` runs it"]
+#[ignore = "needs real etcd; `make differential` runs it"]
 async fn random_accounts_get_the_same_answers() {
     run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed, chosen.subject)).await;
 }
 
 /// The settings from the environment.
 #[derive(Clone, Copy)]
-struct Chosen {
+struct Options {
     first_seed: u64,
     seeds: u64,
     requests_per_seed: u64,
     subject: Program,
 }
 
-impl Chosen {
-    fn read() -> Chosen {
+impl Options {
+    fn read() -> Options {
         let seeds: u64 = setting("STELE_DIFF_SEEDS", 5);
-        let subject = match setting("STELE_DIFF_SUBJECT", "stele".to_owned()).as_str() {
-            "etcd" => Program::Etcd,
-            "stele" => Program::Stele,
-            other => panic!("STELE_DIFF_SUBJECT={other} is neither stele nor etcd"),
-        };
+        let subject = Program::subject("STELE_DIFF_SUBJECT");
         let is_replay = is_set("STELE_DIFF_SEED");
-        Chosen {
+        Options {
             first_seed: match is_replay {
                 true => setting("STELE_DIFF_SEED", 0),
                 false => seed("STELE_DIFF_FIRST"),
@@ -101,11 +96,11 @@ impl Chosen {
 }
 
 /// Runs the chosen seeds, a few at a time, and prints each result.
-async fn run_all<F>(begin: impl Fn(Chosen, u64) -> F)
+async fn run_all<F>(begin: impl Fn(Options, u64) -> F)
 where
     F: Future<Output = Result<String, Box<Difference>>> + Send + 'static,
 {
-    let chosen = Chosen::read();
+    let chosen = Options::read();
     let jobs: usize = setting("STELE_DIFF_JOBS", 2);
     let started = Instant::now();
     let mut seeds = chosen.first_seed..chosen.first_seed + chosen.seeds;
@@ -143,7 +138,7 @@ where
 
 /// Tests the harness: it must notice a write that only one of two etcd servers gets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs real etcd; `make compat` runs it"]
+#[ignore = "needs real etcd; `make differential` runs it"]
 async fn a_planted_difference_is_found() {
     let plan = Plan {
         seed: 1,

@@ -30,7 +30,7 @@ impl Difference {
         // A failed write to stderr does not affect the test's result.
         let _ = writeln!(
             std::io::stderr(),
-            "\nREPEATED seed {}: real etcd may have answered by chance; it runs again.\n{self}",
+            "\nREPEATED seed {}: etcd's response may be flaky.\n{self}",
             self.seed
         );
     }
@@ -57,7 +57,7 @@ impl fmt::Display for Difference {
         write_difference(f, &self.reference, &self.subject)?;
         writeln!(
             f,
-            "--- again with: STELE_DIFF_SEED={} STELE_DIFF_MEMBERS={} make compat",
+            "--- again with: STELE_DIFF_SEED={} STELE_DIFF_MEMBERS={} make differential",
             self.seed, self.members
         )
     }

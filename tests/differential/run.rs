@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use stele::proto::client::etcdserverpb::PutRequest;
+use stele::proto::client::etcdserverpb::RangeRequest;
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -20,8 +20,9 @@ use crate::report::Difference;
 use crate::request::Request;
 use crate::side::Side;
 use crate::support::process::Program;
+use crate::support::requests::put_request;
 use crate::support::settings::random;
-use crate::watches::{Trouble, Watches};
+use crate::watches::{WatchError, Watches};
 
 /// Reads in flight at a time.
 const BATCH: usize = 32;
@@ -54,7 +55,7 @@ pub struct Plan {
 #[derive(Default)]
 pub struct Tally {
     pub requests: u64,
-    climate: String,
+    profile: String,
     revision: i64,
     watchers: u64,
     events: u64,
@@ -70,7 +71,7 @@ impl fmt::Display for Tally {
         write!(
             f,
             "{} requests ({}) to revision {}, {} watchers, {} events, {} restarts;",
-            self.requests, self.climate, self.revision, self.watchers, self.events, self.restarts
+            self.requests, self.profile, self.revision, self.watchers, self.events, self.restarts
         )?;
         for (kind, (sent, succeeded)) in &self.kinds {
             write!(f, " {kind} {succeeded}/{sent}")?;
@@ -95,8 +96,8 @@ pub async fn run_until_certain(plan: Plan) -> Result<Tally, Box<Difference>> {
 /// Runs a seed once. Also returns whether `doubt` was resolved.
 pub async fn run(plan: Plan, doubt: Option<Doubt>) -> Result<(Tally, bool), Box<Difference>> {
     let (reference, subject) = tokio::join!(
-        Side::start(Program::Etcd, 1, plan.speaks_json),
-        Side::start(plan.subject, plan.members, plan.speaks_json)
+        Side::start(Program::Etcd, 1, plan.speaks_json, &[]),
+        Side::start(plan.subject, plan.members, plan.speaks_json, &[])
     );
     let ledger = Ledger::new(doubt);
     let watches = Watches::open(&reference.watched(), &subject.watched(), &ledger);
@@ -117,7 +118,7 @@ pub async fn run(plan: Plan, doubt: Option<Doubt>) -> Result<(Tally, bool), Box<
         }
         run.tally.is_cut_short = true;
     }
-    run.tally.climate = run.generator.climate();
+    run.tally.profile = run.generator.profile();
     run.tally.revision = run.generator.model().revision;
     run.tally.events = run.watches.events_compared;
     run.tally.watchers = run.watches.watchers_created;
@@ -162,15 +163,9 @@ impl Run {
         match step {
             Step::Request(request) => self.write(request).await,
             Step::Watch { stream, create } => {
-                let (compacted, revision) = (
-                    self.generator.model().compacted,
-                    self.generator.model().revision,
-                );
                 self.subject.settle_watched().await;
-                let result = self
-                    .watches
-                    .create(stream, create, compacted, revision)
-                    .await;
+                let model = self.generator.model();
+                let result = self.watches.create(stream, create, model).await;
                 self.watched(result)
             }
             Step::CancelWatch {
@@ -273,7 +268,7 @@ impl Run {
 
     async fn is_right_cut(
         &self,
-        range: stele::proto::client::etcdserverpb::RangeRequest,
+        range: RangeRequest,
         reference: &Outcome,
         subject: &Outcome,
     ) -> bool {
@@ -296,10 +291,7 @@ impl Run {
     async fn sync_watches(&mut self) -> Result<(), Box<Difference>> {
         let furthest = self.watches.furthest_start();
         loop {
-            let put = PutRequest {
-                key: "sync".into(),
-                ..PutRequest::default()
-            };
+            let put = put_request(&"sync".into(), &"".into(), 0);
             self.write(Request::Put(put)).await?;
             if self.generator.model().revision >= furthest {
                 break;
@@ -339,8 +331,8 @@ impl Run {
         false
     }
 
-    fn watched(&mut self, result: Result<(), Trouble>) -> Result<(), Box<Difference>> {
-        result.map_err(|Trouble { text, cause }| {
+    fn watched(&mut self, result: Result<(), WatchError>) -> Result<(), Box<Difference>> {
+        result.map_err(|WatchError { text, cause }| {
             let none = || Outcome::Broken("(see above)".to_owned());
             self.difference(format!("Watch: {text}"), none(), none(), cause)
         })
@@ -373,10 +365,7 @@ impl Run {
             .is_some_and(|after| self.tally.requests >= after)
         {
             self.plan.sabotage_after = None;
-            let put = PutRequest {
-                key: "a".into(),
-                ..PutRequest::default()
-            };
+            let put = put_request(&"a".into(), &"".into(), 0);
             self.subject.call(&Request::Put(put)).await;
         }
     }

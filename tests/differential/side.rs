@@ -8,14 +8,13 @@
 //! lease list, the start of a watch, and the header of a keep-alive. Before those, a linearizable
 //! read brings the member up to date.
 
-use stele::proto::client::etcdserverpb::RangeRequest;
-
 use crate::call::Caller;
 use crate::gateway::Gateway;
 use crate::outcome::Outcome;
 use crate::request::Request;
 use crate::support::client::Clients;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::get_request;
 
 pub struct Side {
     members: Vec<Server>,
@@ -26,11 +25,7 @@ pub struct Side {
 
 impl Side {
     /// With `speaks_json`, requests use the JSON gateway where possible.
-    pub async fn start(program: Program, size: usize, speaks_json: bool) -> Side {
-        Side::start_with(program, size, speaks_json, &[]).await
-    }
-
-    pub async fn start_with(
+    pub async fn start(
         program: Program,
         size: usize,
         speaks_json: bool,
@@ -43,11 +38,7 @@ impl Side {
         let settings = arguments
             .iter()
             .fold(settings, |settings, argument| settings.argument(argument));
-        let members = if size == 1 {
-            vec![Server::start(settings).await]
-        } else {
-            Server::start_cluster(&settings, size).await
-        };
+        let members = Server::start_cluster(&settings, size).await;
         let mut side = Side {
             members,
             callers: Vec::new(),
@@ -97,10 +88,7 @@ impl Side {
 
     async fn catch_up(&self, member: usize) {
         if self.members.len() > 1 {
-            let read = RangeRequest {
-                key: "settle".into(),
-                ..RangeRequest::default()
-            };
+            let read = get_request("settle");
             let answer = self.callers[member].call(&Request::Range(read)).await;
             let failure = answer.failure;
             assert!(failure.is_none(), "member {member}: {failure:?}");
@@ -111,10 +99,7 @@ impl Side {
     pub async fn restart(&mut self, is_killed: bool) {
         if is_killed {
             self.members.iter_mut().for_each(Server::kill);
-            self.members.iter_mut().for_each(Server::spawn);
-            for member in &mut self.members {
-                ready(member).await;
-            }
+            Server::restart_all(&mut self.members).await.unwrap();
         } else {
             for member in &mut self.members {
                 member.terminate().await;
@@ -135,11 +120,5 @@ impl Side {
             format!("{:?} {state}\n{}", member.program(), member.log_tail())
         });
         logs.collect::<Vec<_>>().join("\n")
-    }
-}
-
-async fn ready(member: &mut Server) {
-    if let Err(reason) = member.wait_until_ready().await {
-        panic!("a member does not start: {reason}\n{}", member.log_tail());
     }
 }

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::doubt::{Cause, Ledger};
-use crate::generate::FAR_STREAM;
+use crate::generate::{FAR_STREAM, Model};
 use crate::outcome::mask_header;
 use crate::support::client::Clients;
 
@@ -34,21 +34,21 @@ const ALL_WATCHERS: i64 = -1;
 
 /// A failure in a pair of streams, and which server may be at fault.
 #[derive(Debug)]
-pub struct Trouble {
+pub struct WatchError {
     pub text: String,
     pub cause: Cause,
 }
 
-impl Trouble {
-    fn of_reference(text: impl fmt::Display) -> Trouble {
-        Trouble {
+impl WatchError {
+    fn of_reference(text: impl fmt::Display) -> WatchError {
+        WatchError {
             text: format!("reference: {text}"),
             cause: Cause::Reference,
         }
     }
 
-    fn of_subject(text: impl fmt::Display) -> Trouble {
-        Trouble {
+    fn of_subject(text: impl fmt::Display) -> WatchError {
+        WatchError {
             text: format!("subject: {text}"),
             cause: Cause::Subject,
         }
@@ -85,9 +85,8 @@ impl Watches {
         &mut self,
         stream: usize,
         mut create: WatchCreateRequest,
-        compacted: i64,
-        revision: i64,
-    ) -> Result<(), Trouble> {
+        model: &Model,
+    ) -> Result<(), WatchError> {
         let pair = &mut self.streams[stream];
         // etcd keeps the id of a compacted watcher until the client cancels it (WAT-36). Cancel
         // those first, or the next free id would differ.
@@ -98,8 +97,7 @@ impl Watches {
         let start_revision = create.start_revision;
         let answer = pair.ask(RequestUnion::CreateRequest(create)).await?;
         if !answer.canceled {
-            let is_compacted =
-                start_revision > 0 && start_revision < compacted && start_revision <= revision;
+            let is_compacted = (1..model.compacted).contains(&start_revision);
             pair.watchers.insert(
                 answer.watch_id,
                 Watcher {
@@ -120,7 +118,7 @@ impl Watches {
         stream: usize,
         choice: usize,
         is_synced: bool,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), WatchError> {
         let pair = &mut self.streams[stream];
         let live: Vec<i64> = pair
             .watchers
@@ -132,8 +130,7 @@ impl Watches {
         let Some(&watch_id) = live.get(choice % (live.len() + 1)) else {
             return pair.send(cancel_request(1 << 40)).await;
         };
-        pair.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))
-            .await?;
+        pair.ask(cancel_request(watch_id)).await?;
         pair.watchers.remove(&watch_id);
         if !is_synced {
             pair.retired.insert(watch_id);
@@ -154,12 +151,12 @@ impl Watches {
 
     /// Waits until both sides have sent every event up to `revision`, and compares them. `revision`
     /// must be newer than every watcher, so that earlier progress responses do not count.
-    pub async fn sync(&mut self, revision: i64) -> Result<(), Trouble> {
+    pub async fn sync(&mut self, revision: i64) -> Result<(), WatchError> {
         for (index, pair) in self.streams.iter_mut().enumerate() {
             let compared = pair.sync(revision).await;
-            self.events_compared += compared.map_err(|trouble| Trouble {
-                text: format!("stream {index}: {}", trouble.text),
-                ..trouble
+            self.events_compared += compared.map_err(|error| WatchError {
+                text: format!("stream {index}: {}", error.text),
+                ..error
             })?;
         }
         Ok(())
@@ -184,10 +181,13 @@ struct Pair {
 }
 
 impl Pair {
-    async fn send(&mut self, union: RequestUnion) -> Result<(), Trouble> {
+    async fn send(&mut self, union: RequestUnion) -> Result<(), WatchError> {
         let sent = self.reference.send(union.clone()).await;
-        sent.map_err(Trouble::of_reference)?;
-        self.subject.send(union).await.map_err(Trouble::of_subject)
+        sent.map_err(WatchError::of_reference)?;
+        self.subject
+            .send(union)
+            .await
+            .map_err(WatchError::of_subject)
     }
 
     /// Compares two responses. `what` describes the request in the error.
@@ -196,12 +196,12 @@ impl Pair {
         what: impl FnOnce() -> String,
         reference: &WatchResponse,
         subject: &WatchResponse,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), WatchError> {
         self.ledger.compared(reference);
         if reference == subject {
             return Ok(());
         }
-        Err(Trouble {
+        Err(WatchError {
             text: format!(
                 "{}\n  reference: {reference:?}\n  subject:   {subject:?}",
                 what()
@@ -215,39 +215,41 @@ impl Pair {
         watch_id: i64,
         reference: &[Event],
         subject: &[Event],
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), WatchError> {
         self.ledger.compared(&reference);
-        compare_events(watch_id, reference, subject).map_err(|text| Trouble {
+        compare_events(watch_id, reference, subject).map_err(|text| WatchError {
             text,
             cause: self.ledger.differs(&subject),
         })
     }
 
     /// Sends a create or cancel to both sides; their answers must be equal.
-    async fn ask(&mut self, union: RequestUnion) -> Result<WatchResponse, Trouble> {
+    async fn ask(&mut self, union: RequestUnion) -> Result<WatchResponse, WatchError> {
         self.send(union.clone()).await?;
         let sides = tokio::join!(self.reference.next_answer(), self.subject.next_answer());
         let at = |text| format!("{union:?}: {text}");
-        let reference = sides.0.map_err(|text| Trouble::of_reference(at(text)))?;
-        let subject = sides.1.map_err(|text| Trouble::of_subject(at(text)))?;
+        let reference = sides.0.map_err(|text| WatchError::of_reference(at(text)))?;
+        let subject = sides.1.map_err(|text| WatchError::of_subject(at(text)))?;
         self.same(|| format!("{union:?}"), &reference, &subject)?;
         Ok(reference)
     }
 
-    async fn sync(&mut self, revision: i64) -> Result<u64, Trouble> {
+    async fn sync(&mut self, revision: i64) -> Result<u64, WatchError> {
         self.end_compacted().await?;
         if !self.is_far && !self.watchers.is_empty() {
             let sides = tokio::join!(
                 self.reference.wait_for_progress(revision),
                 self.subject.wait_for_progress(revision)
             );
-            sides.0.map_err(Trouble::of_reference)?;
-            sides.1.map_err(Trouble::of_subject)?;
+            sides.0.map_err(WatchError::of_reference)?;
+            sides.1.map_err(WatchError::of_subject)?;
         }
         self.reference
             .take_arrived()
-            .map_err(Trouble::of_reference)?;
-        self.subject.take_arrived().map_err(Trouble::of_subject)?;
+            .map_err(WatchError::of_reference)?;
+        self.subject
+            .take_arrived()
+            .map_err(WatchError::of_subject)?;
         let mut compared = 0;
         for &watch_id in self.watchers.keys() {
             let reference = self.reference.take_events(watch_id);
@@ -260,7 +262,7 @@ impl Pair {
 
     /// Waits for the end of each watcher that began below the compacted
     /// revision (WAT-34), and cancels it so that etcd forgets it too.
-    async fn end_compacted(&mut self) -> Result<(), Trouble> {
+    async fn end_compacted(&mut self) -> Result<(), WatchError> {
         let ended = self
             .watchers
             .iter()
@@ -271,21 +273,21 @@ impl Pair {
                 self.reference.wait_for_end(watch_id),
                 self.subject.wait_for_end(watch_id)
             );
-            let reference = sides.0.map_err(Trouble::of_reference)?;
-            let subject = sides.1.map_err(Trouble::of_subject)?;
+            let reference = sides.0.map_err(WatchError::of_reference)?;
+            let subject = sides.1.map_err(WatchError::of_subject)?;
             self.same(|| format!("watcher {watch_id} ended"), &reference, &subject)?;
             self.subject.forgotten.insert(watch_id);
             self.send(cancel_request(watch_id)).await?;
             let answer = self.reference.next_answer().await;
-            answer.map_err(|text| Trouble::of_reference(format!("second cancel: {text}")))?;
+            answer.map_err(|text| WatchError::of_reference(format!("second cancel: {text}")))?;
             let text = |events| format!("events for ended watcher {watch_id}: {events:?}");
             let events = self.reference.forget(watch_id);
             if !events.is_empty() {
-                return Err(Trouble::of_reference(text(events)));
+                return Err(WatchError::of_reference(text(events)));
             }
             let events = self.subject.forget(watch_id);
             if !events.is_empty() {
-                return Err(Trouble::of_subject(text(events)));
+                return Err(WatchError::of_subject(text(events)));
             }
             self.watchers.remove(&watch_id);
         }
@@ -321,7 +323,7 @@ fn compare_events(watch_id: i64, reference: &[Event], subject: &[Event]) -> Resu
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     responses: mpsc::Receiver<Result<WatchResponse, Status>>,
-    filed: Filed,
+    received: Received,
     /// Compacted watchers that we have cancelled. Only etcd responds to such a cancel, so the
     /// response is ignored.
     forgotten: HashSet<i64>,
@@ -329,7 +331,7 @@ struct Stream {
 
 /// The asynchronous responses received so far.
 #[derive(Default)]
-struct Filed {
+struct Received {
     watchers: BTreeMap<i64, Arrived>,
     /// The responses that cancelled watchers because of a compaction.
     ends: BTreeMap<i64, WatchResponse>,
@@ -374,7 +376,7 @@ impl Stream {
         Stream {
             requests,
             responses,
-            filed: Filed::default(),
+            received: Received::default(),
             forgotten: HashSet::new(),
         }
     }
@@ -394,7 +396,7 @@ impl Stream {
         let wait = async {
             loop {
                 let response = self.next_response().await?;
-                if let Some(answer) = self.file(response)? {
+                if let Some(answer) = self.record(response)? {
                     return Ok(answer);
                 }
             }
@@ -407,14 +409,16 @@ impl Stream {
     async fn wait_for_end(&mut self, watch_id: i64) -> Result<WatchResponse, String> {
         let wait = async {
             loop {
-                if let Some(end) = self.filed.ends.remove(&watch_id) {
+                if let Some(end) = self.received.ends.remove(&watch_id) {
                     return Ok(end);
                 }
                 let response = self.next_response().await?;
-                self.file_unasked(response)?;
+                self.record_unasked(response)?;
             }
         };
-        let text = || format!("watcher {watch_id} starts below the compacted revision and lives");
+        let text = || {
+            format!("watcher {watch_id} starts below the compacted revision but is not cancelled")
+        };
         tokio::time::timeout(PATIENCE, wait)
             .await
             .map_err(|_| text())?
@@ -422,12 +426,12 @@ impl Stream {
 
     async fn wait_for_progress(&mut self, revision: i64) -> Result<(), String> {
         let wait = async {
-            while self.filed.promised < revision {
+            while self.received.promised < revision {
                 self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))
                     .await?;
                 let next = tokio::time::timeout(PROGRESS_RETRY, self.next_response());
                 if let Ok(response) = next.await {
-                    self.file_unasked(response?)?;
+                    self.record_unasked(response?)?;
                 }
                 // Drain the other responses before asking again.
                 self.take_arrived()?;
@@ -451,20 +455,20 @@ impl Stream {
     fn take_arrived(&mut self) -> Result<(), String> {
         while let Ok(result) = self.responses.try_recv() {
             let response = result.map_err(|status| format!("the stream has ended: {status:?}"))?;
-            self.file_unasked(response)?;
+            self.record_unasked(response)?;
         }
         Ok(())
     }
 
-    fn file_unasked(&mut self, response: WatchResponse) -> Result<(), String> {
-        match self.file(response)? {
+    fn record_unasked(&mut self, response: WatchResponse) -> Result<(), String> {
+        match self.record(response)? {
             None => Ok(()),
-            Some(answer) => Err(format!("an answer to nothing: {answer:?}")),
+            Some(answer) => Err(format!("an unrequested response: {answer:?}")),
         }
     }
 
     /// Records a response, or returns it if it belongs to a create or cancel.
-    fn file(&mut self, mut response: WatchResponse) -> Result<Option<WatchResponse>, String> {
+    fn record(&mut self, mut response: WatchResponse) -> Result<Option<WatchResponse>, String> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         mask_header(&mut response.header);
         if response.created {
@@ -473,14 +477,14 @@ impl Stream {
                     created_at: revision,
                     ..Arrived::default()
                 };
-                self.filed.watchers.insert(response.watch_id, arrived);
+                self.received.watchers.insert(response.watch_id, arrived);
                 self.forgotten.remove(&response.watch_id);
             }
             return Ok(Some(response));
         }
         if response.canceled {
             if response.compact_revision != 0 {
-                self.filed.ends.insert(response.watch_id, response);
+                self.received.ends.insert(response.watch_id, response);
                 return Ok(None);
             }
             if self.forgotten.remove(&response.watch_id) {
@@ -492,21 +496,23 @@ impl Stream {
             if response.watch_id != ALL_WATCHERS {
                 return Err(format!("a response without content: {response:?}"));
             }
-            self.filed.file_progress(revision);
+            self.received.record_progress(revision);
             return Ok(None);
         }
-        self.filed.file_events(response, revision).map(|()| None)
+        self.received
+            .record_events(response, revision)
+            .map(|()| None)
     }
 
     fn take_events(&mut self, watch_id: i64) -> Vec<Event> {
-        let arrived = self.filed.watchers.get_mut(&watch_id);
+        let arrived = self.received.watchers.get_mut(&watch_id);
         arrived
             .map(|arrived| std::mem::take(&mut arrived.events))
             .unwrap_or_default()
     }
 
     fn forget(&mut self, watch_id: i64) -> Vec<Event> {
-        self.filed
+        self.received
             .watchers
             .remove(&watch_id)
             .unwrap_or_default()
@@ -514,8 +520,8 @@ impl Stream {
     }
 }
 
-impl Filed {
-    fn file_progress(&mut self, revision: i64) {
+impl Received {
+    fn record_progress(&mut self, revision: i64) {
         self.promised = self.promised.max(revision);
         for arrived in self.watchers.values_mut() {
             if arrived.created_at < revision {
@@ -526,7 +532,7 @@ impl Filed {
 
     /// Checks and records events. Revisions must ascend (WAT-21), must not be split (WAT-22), must
     /// be newer than the last progress (WAT-38), and must not exceed the header's (WAT-24, WAT-25).
-    fn file_events(&mut self, response: WatchResponse, header: i64) -> Result<(), String> {
+    fn record_events(&mut self, response: WatchResponse, header: i64) -> Result<(), String> {
         let id = response.watch_id;
         let is_fragment_open = response.fragment;
         let Some(arrived) = self.watchers.get_mut(&id) else {
@@ -610,14 +616,14 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_breaks_the_rules_alone_is_found() {
+    fn a_stream_that_breaks_the_ordering_rules_is_found() {
         let check = |responses: &[(Vec<Event>, bool)], promised: i64, header: i64| {
-            let mut filed = Filed::default();
+            let mut received = Received::default();
             let id = response(Vec::new(), false).watch_id;
-            filed.watchers.insert(id, Arrived::default());
-            filed.file_progress(promised);
+            received.watchers.insert(id, Arrived::default());
+            received.record_progress(promised);
             responses.iter().try_for_each(|(events, fragment)| {
-                filed.file_events(response(events.clone(), *fragment), header)
+                received.record_events(response(events.clone(), *fragment), header)
             })
         };
         let (two, three) = (vec![event("a", 2), event("b", 2)], vec![event("a", 3)]);

@@ -5,9 +5,9 @@ use std::path::Path;
 use serde_json::Value;
 use stele::proto::client::etcdserverpb::HashKvRequest;
 
+use crate::extract;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::requests::put_request;
-use crate::{extract, get};
+use crate::support::requests::get_request;
 
 #[tokio::test]
 async fn raft_decides_the_ends_of_the_logs() {
@@ -24,8 +24,7 @@ async fn raft_decides_the_ends_of_the_logs() {
         }
         let mut last = spawn(dir.path(), "m2");
         check(&mut last, &expected).await;
-        let put = put_request(&"new".into(), &"value".into(), 0);
-        last.clients().kv.put(put).await.unwrap();
+        last.clients().put("new", "value").await;
     }
 }
 
@@ -40,14 +39,9 @@ fn spawn(dir: &Path, name: &str) -> Server {
 }
 
 async fn check(member: &mut Server, expected: &Value) {
-    assert_eq!(
-        member.wait_until_ready().await,
-        Ok(()),
-        "{}",
-        member.log_tail()
-    );
+    member.wait_until_ready().await.unwrap();
     let mut clients = member.clients();
-    let lost = clients.kv.range(get("lost")).await.unwrap();
+    let lost = clients.kv.range(get_request("lost")).await.unwrap();
     assert_eq!(lost.into_inner().count, 0);
     let hash = clients.maintenance.hash_kv(HashKvRequest { revision: 0 });
     assert_eq!(

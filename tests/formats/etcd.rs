@@ -6,9 +6,8 @@ use stele::proto::client::etcdserverpb::auth_client::AuthClient;
 use stele::proto::client::etcdserverpb::{AuthRoleGetRequest, MemberListRequest};
 
 use crate::support::process::Server;
-use crate::{
-    check_contents, check_users_and_disable_auth, checksums, get, recorded, refusal, unpack,
-};
+use crate::support::requests::get_request;
+use crate::{check_contents, check_users_and_disable_auth, checksums, recorded, refusal, unpack};
 
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
@@ -32,7 +31,7 @@ async fn check_import(server: &Server) {
     check_users_and_disable_auth(server).await;
     check_contents(server).await;
     let mut clients = server.clients();
-    let denied = clients.kv.range(get("denied")).await.unwrap();
+    let denied = clients.kv.range(get_request("denied")).await.unwrap();
     assert_eq!(denied.into_inner().count, 0);
 
     let expected = recorded(server, "members.json");
@@ -61,7 +60,7 @@ async fn check_import(server: &Server) {
 }
 
 #[tokio::test]
-async fn a_received_database_counts_before_it_is_in_place() {
+async fn a_received_but_uninstalled_database_is_imported() {
     let mut server = unpack("etcd-3.7");
     let snap = server.data_dir().join("member/snap");
     let names = fs::read_dir(&snap)

@@ -10,7 +10,7 @@
 //! | STELE_IMPORT_KEYS | the size of the large import | 1,000,000 |
 //! | STELE_COPY_ROUNDS | how many running members are copied | 2 |
 
-#![allow(unreachable_pub, reason = "other test binaries share the files")]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod cluster;
 mod etcd;
@@ -34,7 +34,7 @@ use stele::proto::client::etcdserverpb::{
 use stele::proto::client::mvccpb::KeyValue;
 use stele::storage::data_dir::FORMAT_VERSION;
 use support::process::{Program, Server, Settings};
-use support::requests::put_request;
+use support::requests::get_request;
 use tonic::{Code, Request};
 
 #[tokio::test]
@@ -49,10 +49,9 @@ async fn a_server_has_everything_and_can_write() {
         let marker = fs::read_to_string(server.data_dir().join("member/FORMAT")).unwrap();
         assert!(marker.ends_with(&format!("format {FORMAT_VERSION}\n")));
 
-        let value = "new".repeat(1000).into();
-        let put = put_request(&"overwritten".into(), &value, 0);
-        server.clients().kv.put(put).await.unwrap();
-        // Before anything was flushed in the new format.
+        let value = "new".repeat(1000);
+        server.clients().put("overwritten", value.clone()).await;
+        // Kill it before it has flushed anything in the new format.
         server.kill();
         server.restart().await;
         check_contents(&server).await;
@@ -62,7 +61,12 @@ async fn a_server_has_everything_and_can_write() {
         assert!(tool(&server, &["inspect"], &["check"]).ends_with("rows are sound\n"));
         server.restart().await;
         check_contents(&server).await;
-        let found = server.clients().kv.range(get("overwritten")).await.unwrap();
+        let found = server
+            .clients()
+            .kv
+            .range(get_request("overwritten"))
+            .await
+            .unwrap();
         assert_eq!(found.into_inner().kvs[0].value, value);
     }
 }
@@ -136,19 +140,12 @@ async fn refusal(server: &mut Server) -> String {
 /// there are fewer steps.
 #[cfg(feature = "failpoints")]
 async fn start_after_crash(server: &mut Server, step: usize) -> bool {
-    let point = format!("data_dir_step={step}*off->return");
-    server.settings_mut().environment = vec![("FAILPOINTS".to_owned(), point)];
-    server.spawn();
+    server.spawn_with_failpoint(&format!("data_dir_step={step}*off->return"));
     let Err(reason) = server.wait_until_ready().await else {
         assert!(step > 0, "the failpoint was not reached");
         return false;
     };
-    assert!(
-        reason.contains("SIGABRT"),
-        "{reason}\n{}",
-        server.log_tail()
-    );
-    server.settings_mut().environment.clear();
+    assert!(reason.contains("SIGABRT"), "{reason}");
     server.restart().await;
     true
 }
@@ -190,13 +187,6 @@ fn recorded_pairs(server: &Server, name: &str) -> Vec<KeyValue> {
     list["kvs"].as_array().unwrap().iter().map(pair).collect()
 }
 
-fn get(key: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        ..RangeRequest::default()
-    }
-}
-
 /// Compares history, keys, counts and leases with the recorded answers.
 async fn check_contents(server: &Server) {
     let mut clients = server.clients();
@@ -218,7 +208,7 @@ async fn check_contents(server: &Server) {
                 range_end: "\0".into(),
                 revision,
                 limit: limit as i64,
-                ..get("\0")
+                ..get_request("\0")
             };
             let found = clients.kv.range(list).await.unwrap().into_inner();
             assert_eq!(found.kvs, pairs[..limit]);
@@ -240,9 +230,9 @@ async fn check_contents(server: &Server) {
 
 async fn check_users_and_disable_auth(server: &Server) {
     let mut kv = server.clients().kv;
-    let allowed = as_user(server, "alice", get("overwritten")).await;
+    let allowed = as_user(server, "alice", get_request("overwritten")).await;
     kv.range(allowed).await.unwrap();
-    let denied = as_user(server, "alice", get("recreated")).await;
+    let denied = as_user(server, "alice", get_request("recreated")).await;
     let refusal = kv.range(denied).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
     let disable = as_user(server, "root", AuthDisableRequest {}).await;

@@ -36,7 +36,7 @@ stop() {
     local n
     for n in "${@:2}"; do
         kill "-$1" "${servers[n]}"
-        # The status only repeats the signal.
+        # Ignore the exit status of the killed process.
         wait "${servers[n]}" || true
     done
 }

@@ -33,7 +33,7 @@ start() {
 
 stop() {
     kill "-$1" "$server"
-    # The status only repeats the signal.
+    # Ignore the exit status of the killed process.
     wait "$server" || true
 }
 

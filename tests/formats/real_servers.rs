@@ -4,11 +4,9 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use stele::proto::client::etcdserverpb::TxnRequest;
-
 use crate::support::operation::Change;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::requests::op;
+use crate::support::requests::{op, txn_request};
 use crate::support::settings::setting;
 use crate::writers::{Acknowledged, Writers, check_acknowledged, summary};
 use crate::{refusal, run};
@@ -35,16 +33,8 @@ async fn restart_as(program: Program, members: &mut [Server]) {
     for member in &mut *members {
         member.kill();
         member.settings_mut().program = program;
-        member.spawn();
     }
-    for member in members {
-        assert_eq!(
-            member.wait_until_ready().await,
-            Ok(()),
-            "{}",
-            member.log_tail()
-        );
-    }
+    Server::restart_all(members).await.unwrap();
 }
 
 async fn check_agreement(members: &[Server], acknowledged: &Acknowledged) {
@@ -144,19 +134,9 @@ async fn a_million_keys() {
             let key = format!("/registry/pods/default/{:016x}", rand::random::<u64>());
             let mut value = vec![0_u8; 900];
             rand::fill(&mut value[..450]);
-            op(&Change::Put {
-                key: key.into(),
-                value: value.into(),
-                lease: 0,
-            })
+            op(&Change::put(key, value, 0))
         };
-        let success = (0..BATCH).map(put).collect();
-        kv.txn(TxnRequest {
-            success,
-            ..TxnRequest::default()
-        })
-        .await
-        .unwrap();
+        kv.txn(txn_request((0..BATCH).map(put))).await.unwrap();
     }
     let expected = summary(&members[0], 0).await;
     members[0].terminate().await;

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use stele::proto::client::etcdserverpb::{HashKvRequest, RangeRequest};
 use tokio::task::JoinSet;
 
-use crate::get;
 use crate::support::process::Server;
-use crate::support::requests::put_request;
+use crate::support::requests::{get_request, put_request};
 
 /// Keys with the revisions of their puts.
 pub type Acknowledged = Vec<(Bytes, i64)>;
@@ -47,7 +46,7 @@ impl Writers {
         }
     }
 
-    /// Waits until so many more puts are acknowledged.
+    /// Waits until this many more puts are acknowledged.
     pub async fn wait_for(&self, puts: usize) {
         let count = || self.acknowledged.lock().unwrap().len();
         let (goal, begun) = (count() + puts, Instant::now());
@@ -66,7 +65,7 @@ pub async fn check_acknowledged(server: &Server, acknowledged: &Acknowledged) {
     let all = RangeRequest {
         range_end: "\0".into(),
         keys_only: true,
-        ..get("\0")
+        ..get_request("\0")
     };
     let found = server.clients().kv.range(all).await.unwrap().into_inner();
     let found: HashMap<_, _> = found
@@ -90,7 +89,7 @@ pub struct Summary {
 pub async fn summary(server: &Server, revision: i64) -> Summary {
     let mut clients = server.clients();
     // HashKV itself does not wait for committed entries.
-    clients.kv.range(get("any")).await.unwrap();
+    clients.kv.range(get_request("any")).await.unwrap();
     let response = clients.maintenance.hash_kv(HashKvRequest { revision });
     let response = response.await.unwrap().into_inner();
     let header = response.header.unwrap();

@@ -9,7 +9,7 @@ for member in stele1 stele2 stele3; do
     wait_until_healthy "$(compose ps -q "$member")"
 done
 through() { "$ETCDCTL" --endpoints "localhost:$1" "${@:2}"; }
-# What a column of `endpoint status` says of the members for which another column has a value.
+# Prints one column of `endpoint status`, for the rows in which another column has a given value.
 status_of() {
     through 2379 endpoint status --cluster |
         awk -F ', ' -v column="$1" -v where="$2" -v is="$3" '$where == is { print $column }'
@@ -17,7 +17,7 @@ status_of() {
 ENDPOINT=1 ID=2 IS_LEADER=9 IS_LEARNER=10
 id_of() { through 2379 member list | awk -F ', ' -v name="$1" '$3 == name { print $1 }'; }
 is_steady() { [[ $(status_of $ID $IS_LEADER true | wc -l) == 1 ]]; }
-# As many members hold the same data at the same revision.
+# Checks that this many members have the same data at the same revision.
 hold_the_same() {
     through 2379 endpoint hashkv --cluster | awk -F ', ' -v members="$1" \
         '{ seen[$2 ", " $3]++ } END { for (hash in seen) if (seen[hash] == members) exit 0; exit 1 }'
@@ -37,7 +37,7 @@ expect 'move-leader' "Leadership transferred from $leader to $follower" \
 in_time 'one leader' is_steady
 expect 'the leader' "$follower" "$(status_of $ID $IS_LEADER true)"
 
-# A fourth member learns, becomes a voter and is removed.
+# A fourth member joins as a learner, becomes a voter and is removed.
 in_time 'member add --learner' \
     through 2379 member add stele4 --learner --peer-urls http://stele4:2380
 four=stele4=http://stele4:2380

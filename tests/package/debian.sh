@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Boots a Debian made with debootstrap, without a network, and takes the given .deb through
-# its life there (service.sh). Needs root.
+# Boots a Debian made with debootstrap, without a network, and runs service.sh there on the
+# given .deb. Needs root.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../../scripts/apt.sh"

@@ -1,15 +1,11 @@
-//! The server as a process: how it starts and stops, and what it shows of itself.
-//!
-//! What clients see of their data is in `tests/it`; here it is about signals,
-//! sockets, options and metrics, always with a child process of the built binary.
+//! The server as a process: command line, signals, sockets and metrics. `tests/it` covers the API.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | STELE_PROCESS_STOPS | how often a member is stopped under load, each in turn | 3 |
-//! | STELE_PROCESS_SUBJECT | `etcd`: stop members of real etcd, which tests the test | `stele` |
+//! | STELE_PROCESS_STOPS | graceful stops under load | 3 |
+//! | STELE_PROCESS_SUBJECT | `etcd`: stop members of real etcd, to validate the test | `stele` |
 
-// `pub` marks what a file offers to the others; there is no public interface.
-#![allow(unreachable_pub)]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod command_line;
 mod first_start;

@@ -1,22 +1,18 @@
-//! A scrape after a load, beside one of real etcd after the same load: every series
-//! of etcd's is there with its type and its labels, those of histograms with the same
-//! bounds, and none stays at zero that moves there.
-//! Dashboards and alerts are made for that. What is left out on purpose stands in
-//! `tests/data/differences.tsv`.
+//! Compares the metrics of stele and real etcd after the same load, for the sake of dashboards.
 //!
-//! Nothing is compared but what the load determines, and a difference counts when it
-//! is seen each time: etcd's gauges may be a moment late, like ours.
+//! stele must have each of etcd's series, with the same type, labels and histogram bounds. A series
+//! that is not zero in etcd must not be zero in stele. `tests/data/differences.tsv` lists the
+//! exceptions. Gauges can lag, so only a difference that repeats is a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use http_body_util::BodyExt as _;
 use stele::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;
 use stele::proto::client::etcdserverpb::{
-    AlarmRequest, CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest, HashKvRequest,
-    HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    AlarmRequest, CompactionRequest, Compare, DefragmentRequest, HashKvRequest, HashRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, MemberListRequest, PutRequest, RangeRequest, RequestOp,
     SnapshotRequest, StatusRequest, TxnRequest, WatchCancelRequest, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchResponse,
@@ -28,20 +24,21 @@ use tonic::{Code, Status, Streaming};
 
 use crate::support::client::Clients;
 use crate::support::process::{Program, Server, Settings};
-use crate::support::web::Web;
+use crate::support::requests::{delete_request, get_request, put_request};
+use crate::support::web::fetch;
 
 const DIFFERENCES: &str = include_str!("../data/differences.tsv");
 
 /// How often a difference must be seen.
 const REPETITIONS: usize = 3;
 
-/// How often a load is tried that fails, on a machine that is busy.
+/// The load can fail on a busy machine, so it is tried several times.
 const ATTEMPTS: usize = 5;
 
-/// For how long ours may be late: some numbers follow what they count.
+/// How long to wait for metrics that stele updates in the background.
 const LATENESS: Duration = Duration::from_secs(30);
 
-/// Whether these move depends on the machine and on the moment, not on the load.
+/// These metrics depend on timing, so they may stay at zero.
 const BY_CHANCE: &[&str] = &[
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_debugging_mvcc_slow_watcher_total",
@@ -65,14 +62,13 @@ const VARYING: &[&str] = &[
     "From",
 ];
 
-/// Series by name and labels, and whether they are above zero; of a histogram, its
-/// number of samples. Beside them the bounds of histograms and the types of metrics,
-/// which are there or not.
+/// Maps each series to whether it is nonzero. A histogram is represented by its count. Metric types
+/// and histogram bounds have entries too, which are always false.
 type Scrape = BTreeMap<String, bool>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd; `make compat` runs it"]
-async fn every_series_of_etcd_is_there_and_moves() {
+async fn stele_has_every_series_of_etcd() {
     let mut lacks = compare().await;
     for _ in 1..REPETITIONS {
         if lacks.is_empty() {
@@ -83,10 +79,10 @@ async fn every_series_of_etcd_is_there_and_moves() {
     assert!(lacks.is_empty(), "{lacks:#?}");
 }
 
-/// What etcd shows after the load and stele does not.
+/// Returns etcd's series that stele lacks after the load.
 async fn compare() -> BTreeSet<String> {
     let etcd = loaded(Program::Etcd).await;
-    // Its gauges follow within a second; what is missed only makes this less strict.
+    // etcd updates its gauges within a second. Missing an update only makes the test less strict.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let there = scrape(&etcd).await;
     drop(etcd);
@@ -97,7 +93,7 @@ async fn compare() -> BTreeSet<String> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    // Whether it has settled in time shows in the last scrape.
+    // After a timeout, the last scrape reports the differences.
     let _ = tokio::time::timeout(LATENESS, settling).await;
     lacking(&there, &scrape(&stele).await)
 }
@@ -116,7 +112,7 @@ async fn loaded(program: Program) -> Server {
     panic!("{program:?} refuses the load: {failure:?}");
 }
 
-/// What `there` has and `here` lacks, but for deliberate differences.
+/// The series of `there` that `here` lacks, except for deliberate differences.
 fn lacking(there: &Scrape, here: &Scrape) -> BTreeSet<String> {
     let lacks = |(series, moved): (&String, &bool)| match here.get(series) {
         None => Some(format!("{series} is missing")),
@@ -129,8 +125,7 @@ fn lacking(there: &Scrape, here: &Scrape) -> BTreeSet<String> {
     compared.filter_map(lacks).collect()
 }
 
-/// Whether a row of the table says that the metric is missing, or that it has
-/// no series with a label of this one.
+/// Whether `differences.tsv` lists the metric, or one of its labels, as missing.
 fn is_left_out(series: &str) -> bool {
     let rows = DIFFERENCES.lines().filter(|line| !line.starts_with('#'));
     rows.filter_map(|row| {
@@ -152,7 +147,7 @@ fn name(series: &str) -> &str {
 }
 
 async fn scrape(server: &Server) -> Scrape {
-    let text = get(server, "/metrics").await.expect("a scrape is answered");
+    let (_, text) = fetch(&server.address(), "GET", "/metrics").await.unwrap();
     let histograms: BTreeSet<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" histogram"))
@@ -178,7 +173,7 @@ async fn scrape(server: &Server) -> Scrape {
             continue;
         }
         if let Some(family) = part_of("_bucket") {
-            // Which of them are filled is a matter of the machine's speed.
+            // The counts in the buckets depend on the machine's speed.
             scrape.entry(shown(family, labels)).or_default();
             continue;
         }
@@ -215,17 +210,7 @@ fn shown(name: &str, labels: &str) -> String {
     }
 }
 
-async fn get(server: &Server, path: &str) -> std::io::Result<String> {
-    let url = server.url();
-    let address = url.trim_start_matches("http://");
-    let mut web = Web::connect(address).await?;
-    let answer = web.send("GET", path, &[], "").await?;
-    let body = answer.into_body().collect().await;
-    let body = body.map_err(std::io::Error::other)?.to_bytes();
-    Ok(String::from_utf8_lossy(&body).into_owned())
-}
-
-/// Something of everything that clients do.
+/// Makes each common kind of call.
 async fn load(server: &Server) -> Result<(), Status> {
     let mut clients = server.clients();
     keys(&mut clients).await?;
@@ -233,24 +218,13 @@ async fn load(server: &Server) -> Result<(), Status> {
     leases(&mut clients).await?;
     maintenance(&mut clients).await?;
     for path in ["/health", "/livez", "/readyz", "/metrics", "/version"] {
-        get(server, path).await?;
+        fetch(&server.address(), "GET", path).await?;
     }
     Ok(())
 }
 
 fn put(key: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: "value".into(),
-        ..PutRequest::default()
-    }
-}
-
-fn range(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    put_request(&key.to_owned().into(), &"value".into(), 0)
 }
 
 async fn keys(clients: &mut Clients) -> Result<(), Status> {
@@ -258,10 +232,10 @@ async fn keys(clients: &mut Clients) -> Result<(), Status> {
     for key in ["a", "b", "a", "a"] {
         kv.put(put(key)).await?;
     }
-    kv.range(range("a")).await?;
+    kv.range(get_request("a")).await?;
     let serializable = RangeRequest {
         serializable: true,
-        ..range("a")
+        ..get_request("a")
     };
     kv.range(serializable).await?;
     let is_there = Compare {
@@ -274,7 +248,7 @@ async fn keys(clients: &mut Clients) -> Result<(), Status> {
     let op = |request: Op| RequestOp {
         request: Some(request),
     };
-    let read = op(Op::RequestRange(range("a")));
+    let read = op(Op::RequestRange(get_request("a")));
     let write = op(Op::RequestPut(put("a")));
     for success in [vec![read.clone()], vec![read, write]] {
         let request = TxnRequest {
@@ -284,10 +258,7 @@ async fn keys(clients: &mut Clients) -> Result<(), Status> {
         };
         kv.txn(request).await?;
     }
-    let delete = DeleteRangeRequest {
-        key: "b".into(),
-        ..DeleteRangeRequest::default()
-    };
+    let delete = delete_request(&"b".into(), &"".into());
     kv.delete_range(delete).await?;
     let compaction = CompactionRequest {
         revision: 4,
@@ -332,7 +303,7 @@ async fn watches(clients: &mut Clients) -> Result<(), Status> {
     until(&mut answers, |answer| answer.canceled).await
 }
 
-/// Reads until there is an answer of the kind that is waited for.
+/// Skips responses until one matches.
 async fn until(
     answers: &mut Streaming<WatchResponse>,
     is_awaited: impl Fn(&WatchResponse) -> bool,
@@ -347,7 +318,7 @@ async fn until(
 
 async fn leases(clients: &mut Clients) -> Result<(), Status> {
     let (kv, lease) = (&mut clients.kv, &mut clients.lease);
-    // As short as the server allows; it ends by itself.
+    // The first lease gets the minimum TTL and expires.
     let grant = |ttl| LeaseGrantRequest { ttl, id: 0 };
     let expiring = lease.lease_grant(grant(1)).await?;
     let id = lease.lease_grant(grant(60)).await?.into_inner().id;
@@ -363,7 +334,7 @@ async fn leases(clients: &mut Clients) -> Result<(), Status> {
     lease.lease_time_to_live(question).await?;
     lease.lease_leases(LeaseLeasesRequest {}).await?;
     lease.lease_revoke(LeaseRevokeRequest { id }).await?;
-    while kv.range(range("expiring")).await?.into_inner().count > 0 {
+    while kv.range(get_request("expiring")).await?.into_inner().count > 0 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

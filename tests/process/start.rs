@@ -1,18 +1,17 @@
-//! Starts that depend on more than the data: sockets, other files, options.
+//! Starts with a Unix socket, with unrelated files in the data directory, and with invalid flags.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::process::Command;
 
-use stele::proto::client::etcdserverpb::RangeRequest;
 use stele::proto::client::etcdserverpb::kv_client::KvClient;
 use tokio::net::UnixStream;
 
 use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::get_request;
 
-/// As Kubernetes' integration tests start etcd: the socket lies in the new data
-/// directory, among files of others.
+/// Kubernetes' integration tests put the socket and other files into the new data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_come_by_a_socket_in_a_new_data_directory() {
+async fn the_client_socket_may_be_in_a_new_data_directory() {
     let mut server = Server::create(Settings::new(Program::Stele));
     let data_dir = server.data_dir();
     std::fs::create_dir_all(&data_dir).unwrap();
@@ -21,17 +20,17 @@ async fn clients_come_by_a_socket_in_a_new_data_directory() {
     }
     let socket = data_dir.join("etcd.sock");
     let url = format!("unix://{}", socket.display());
-    // The last of several values of a flag counts.
+    // A repeated flag overrides the earlier value.
     for flag in ["listen-client-urls", "advertise-client-urls"] {
         let arguments = &mut server.settings_mut().arguments;
         arguments.push(format!("--{flag}={url}"));
     }
     server.spawn();
-    // A restart finds what the first start has left.
+    // Restarts must work too.
     for _ in 0..2 {
         wait_for_answer(&mut server, &socket).await;
-        assert!(server.terminate().await.success(), "{}", server.log_tail());
-        assert!(!socket.exists(), "the socket goes with the server");
+        server.stop().await;
+        assert!(!socket.exists(), "the socket was not removed");
         server.spawn();
     }
     wait_for_answer(&mut server, &socket).await;
@@ -53,20 +52,16 @@ async fn wait_for_answer(server: &mut Server, socket: &std::path::Path) {
         let endpoint = tonic::transport::Endpoint::from_static("http://localhost");
         let channel = endpoint.connect_with_connector_lazy(connector);
         let mut kv = KvClient::new(channel);
-        let answer = kv.range(RangeRequest {
-            key: "key".into(),
-            ..RangeRequest::default()
-        });
-        if answer.await.is_ok() {
+        if kv.range(get_request("key")).await.is_ok() {
             return;
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
-/// Exit codes and the place of the text are what scripts go by.
+/// Scripts rely on these exit codes, and on errors going to stderr.
 #[test]
-fn options_that_make_no_sense_end_the_start() {
+fn invalid_options_fail_the_start() {
     let run = |args: &[&str]| {
         let output = Command::new(Program::Stele.path()).args(args).output();
         let output = output.expect("the binary was built");

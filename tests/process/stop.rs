@@ -1,47 +1,41 @@
-//! Stopping with SIGTERM while clients are at work: what a member has taken it
-//! answers, and the others go on.
+//! SIGTERM under load: a member must respond to every call that it has accepted.
 //!
-//! How long a call waited at most is printed, not asserted.
+//! The longest wait is printed, but not asserted.
 
 use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use stele::proto::client::etcdserverpb::{DefragmentRequest, PutRequest, StatusRequest};
+use stele::proto::client::etcdserverpb::{DefragmentRequest, StatusRequest, StatusResponse};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::support::client::Clients;
 use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::put_request;
 use crate::support::settings::setting;
 
 const CLIENTS: u32 = 64;
 
-/// Answers that each client has had before the member is told to stop.
+/// Each client gets this many responses before the signal is sent.
 const WARM_UP: u32 = 5;
 
-/// How often a stop is tried until nobody but the one that stops has disturbed it.
+/// How often a stop is repeated if unrelated elections disturb it.
 const ATTEMPTS: usize = 20;
 
-/// What became of the calls that were under way when the member was told to stop,
-/// and of those after them.
+/// The results of the calls that ended after the signal.
 #[derive(Debug, Default)]
 struct Outcome {
     answered: usize,
-    /// Refused before they had reached the member, which is closed by then: a
-    /// client sends them to another one.
+    /// These never reached the member, so a client can safely retry them elsewhere.
     unsent: usize,
     cut: Vec<String>,
     longest_wait: Duration,
 }
 
 fn subject() -> Program {
-    match setting("STELE_PROCESS_SUBJECT", "stele".to_owned()).as_str() {
-        "stele" => Program::Stele,
-        "etcd" => Program::Etcd,
-        other => panic!("STELE_PROCESS_SUBJECT={other} is neither stele nor etcd"),
-    }
+    Program::subject("STELE_PROCESS_SUBJECT")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,28 +48,20 @@ async fn a_member_that_stops_finishes_the_calls_of_its_clients() {
     }
 }
 
-/// Stops a member under load and starts it again. A leader that the others miss
-/// meanwhile, on a machine that is busy, takes proposals with it, whoever stops: then
-/// the outcome says nothing about the stop, which is made again.
+/// Stops a member under load and restarts it. On a busy machine, an unrelated election can lose
+/// proposals. The stop is repeated in that case.
 async fn stop_undisturbed(members: &mut [Server], number: usize) -> Outcome {
     let observer = (number + 1) % members.len();
     for _ in 0..ATTEMPTS {
-        let before = Leader::of(&members[observer]).await;
-        let is_leader = before.id == id(&members[number]).await;
+        let before = status(&members[observer]).await;
+        let id = status(&members[number]).await.header.unwrap().member_id;
+        let is_leader = before.leader == id;
         let outcome = stop_under_load(&mut members[number]).await;
-        let after = Leader::of(&members[observer]).await;
+        let after = status(&members[observer]).await;
         members[number].restart().await;
-        // A leader that stops hands over, in the next term.
-        let is_undisturbed = after.term == before.term + u64::from(is_leader);
-        println!(
-            "member {number}{}: {} answered, {} unsent, {} cut, longest wait {} ms{}",
-            if is_leader { ", the leader" } else { "" },
-            outcome.answered,
-            outcome.unsent,
-            outcome.cut.len(),
-            outcome.longest_wait.as_millis(),
-            if is_undisturbed { "" } else { "; disturbed" }
-        );
+        // A leader transfers its leadership before it stops, which starts a new term.
+        let is_undisturbed = after.raft_term == before.raft_term + u64::from(is_leader);
+        println!("member {number}, leader: {is_leader}, counts: {is_undisturbed}, {outcome:?}");
         if is_undisturbed {
             return outcome;
         }
@@ -83,39 +69,17 @@ async fn stop_undisturbed(members: &mut [Server], number: usize) -> Outcome {
     panic!("the members elect a leader whenever one of them stops");
 }
 
-/// As one member sees it.
-struct Leader {
-    id: u64,
-    term: u64,
-}
-
-impl Leader {
-    /// Waits until there is one.
-    async fn of(member: &Server) -> Leader {
-        let mut maintenance = member.clients().maintenance;
-        loop {
-            if let Ok(answer) = maintenance.status(StatusRequest {}).await
-                && answer.get_ref().leader != 0
-            {
-                return Leader {
-                    id: answer.get_ref().leader,
-                    term: answer.get_ref().raft_term,
-                };
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+/// The member's status, once it knows a leader.
+async fn status(member: &Server) -> StatusResponse {
+    loop {
+        match member.clients().maintenance.status(StatusRequest {}).await {
+            Ok(response) if response.get_ref().leader != 0 => return response.into_inner(),
+            _ => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
 }
 
-async fn id(member: &Server) -> u64 {
-    let answer = member.clients().maintenance.status(StatusRequest {}).await;
-    let answer = answer.expect("a member that serves says how it is");
-    let header = answer.into_inner().header;
-    header.expect("each answer has a header").member_id
-}
-
-/// Puts by many clients, each one call after the other, until the member that is
-/// told to stop takes no more.
+/// Stops a member while many clients send it puts.
 async fn stop_under_load(member: &mut Server) -> Outcome {
     let is_stopping = Arc::new(AtomicBool::new(false));
     let warm = Arc::new(Semaphore::new(0));
@@ -133,12 +97,9 @@ async fn stop_under_load(member: &mut Server) -> Outcome {
     let all_warm = warm.acquire_many(CLIENTS).await;
     all_warm.expect("the semaphore stays open").forget();
     is_stopping.store(true, Ordering::Release);
-    // Supervisors and people send several; only the first one counts.
+    // A second SIGTERM must not cut the graceful stop short.
     member.signal("TERM");
-    let status = member.terminate().await;
-    // etcd raises the signal again when it has stopped in order.
-    let is_orderly = status.success() || member.program() == Program::Etcd;
-    assert!(is_orderly, "{status}\n{}", member.log_tail());
+    member.stop().await;
     let mut all = Outcome::default();
     for client in clients {
         let outcome = client.await.expect("a client does not panic");
@@ -154,22 +115,18 @@ struct Client {
     number: u32,
     clients: Clients,
     is_stopping: Arc<AtomicBool>,
-    /// Takes a permit once this client has had its first answers.
+    /// The client adds a permit when it has warmed up.
     warm: Arc<Semaphore>,
 }
 
 impl Client {
-    /// Ends with the first call that the member does not answer once it stops. What
-    /// fails before, by an election for instance, is tried again.
+    /// Runs until a call gets no response during the stop. Earlier failures are ignored.
     async fn run(mut self) -> Outcome {
         let mut outcome = Outcome::default();
         let mut answers = 0;
         loop {
-            let request = PutRequest {
-                key: format!("client{}", self.number).into(),
-                value: vec![b'v'; 100].into(),
-                ..PutRequest::default()
-            };
+            let key = format!("client{}", self.number).into();
+            let request = put_request(&key, &vec![b'v'; 100].into(), 0);
             let began = Instant::now();
             let answer = self.clients.kv.put(request).await;
             if answer.is_ok() {
@@ -200,7 +157,7 @@ impl Client {
     }
 }
 
-/// A status with everything behind it.
+/// Formats a status with its chain of causes.
 fn causes(status: &Status) -> String {
     let mut text = format!("{:?} {}", status.code(), status.message());
     let mut cause = status.source();
@@ -211,8 +168,8 @@ fn causes(status: &Status) -> String {
     text
 }
 
-/// Nobody listens any more, the connection was closed before the request was written
-/// to it, or the server has said that it did not take it (a GOAWAY without an error).
+/// Whether the connection was refused, was closed before the request was written, or got a GOAWAY
+/// that excludes the request.
 fn is_unsent(status: &Status) -> bool {
     const UNSENT: [&str; 3] = [
         "connect error",
@@ -223,40 +180,29 @@ fn is_unsent(status: &Status) -> bool {
     UNSENT.iter().any(|text| causes.contains(text))
 }
 
-/// The process ends only when the storage engine is at rest.
+/// The process must stop RocksDB's background work before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stop_ends_a_defragmentation() {
     let mut server = Server::start(Settings::new(Program::Stele)).await;
     for round in 0..2 {
         let mut clients = server.clients();
         for key in 0..100_u32 {
-            let request = PutRequest {
-                key: format!("key{}", key % 50).into(),
-                value: vec![b'v'; 20_000 + round].into(),
-                ..PutRequest::default()
-            };
-            clients.kv.put(request).await.unwrap();
+            let value = vec![b'v'; 20_000 + round];
+            clients.put(format!("key{}", key % 50), value).await;
         }
         let defragment = DefragmentRequest {};
         clients.maintenance.defragment(defragment).await.unwrap();
-        let status = server.terminate().await;
-        assert!(status.success(), "{status}\n{}", server.log_tail());
+        server.stop().await;
         server.restart().await;
     }
 }
 
-/// They are for programs to define, and would end one that does not.
+/// The default action of these signals would kill the process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn signals_that_mean_nothing_stop_nobody() {
+async fn user_signals_are_ignored() {
     let mut server = Server::start(Settings::new(subject())).await;
     server.signal("USR1");
     server.signal("USR2");
-    let request = PutRequest {
-        key: "key".into(),
-        ..PutRequest::default()
-    };
-    server.clients().kv.put(request).await.unwrap();
-    let status = server.terminate().await;
-    let is_orderly = status.success() || server.program() == Program::Etcd;
-    assert!(is_orderly, "{status}\n{}", server.log_tail());
+    server.clients().put("key", "").await;
+    server.stop().await;
 }

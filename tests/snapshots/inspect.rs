@@ -1,28 +1,21 @@
-//! `inspect`: what is in a store, and what was.
+//! `stele inspect` shows a store's current and earlier contents.
 
 use std::path::Path;
 
 use super::{content, save};
 use crate::support::process::{Program, Server, Settings};
-use crate::support::requests::{delete_request, put_request};
 use crate::tools::{Tool, run, try_run};
 use crate::workload::Workload;
 
 /// A store at revision 6.
 async fn small() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
-    let mut kv = server.clients().kv;
-    for (key, value) in [
-        ("fruit/apple", "red"),
-        ("fruit/apple", "green"),
-        ("fruit/plum", "blue"),
-        ("a b\n", ""),
-    ] {
-        let put = put_request(&key.into(), &value.into(), 0);
-        kv.put(put).await.expect("a put");
-    }
-    let delete = delete_request(&"fruit/plum".into(), &"".into());
-    kv.delete_range(delete).await.expect("a deletion");
+    let clients = server.clients();
+    clients.put("fruit/apple", "red").await;
+    clients.put("fruit/apple", "green").await;
+    clients.put("fruit/plum", "blue").await;
+    clients.put("a b\n", "").await;
+    clients.delete("fruit/plum", "").await;
     server
 }
 
@@ -79,7 +72,6 @@ never compacted
     assert!(String::from_utf8_lossy(&future.stderr).contains("in the future"));
 }
 
-/// A directory and the file that was saved of it show the same, and are sound.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_and_its_snapshot_are_the_same() {
     let dir = tempfile::tempdir().expect("a directory");

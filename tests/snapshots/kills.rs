@@ -1,12 +1,10 @@
-//! kill -9 while data are saved and restored: of who saves, of the server that is
-//! saved, and of who restores. Whatever is left is whole, or makes room for the next
-//! attempt. These tests need no etcd; the moves between the two restore in the same way.
+//! Kills the tool or the server during a save or a restore. The result must be complete, or must
+//! allow another attempt.
 
 use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use stele::proto::client::etcdserverpb::RangeRequest;
 use tokio::task::JoinHandle;
 
 use super::{content, restore_arguments, restored, save};
@@ -17,24 +15,23 @@ use crate::support::settings::setting;
 use crate::tools::{Tool, run, spawn, try_run};
 use crate::workload::Workload;
 
-/// What is on the way long enough to be interrupted.
+/// Enough data that a kill can interrupt a save.
 const BULK_VALUES: usize = 300;
 const BULK_VALUE_BYTES: usize = 50_000;
 
-/// A server with something of everything, and some megabytes besides.
+/// A server that has run the workload and holds the bulk values.
 async fn filled() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
     Workload::new(1).run(&server).await;
-    let mut kv = server.clients().kv;
+    let clients = server.clients();
     for number in 0..BULK_VALUES {
         let value = format!("{number:05}").repeat(BULK_VALUE_BYTES / 5);
-        let put = put_request(&format!("bulk/{number}").into(), &value.into(), 0);
-        kv.put(put).await.expect("a put");
+        clients.put(format!("bulk/{number}"), value).await;
     }
     server
 }
 
-/// Restores with these arguments at the third attempt: the first two are killed.
+/// Kills two attempts to restore, and lets the third finish.
 pub(crate) fn restore_after_kills(arguments: &[String]) {
     for _ in 0..2 {
         let mut restoring = spawn(Tool::Stele, arguments, &[]);
@@ -49,10 +46,10 @@ pub(crate) fn restore_after_kills(arguments: &[String]) {
     );
 }
 
-/// Kills a child at a moment that no seed decides, if it has not ended by then.
+/// Kills a child at a random moment within `most`.
 fn kill_within(child: &mut Child, most: Duration) {
     std::thread::sleep(most.mul_f64(rand::random()));
-    // An error here means that it is gone already.
+    // An error means that the process has already exited.
     let _ = child.kill();
     child.wait().expect("a child of ours can be waited for");
 }
@@ -71,17 +68,12 @@ async fn a_restore_that_was_killed_can_be_repeated() {
     }
 }
 
-/// A restore ends by itself at each step after which something else is on the disk.
 #[cfg(feature = "failpoints")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_is_done_when_it_says_so_on_the_disk() {
+async fn a_restore_survives_a_crash_at_each_step() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("saved.db");
-    let server = Server::start(Settings::new(Program::Stele)).await;
-    Workload::new(1).run(&server).await;
-    let expected = content(&server).await;
-    save(Tool::Stele, &server, &file);
-    drop(server);
+    let expected = super::saved_workload(1, &file).await;
     // Before and after each of three renames.
     for step in 0..6 {
         let (point, is_done) = (format!("data_dir_step={step}*off->return"), step == 5);
@@ -96,7 +88,7 @@ async fn a_restore_is_done_when_it_says_so_on_the_disk() {
             let refused = server.wait_for_exit().await;
             assert!(
                 refused.is_some_and(|status| !status.success()),
-                "{point}: a server takes what is half restored"
+                "{point}: a server started on an unfinished restore"
             );
             run(Tool::Stele, &arguments);
         }
@@ -118,19 +110,8 @@ fn write(mut clients: Clients, first: usize) -> JoinHandle<usize> {
     })
 }
 
-async fn written(server: &Server) -> usize {
-    let request = RangeRequest {
-        key: "written/".into(),
-        range_end: "written0".into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let answer = server.clients().kv.range(request).await;
-    answer.expect("a count").into_inner().count as usize
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_save_is_whole_or_not_there() {
+async fn an_interrupted_save_leaves_no_partial_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = filled().await;
     let endpoint = format!("--endpoints={}", server.url());
@@ -150,7 +131,7 @@ async fn a_save_is_whole_or_not_there() {
         kill_within(&mut saving, took);
         check_whole_if_there(&file);
 
-        // Once more over what the last one has left, and now the server goes.
+        // Save again over the leftovers, and this time kill the server.
         let _ = std::fs::remove_file(&file);
         let mut saving = spawn(Tool::Stele, &arguments, &[]);
         std::thread::sleep(took.mul_f64(rand::random()));
@@ -162,10 +143,10 @@ async fn a_save_is_whole_or_not_there() {
 
         acknowledged = writing.await.expect("the writer ends by itself");
         server.restart().await;
-        assert!(written(&server).await >= acknowledged);
+        assert!(server.clients().count("written", 0).await >= acknowledged);
     }
 
-    // None of this is in the way of the next one.
+    // A later save must still work.
     let file = dir.path().join("last.db");
     save(Tool::Stele, &server, &file);
     let expected = content(&server).await;

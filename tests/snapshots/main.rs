@@ -1,10 +1,9 @@
-//! Data that move between real etcd and stele, in both directions and round and
-//! round: after each move the same history, to the byte, and the same leases.
+//! Snapshots move data between real etcd and stele, in both directions. History, leases and users
+//! must be unchanged after each move. The modules test stele's own tools.
 //!
-//! `make compat` runs this; `STELE_REFERENCE_ETCD` names etcd, beside which its
-//! tools lie. Nothing here depends on time: what is compared stands still.
+//! etcdctl and etcdutl must be in the same directory as `STELE_REFERENCE_ETCD`.
 
-#![allow(unreachable_pub, reason = "other test binaries share the files")]
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod inspect;
 mod kills;
@@ -18,25 +17,25 @@ mod workload;
 use std::path::Path;
 
 use stele::proto::client::etcdserverpb::{
-    HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
+    HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
 };
 use support::process::{Program, Server, Settings};
-use support::requests::put_request;
+use support::read_back;
 use support::settings::setting;
 use tools::{Tool, run};
 use workload::Workload;
 
-/// What a client can learn that must survive a move.
+/// The data that must survive a move.
 #[derive(Debug, PartialEq)]
 struct Content {
     revision: i64,
     compact_revision: i64,
     /// HashKV at some revisions, the last one among them.
     hashes: Vec<(i64, u32)>,
-    keys: i64,
+    keys: usize,
     /// Each user with its roles, and each role with its permissions.
     accounts: String,
-    /// Id, granted seconds and keys of each.
+    /// Each lease's id, granted TTL and keys.
     leases: Vec<(i64, i64, Vec<bytes::Bytes>)>,
 }
 
@@ -50,20 +49,13 @@ async fn content(server: &Server) -> Content {
     let last = hash(0).await;
     let revision = last.header.expect("a header").revision;
     let mut hashes = vec![(revision, last.hash)];
-    // Not the compacted one itself: for that etcd may give a hash that it has
-    // remembered (MNT-23).
+    // Skip the compacted revision, for which etcd may return a cached hash (MNT-23).
     let first = last.compact_revision.max(1) + 1;
     for part in 0..5 {
         let at = first + (revision - first) * part / 5;
         hashes.push((at, hash(at).await.hash));
     }
-    let all = RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let keys = clients.kv.range(all).await.expect("a count").into_inner();
+    let (_, keys) = read_back::everything(&clients, 0).await.unwrap();
     let listed = clients.lease.lease_leases(LeaseLeasesRequest {}).await;
     let mut leases = Vec::new();
     for lease in listed.expect("all leases").into_inner().leases {
@@ -82,14 +74,21 @@ async fn content(server: &Server) -> Content {
         revision,
         compact_revision: last.compact_revision,
         hashes,
-        keys: keys.count,
+        keys: keys.len(),
         accounts,
         leases,
     }
 }
 
-/// Restores `file` with `tool` as the data of a member that is not running yet,
-/// and starts it.
+/// Saves a server that has run the workload to `file`, and returns its content.
+async fn saved_workload(seed: u64, file: &Path) -> Content {
+    let server = Server::start(Settings::new(Program::Stele)).await;
+    Workload::new(seed).run(&server).await;
+    save(Tool::Stele, &server, file);
+    content(&server).await
+}
+
+/// Restores `file` with `tool` and starts a server on the result.
 async fn restored(tool: Tool, file: &Path, more: &[&str]) -> Server {
     let program = match tool {
         Tool::Etcdutl => Program::Etcd,
@@ -108,7 +107,7 @@ async fn restored(tool: Tool, file: &Path, more: &[&str]) -> Server {
     server
 }
 
-/// What restores `file` as the data of a server.
+/// The arguments that restore `file` into a server's data directory.
 fn restore_arguments(server: &Server, file: &Path) -> Vec<String> {
     vec![
         "snapshot".to_owned(),
@@ -131,10 +130,10 @@ fn save(tool: Tool, server: &Server, file: &Path) {
     );
 }
 
-/// What both tools say of a file must be the same, in every form.
+/// stele and etcdutl must print the same about a file, in every output format.
 fn check_tools_agree(file: &Path, content: &Content) {
     let dir = file.parent().expect("a file in a directory");
-    // etcd's writes to what it hashes.
+    // etcdutl modifies the file that it hashes.
     let copy = dir.join("copy.db");
     let path = file.to_str().expect("a path of our own");
     for form in ["simple", "json", "fields", "table"] {
@@ -154,38 +153,24 @@ fn check_tools_agree(file: &Path, content: &Content) {
     }
 }
 
-/// etcd, stele, etcd, stele ...: and it is still what it was at the beginning.
-async fn go_round(seed: u64) {
-    let dir = tempfile::tempdir().expect("a directory");
+/// Moves the data from etcd to stele and back three times.
+async fn round_trips(seed: u64) {
     println!("seed {seed}");
     let etcd = Server::start(Settings::new(Program::Etcd)).await;
     Workload::new(seed).run(&etcd).await;
     let expected = content(&etcd).await;
     assert!(expected.keys > 10 && expected.leases.len() > 1);
     let mut server = etcd;
-    for round in 0..3 {
-        let file = dir.path().join(format!("from-etcd-{round}.db"));
-        // Whose tool fetches it makes no difference.
-        let tool = if round == 1 {
-            Tool::Etcdctl
-        } else {
-            Tool::Stele
-        };
-        save(tool, &server, &file);
-        check_tools_agree(&file, &expected);
-        server = restored(Tool::Stele, &file, &[]).await;
-        assert_eq!(content(&server).await, expected, "in stele, round {round}");
-
-        let file = dir.path().join(format!("from-stele-{round}.db"));
-        let tool = if round == 1 {
-            Tool::Stele
-        } else {
-            Tool::Etcdctl
-        };
-        save(tool, &server, &file);
-        check_tools_agree(&file, &expected);
-        server = restored(Tool::Etcdutl, &file, &[]).await;
-        assert_eq!(content(&server).await, expected, "in etcd, round {round}");
+    // Both tools take turns in saving each server.
+    for saver in [Tool::Stele, Tool::Etcdctl, Tool::Stele] {
+        for restorer in [Tool::Stele, Tool::Etcdutl] {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("saved.db");
+            save(saver, &server, &file);
+            check_tools_agree(&file, &expected);
+            server = restored(restorer, &file, &[]).await;
+            assert_eq!(content(&server).await, expected, "{saver:?}, {restorer:?}");
+        }
     }
     // The data of a stopped etcd, without a checksum.
     server.terminate().await;
@@ -201,20 +186,16 @@ fn data_move_between_etcd_and_stele() {
     let seeds: u64 = setting("STELE_SNAPSHOT_SEEDS", 2);
     let first: u64 = setting("STELE_SNAPSHOT_SEED", 1);
     for seed in first..first + seeds {
-        runtime.block_on(go_round(seed));
+        runtime.block_on(round_trips(seed));
     }
 }
 
-/// As Kubernetes' manual has them, with stele in etcdutl's place.
+/// The commands come from Kubernetes' manual, with stele installed as etcdutl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_manuals_run_as_they_stand() {
+async fn commands_of_manuals_run_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("snapshot.db");
-    let server = Server::start(Settings::new(Program::Stele)).await;
-    Workload::new(2).run(&server).await;
-    let expected = content(&server).await;
-    save(Tool::Stele, &server, &file);
-    drop(server);
+    let expected = saved_workload(2, &file).await;
 
     let etcdutl = dir.path().join("etcdutl");
     std::os::unix::fs::symlink(Program::Stele.path(), &etcdutl).expect("a link");
@@ -239,16 +220,11 @@ async fn commands_of_manuals_run_as_they_stand() {
     assert_eq!(content(&server).await, expected);
 }
 
-/// By Bitnami's variables: each member of a new cluster begins with the same file, and once
-/// it has data it does not go back to it.
+/// With Bitnami's variables, each member restores the same file, but only at its first start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_begins_with_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(Settings::new(Program::Stele)).await;
-    Workload::new(3).run(&server).await;
-    let expected = content(&server).await;
-    save(Tool::Stele, &server, &dir.path().join("db"));
-    drop(server);
+    let expected = saved_workload(3, &dir.path().join("db")).await;
 
     let settings = Settings::new(Program::Stele)
         .variable("STELE_BITNAMI_VARIABLES", "yes")
@@ -260,9 +236,7 @@ async fn a_new_cluster_begins_with_a_snapshot() {
     for member in &members {
         assert_eq!(content(member).await, expected);
     }
-    let put = put_request(&"after".into(), &"kept".into(), 0);
-    let written = members[0].clients().kv.put(put).await;
-    written.expect("a put");
+    members[0].clients().put("after", "kept").await;
     members[0].terminate().await;
     members[0].restart().await;
     assert_eq!(content(&members[0]).await.keys, expected.keys + 1);

@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use stele::proto::client::etcdserverpb::{MemberAddRequest, RangeRequest};
+use stele::proto::client::etcdserverpb::MemberAddRequest;
 
 use super::{restore_arguments, save};
 use crate::support::process::{Membership, Program, Server, Settings};
-use crate::support::requests::put_request;
+use crate::support::requests::get_request;
 use crate::tools::{Tool, spawn};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,22 +19,18 @@ async fn a_state_is_restored_and_sent_without_hard_links() {
         .status();
     assert!(compiled.expect("a C compiler").success());
     let settings = Settings::new(Program::Stele).variable("LD_PRELOAD", &library);
-    let value = "large".repeat(1000).into();
-    let put = async |server: &Server, key: &'static str| {
-        let request = put_request(&key.into(), &value, 0);
-        server.clients().kv.put(request).await.expect("a put");
-    };
+    let value = "large".repeat(1000);
 
     let file = dir.path().join("saved.db");
     let origin = Server::start(settings.clone()).await;
-    put(&origin, "restored").await;
+    origin.clients().put("restored", value.clone()).await;
     save(Tool::Stele, &origin, &file);
     let mut first = Server::create(settings.clone());
     let arguments = restore_arguments(&first, &file);
     let restored = spawn(Tool::Stele, &arguments, &[("LD_PRELOAD", &library)]).wait();
     assert!(restored.expect("the restore ends").success());
     first.restart().await;
-    put(&first, "later").await;
+    first.clients().put("later", value.clone()).await;
 
     let mut second = Server::create(settings);
     let add = MemberAddRequest {
@@ -51,10 +47,7 @@ async fn a_state_is_restored_and_sent_without_hard_links() {
     });
     second.restart().await;
     for key in ["restored", "later"] {
-        let get = RangeRequest {
-            key: key.into(),
-            ..RangeRequest::default()
-        };
+        let get = get_request(key);
         let found = second.clients().kv.range(get).await.expect("a get");
         assert_eq!(found.into_inner().kvs[0].value, value);
     }

@@ -1,22 +1,20 @@
-//! `restore-range`: what was below a prefix comes back, and nobody's later work is lost.
+//! `stele restore-range` restores a prefix to an earlier revision, but keeps concurrent changes.
 
 use std::process::{Command, Stdio};
 
-use stele::proto::client::etcdserverpb::LeaseGrantRequest;
 use stele::proto::client::mvccpb::KeyValue;
 
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
-use crate::support::requests::{delete_request, put_request};
+use crate::support::requests::put_request;
 use crate::tools::{Tool, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prefix_becomes_what_it_was() {
+async fn a_prefix_is_restored() {
     let server = Server::start(Settings::new(Program::Stele)).await;
     let mut clients = server.clients();
-    let lease = LeaseGrantRequest { id: 7, ttl: 1000 };
-    clients.lease.lease_grant(lease).await.expect("a lease");
-    // More than a page, and than a transaction.
+    clients.grant(7, 1000).await;
+    // More keys than fit in one page or one transaction.
     let many = (0..450).map(|number| (format!("many/{number}"), 0));
     let others = [("fruit/apple", 0), ("many/with a lease", 7)];
     let others = others.map(|(key, lease)| (key.to_owned(), lease));
@@ -26,13 +24,10 @@ async fn a_prefix_becomes_what_it_was() {
     }
     let (revision, before) = read_back::everything(&clients, 0).await.expect("all keys");
 
-    for (from, to) in [("many/1", "many/2"), ("fruit/", "fruit0")] {
-        let delete = delete_request(&from.into(), &to.into());
-        clients.kv.delete_range(delete).await.expect("a deletion");
-    }
+    clients.delete("many/1", "many/2").await;
+    clients.delete("fruit/", "fruit0").await;
     for key in ["many/3", "many/new", "many/with a lease"] {
-        let put = put_request(&key.into(), &"new".into(), 0);
-        clients.kv.put(put).await.expect("a put");
+        clients.put(key, "new").await;
     }
     let endpoint = format!("--endpoints={}", server.url());
     let then = format!("--revision={revision}");
@@ -56,21 +51,19 @@ async fn a_prefix_becomes_what_it_was() {
     assert!(after.iter().map(content).eq(before.iter().map(content)));
 }
 
-/// The tool names each key that it has put back and stops where nobody reads that, when a
-/// pipe is full: in the middle of its work, with a page of keys read and half of it done.
+/// The tool prints each restored key. The test does not read that output, so the tool blocks
+/// halfway through a page of keys that it has already read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_changed_meanwhile_is_left_alone() {
     const KEYS: usize = 200;
-    /// Of which a hundred are more than a pipe holds.
+    /// A hundred such keys overflow a pipe.
     const KEY_BYTES: usize = 1000;
     let server = Server::start(Settings::new(Program::Stele)).await;
     let clients = server.clients();
-    let mut kv = clients.kv.clone();
     let key = |number: usize| format!("{number:0KEY_BYTES$}");
     for value in ["old", "new"] {
         for number in 0..KEYS {
-            let put = put_request(&key(number).into(), &value.into(), 0);
-            kv.put(put).await.expect("a put");
+            clients.put(key(number), value).await;
         }
     }
     let then = format!("--revision={}", 1 + KEYS);
@@ -85,12 +78,11 @@ async fn a_key_that_was_changed_meanwhile_is_left_alone() {
     loop {
         let (_, all) = read_back::everything(&clients, 0).await.expect("all keys");
         if all[0].value == "old" {
-            assert_eq!(all[KEYS - 1].value, "new", "the rest waits");
+            assert_eq!(all[KEYS - 1].value, "new", "the tool did not block");
             break;
         }
     }
-    let put = put_request(&key(KEYS - 1).into(), &"newer".into(), 0);
-    kv.put(put).await.expect("a put");
+    clients.put(key(KEYS - 1), "newer").await;
     let ended = restoring.wait_with_output().expect("it ends");
     let reason = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(1), "{reason}");

@@ -1,4 +1,4 @@
-//! The command-line tools: stele's own, and real etcd's, which lie beside etcd.
+//! Runs the command-line tools of stele and of real etcd.
 
 use std::ffi::OsStr;
 use std::fmt::Debug;
@@ -43,7 +43,7 @@ pub(crate) fn try_run(tool: Tool, arguments: &[impl AsRef<OsStr>]) -> Output {
     output.unwrap_or_else(|error| panic!("cannot run {}: {error}", path.display()))
 }
 
-/// Begins to run a tool that nobody listens to.
+/// Starts a tool in the background and discards its output.
 pub(crate) fn spawn(tool: Tool, arguments: &[String], variables: &[(&str, &str)]) -> Child {
     let path = tool.path();
     let child = Command::new(&path)

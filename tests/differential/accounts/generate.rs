@@ -27,6 +27,7 @@ use super::request::AccountRequest as Account;
 use crate::generate::Generator;
 use crate::outcome::Outcome;
 use crate::request::Request;
+use crate::support::settings::pick;
 
 const ROOT: &str = "root";
 const USERS: [&str; 6] = [ROOT, "ann", "ben", "cid", "", "Zoë"];
@@ -52,7 +53,7 @@ const TOKENS: usize = 12;
 
 /// A logged-in user, with one token from each server.
 #[derive(Clone, Debug)]
-pub struct Speaker {
+pub struct Login {
     pub user: String,
     pub tokens: [String; 2],
 }
@@ -60,7 +61,7 @@ pub struct Speaker {
 pub struct Accounts {
     random: StdRng,
     keys: Generator,
-    speakers: Vec<Speaker>,
+    logins: Vec<Login>,
     /// The passwords set by successful requests.
     passwords: BTreeMap<String, String>,
     is_enabled: bool,
@@ -73,15 +74,15 @@ impl Accounts {
         Accounts {
             random,
             keys,
-            speakers: Vec::new(),
+            logins: Vec::new(),
             passwords: BTreeMap::new(),
             is_enabled: false,
             due: VecDeque::new(),
         }
     }
 
-    pub fn next(&mut self) -> (Option<Speaker>, Request) {
-        let root = self.speakers.iter().rfind(|speaker| speaker.user == ROOT);
+    pub fn next(&mut self) -> (Option<Login>, Request) {
+        let root = self.logins.iter().rfind(|caller| caller.user == ROOT);
         let root = root.cloned();
         if let Some(request) = self.due.pop_front() {
             return (root, request);
@@ -89,7 +90,7 @@ impl Accounts {
         if self.is_enabled && root.is_none() {
             return (None, self.login(ROOT));
         }
-        let anybody = self.speakers.choose(&mut self.random).cloned();
+        let anybody = self.logins.choose(&mut self.random).cloned();
         let anybody = anybody.filter(|_| self.random.random_bool(0.95));
         match self.random.random_range(0..1000) {
             0..550 => (anybody, self.for_keys()),
@@ -97,7 +98,7 @@ impl Accounts {
             800..850 => (anybody, self.change()),
             850..900 => (anybody, self.question()),
             900..990 => {
-                let user = *USERS.choose(&mut self.random).expect("not empty");
+                let user = pick(&mut self.random, &USERS);
                 (anybody, self.login(user))
             }
             _ if self.is_enabled => (root, account(Account::AuthDisable(AuthDisableRequest {}))),
@@ -129,7 +130,7 @@ impl Accounts {
 
     /// A restart invalidates all tokens.
     pub fn restarted(&mut self) {
-        self.speakers.clear();
+        self.logins.clear();
     }
 
     /// Updates the model from the reference's response, and records both servers' tokens.
@@ -144,12 +145,12 @@ impl Accounts {
         match request {
             Account::Authenticate(login) => {
                 if let [Some(reference), Some(subject)] = tokens {
-                    self.speakers.push(Speaker {
+                    self.logins.push(Login {
                         user: login.name.clone(),
                         tokens: [reference, subject],
                     });
-                    if self.speakers.len() > TOKENS {
-                        self.speakers.remove(0);
+                    if self.logins.len() > TOKENS {
+                        self.logins.remove(0);
                     }
                 }
             }
@@ -174,7 +175,7 @@ impl Accounts {
     /// Drops root's invalid tokens, which would block all further changes. Other users keep theirs.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
-            self.speakers.retain(|speaker| speaker.user != ROOT);
+            self.logins.retain(|caller| caller.user != ROOT);
         }
     }
 
@@ -215,11 +216,11 @@ impl Accounts {
     }
 
     fn user(&mut self) -> String {
-        (*USERS.choose(&mut self.random).expect("not empty")).to_owned()
+        pick(&mut self.random, &USERS).to_owned()
     }
 
     fn role(&mut self) -> String {
-        (*ROLES.choose(&mut self.random).expect("not empty")).to_owned()
+        pick(&mut self.random, &ROLES).to_owned()
     }
 
     fn change(&mut self) -> Request {
@@ -229,7 +230,7 @@ impl Accounts {
             ROOT => PASSWORDS[0].to_owned(),
             _ => self.password(),
         };
-        let (key, end) = *RANGES.choose(&mut self.random).expect("not empty");
+        let (key, end) = pick(&mut self.random, &RANGES);
         let (key, range_end) = (Bytes::from(key), Bytes::from(end));
         account(match self.random.random_range(0..100) {
             0..14 => Account::UserAdd(AuthUserAddRequest {

@@ -13,7 +13,7 @@ use rand::Rng as _;
 
 pub use self::request::AccountRequest;
 
-use self::generate::{Accounts, Speaker};
+use self::generate::{Accounts, Login};
 use crate::call::Answer;
 use crate::compare::{Verdict, compare};
 use crate::doubt::{Cause, Doubt, Ledger, certain};
@@ -46,6 +46,9 @@ async fn run_once(
     doubt: Option<Doubt>,
 ) -> Result<(String, bool), Box<Difference>> {
     let ledger = Ledger::new(doubt);
+    // Use cheap hashes and tokens that do not expire during the run.
+    let flags = ["--bcrypt-cost=4", "--auth-token-ttl=1000000"];
+    let start = |program| Side::start(program, 1, false, &flags);
     let (mut reference, mut subject) = tokio::join!(start(Program::Etcd), start(subject));
     let mut random = random(seed);
     let keys = Generator::new(crate::support::settings::random(seed));
@@ -59,11 +62,9 @@ async fn run_once(
             accounts.restarted();
             restarts += 1;
         }
-        let (speaker, request) = accounts.next();
+        let (caller, request) = accounts.next();
         let ask = |side: &Side, number: usize| {
-            let token = speaker
-                .as_ref()
-                .map(|speaker| speaker.tokens[number].clone());
+            let token = caller.as_ref().map(|caller| caller.tokens[number].clone());
             (side.caller().with_token(token), request.clone())
         };
         let (left, right) = (ask(&reference, 0), ask(&subject, 1));
@@ -84,7 +85,7 @@ async fn run_once(
                 seed,
                 members: 1,
                 step,
-                request: said(speaker.as_ref(), &request),
+                request: said(caller.as_ref(), &request),
                 reference: left,
                 subject: right,
                 cause,
@@ -105,17 +106,6 @@ async fn run_once(
     Ok((tally, ledger.is_settled()))
 }
 
-async fn start(program: Program) -> Side {
-    // Use cheap hashes and tokens that do not expire during the run.
-    Side::start_with(
-        program,
-        1,
-        false,
-        &["--bcrypt-cost=4", "--auth-token-ttl=1000000"],
-    )
-    .await
-}
-
 fn token(request: &Request, answer: &Answer) -> Option<String> {
     match request {
         Request::Account(request) => request.token(answer),
@@ -123,7 +113,7 @@ fn token(request: &Request, answer: &Answer) -> Option<String> {
     }
 }
 
-fn said(speaker: Option<&Speaker>, request: &Request) -> String {
-    let user = speaker.map_or("nobody", |speaker| &speaker.user);
+fn said(caller: Option<&Login>, request: &Request) -> String {
+    let user = caller.map_or("nobody", |caller| &caller.user);
     format!("as {user}: {}", request.summary())
 }

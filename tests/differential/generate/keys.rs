@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
 
 use super::Model;
+use crate::support::settings::pick;
 
 /// The number of extra keys in a wide key set: enough for several blocks of the count index, and
 /// for range streams of many messages.
@@ -68,9 +68,7 @@ impl Keys {
         } else {
             &self.all
         };
-        keys.choose(random)
-            .expect("the universe is not empty")
-            .clone()
+        pick(random, keys)
     }
 
     /// A key for a request. Occasionally it is empty, which is invalid.
@@ -109,9 +107,7 @@ impl Keys {
         const SHARED: [&str; 6] = ["1", "2", "3", "x", "y", "\0"];
         match random.random_range(0..100) {
             0..10 => Bytes::new(),
-            10..70 => SHARED
-                .choose(random)
-                .map_or(Bytes::new(), |value| (*value).into()),
+            10..70 => pick(random, &SHARED).into(),
             70..96 => {
                 self.values_made += 1;
                 Bytes::from(format!("value {}", self.values_made))
@@ -143,9 +139,7 @@ pub fn revision(random: &mut StdRng, model: &Model) -> i64 {
         92..94 => random.random_range(0..=oldest),
         94..96 => model.revision + 1,
         96 => model.revision + 1_000,
-        97 => *[-1, -2, -1_000, i64::MIN]
-            .choose(random)
-            .expect("not empty"),
+        97 => pick(random, &[-1, -2, -1_000, i64::MIN]),
         98 => i64::MAX,
         _ => 1,
     }

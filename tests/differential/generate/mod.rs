@@ -1,8 +1,7 @@
 //! Generates the sequence of random requests.
 //!
-//! Everything is drawn from one random number generator, and what is known of
-//! the store ([`Model`]) follows from the reference's answers. Neither depends
-//! on timing, so a seed gives the same stream again.
+//! The sequence depends only on the seed and on the reference's responses ([`Model`]), never on
+//! timing. So a seed can be replayed.
 //!
 //! These cases are left out, because etcd crashes or is not deterministic:
 //! - Txns for which [`may_crash_etcd`](txn::may_crash_etcd) is true.
@@ -23,7 +22,6 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 use stele::proto::client::etcdserverpb::range_request::SortTarget;
 use stele::proto::client::etcdserverpb::{
@@ -35,6 +33,8 @@ use stele::proto::client::etcdserverpb::{
 use self::keys::Keys;
 use crate::outcome::Outcome;
 use crate::request::Request;
+use crate::support::requests::get_request;
+use crate::support::settings::pick;
 
 /// The maximum nesting of txns.
 const DEEPEST_CHAIN: usize = 48;
@@ -67,7 +67,7 @@ pub enum Step {
 }
 
 /// Workload parameters that vary by seed.
-struct Climate {
+struct Profile {
     /// Whether there are many keys. Most requests still use the common ones.
     is_wide: bool,
     /// The probability of a compaction, out of [`COMPACTION_CHANCES`]. A low value leaves long
@@ -77,12 +77,12 @@ struct Climate {
 
 const COMPACTION_CHANCES: u32 = 70;
 
-impl Climate {
-    fn random(random: &mut StdRng) -> Climate {
+impl Profile {
+    fn random(random: &mut StdRng) -> Profile {
         const COMPACTIONS: [u32; 4] = [COMPACTION_CHANCES, COMPACTION_CHANCES, 15, 2];
-        Climate {
+        Profile {
             is_wide: random.random_bool(0.25),
-            compactions: *COMPACTIONS.choose(random).expect("not empty"),
+            compactions: pick(random, &COMPACTIONS),
         }
     }
 }
@@ -112,7 +112,7 @@ fn is_unsteady_stream(request: &RangeRequest) -> bool {
 
 pub struct Generator {
     random: StdRng,
-    climate: Climate,
+    profile: Profile,
     keys: Keys,
     model: Model,
     /// The remaining steps of a sequence that has begun.
@@ -121,8 +121,8 @@ pub struct Generator {
 
 impl Generator {
     pub fn new(mut random: StdRng) -> Generator {
-        let climate = Climate::random(&mut random);
-        let keys = Keys::new(climate.is_wide);
+        let profile = Profile::random(&mut random);
+        let keys = Keys::new(profile.is_wide);
         let model = Model {
             revision: 1,
             compacted: -1,
@@ -132,7 +132,7 @@ impl Generator {
         };
         Generator {
             random,
-            climate,
+            profile,
             keys,
             model,
             due: VecDeque::new(),
@@ -140,8 +140,8 @@ impl Generator {
     }
 
     /// Describes this seed's parameters.
-    pub fn climate(&self) -> String {
-        let (keys, compactions) = (self.keys.all().len(), self.climate.compactions);
+    pub fn profile(&self) -> String {
+        let (keys, compactions) = (self.keys.all().len(), self.profile.compactions);
         format!("{keys} keys, {compactions} of {COMPACTION_CHANCES} compactions")
     }
 
@@ -192,7 +192,7 @@ impl Generator {
                 9_680..9_780 => return self.cancel_watch(),
                 9_780..9_800 => return Step::SyncWatches,
                 9_800..9_870 => {
-                    if self.random.random_range(0..COMPACTION_CHANCES) < self.climate.compactions {
+                    if self.random.random_range(0..COMPACTION_CHANCES) < self.profile.compactions {
                         self.compaction();
                     }
                 }
@@ -229,7 +229,7 @@ impl Generator {
                 let ttl = if self.random.random_bool(0.1) {
                     9_000_000_001
                 } else {
-                    *LONG_TTLS.choose(&mut self.random).expect("not empty")
+                    pick(&mut self.random, &LONG_TTLS)
                 };
                 Request::LeaseGrant(LeaseGrantRequest { id, ttl })
             }
@@ -278,10 +278,10 @@ impl Generator {
             range.sort_order = random.random_range(0..3);
         }
         if random.random_bool(0.01) {
-            range.sort_target = *[5, -1, i32::MAX].choose(random).expect("not empty");
+            range.sort_target = pick(random, &[5, -1, i32::MAX]);
         }
         if random.random_bool(0.01) {
-            range.sort_order = *[3, -1, i32::MIN].choose(random).expect("not empty");
+            range.sort_order = pick(random, &[3, -1, i32::MIN]);
         }
         for filter in [
             &mut range.min_mod_revision,
@@ -299,18 +299,14 @@ impl Generator {
     fn range_stream(&mut self) -> RangeRequest {
         let mut range = self.range();
         if self.random.random_bool(0.8) {
-            let plain = RangeRequest {
-                key: range.key,
-                range_end: range.range_end,
-                ..<_>::default()
-            };
             range = RangeRequest {
+                range_end: range.range_end,
                 limit: range.limit,
                 revision: range.revision,
                 keys_only: range.keys_only,
                 count_only: range.count_only,
                 serializable: range.serializable,
-                ..plain
+                ..get_request(range.key)
             };
         }
         if is_unsteady_stream(&range) {
@@ -350,7 +346,7 @@ impl Generator {
         // Delete large ranges only rarely, or the store would usually be empty.
         if &range_end[..] == b"\0" && self.random.random_bool(0.8) {
             range_end = Bytes::new();
-        } else if self.climate.is_wide && !range_end.is_empty() && self.random.random_bool(0.9) {
+        } else if self.profile.is_wide && !range_end.is_empty() && self.random.random_bool(0.9) {
             range_end = self.keys.near_end(&mut self.random, &key);
         }
         DeleteRangeRequest {
@@ -364,9 +360,9 @@ impl Generator {
     fn lease(&mut self) -> i64 {
         let known: Vec<i64> = self.model.leases.iter().copied().collect();
         if !known.is_empty() && self.random.random_bool(0.75) {
-            return *known.choose(&mut self.random).expect("not empty");
+            return pick(&mut self.random, &known);
         }
-        *LEASE_IDS.choose(&mut self.random).expect("not empty")
+        pick(&mut self.random, &LEASE_IDS)
     }
 
     fn lease_or_zero(&mut self) -> i64 {
@@ -389,9 +385,7 @@ impl Generator {
         let random = &mut self.random;
         let model = &self.model;
         let start_revision = if is_far {
-            *[model.revision + 1_000_000, i64::MAX]
-                .choose(random)
-                .expect("not empty")
+            pick(random, &[model.revision + 1_000_000, i64::MAX])
         } else {
             let oldest = model.compacted.max(1);
             match random.random_range(0..100) {
@@ -414,9 +408,7 @@ impl Generator {
         };
         let watch_id = match random.random_range(0..10) {
             0..6 => 0,
-            6 => *[-2, i64::MIN, i64::MAX, 1_000]
-                .choose(random)
-                .expect("not empty"),
+            6 => pick(random, &[-2, i64::MIN, i64::MAX, 1_000]),
             _ => random.random_range(1..12),
         };
         let create = WatchCreateRequest {
@@ -487,9 +479,7 @@ impl Generator {
         let Some(&id) = unused else {
             return;
         };
-        let ttl = *[0, 1, -5, i64::MIN]
-            .choose(&mut self.random)
-            .expect("not empty");
+        let ttl = pick(&mut self.random, &[0, 1, -5, i64::MIN]);
         let grant = Request::LeaseGrant(LeaseGrantRequest { id, ttl });
         let revoke = Request::LeaseRevoke(LeaseRevokeRequest { id });
         self.due

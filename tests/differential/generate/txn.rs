@@ -4,14 +4,17 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use rand::Rng;
-use rand::seq::IndexedRandom;
 use stele::proto::client::etcdserverpb::compare::TargetUnion;
 use stele::proto::client::etcdserverpb::request_op::Request as Op;
 use stele::proto::client::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::{Generator, LEASE_IDS, keys};
+use crate::support::history::is_in_range;
+use crate::support::operation::Change;
+use crate::support::requests::{get_request, op, put_request, txn_request};
+use crate::support::settings::pick;
 
 const DEEPEST: usize = 3;
 
@@ -44,17 +47,13 @@ impl Claims {
 }
 
 fn is_covered(delete: &DeleteRangeRequest, key: &[u8]) -> bool {
-    match &delete.range_end[..] {
-        b"" => delete.key == key,
-        b"\0" => delete.key <= key,
-        end => &delete.key[..] <= key && key < end,
-    }
+    is_in_range(key, &delete.key, &delete.range_end)
 }
 
 impl Generator {
     pub(super) fn txn(&mut self) -> TxnRequest {
         // A wide key set is filled mainly by these large txns.
-        let crowded = if self.climate.is_wide { 60 } else { 12 };
+        let crowded = if self.profile.is_wide { 60 } else { 12 };
         let txn = match self.random.random_range(0..1_000) {
             choice if choice < crowded => self.crowded_txn(),
             995..1_000 => self.deep_txn(),
@@ -88,7 +87,7 @@ impl Generator {
 
     fn branch(&mut self, depth: usize, claims: &mut Option<Claims>) -> Vec<RequestOp> {
         const COUNTS: [usize; 8] = [0, 1, 1, 1, 2, 2, 3, 5];
-        let count = *COUNTS.choose(&mut self.random).expect("not empty");
+        let count = pick(&mut self.random, &COUNTS);
         (0..count).map(|_| self.op(depth, claims)).collect()
     }
 
@@ -174,13 +173,13 @@ impl Generator {
         if self.random.random_bool(0.5) {
             return 0;
         }
-        *LEASE_IDS.choose(&mut self.random).expect("not empty")
+        pick(&mut self.random, &LEASE_IDS)
     }
 
     /// A txn near the limit on ops, either flat or nested once (TXN-20, TXN-21).
     fn crowded_txn(&mut self) -> TxnRequest {
         const COUNTS: [usize; 5] = [0, 1, MAX_OPS - 1, MAX_OPS, MAX_OPS + 1];
-        let mut count = || *COUNTS.choose(&mut self.random).expect("not empty");
+        let mut count = || pick(&mut self.random, &COUNTS);
         let (compares, successes, failures) = (count(), count(), count());
         let mut txn = TxnRequest {
             compare: (0..compares).map(|_| self.compare()).collect(),
@@ -188,18 +187,10 @@ impl Generator {
             failure: self.many_ops(failures),
         };
         if self.random.random_bool(0.4) {
-            let outer = *[1, 100, 127, 128]
-                .choose(&mut self.random)
-                .expect("not empty");
+            let outer = pick(&mut self.random, &[1, 100, 127, 128]);
             let inner = (MAX_OPS + 1 - outer + self.random.random_range(0..2)).max(1) - 1;
-            let nested = TxnRequest {
-                success: self.many_ops(inner),
-                ..TxnRequest::default()
-            };
-            txn = TxnRequest {
-                success: self.many_ops(outer - 1),
-                ..TxnRequest::default()
-            };
+            let nested = txn_request(self.many_ops(inner));
+            txn = txn_request(self.many_ops(outer - 1));
             txn.success.push(RequestOp {
                 request: Some(Op::RequestTxn(nested)),
             });
@@ -215,19 +206,9 @@ impl Generator {
         let op = |index: usize| match all.get(index) {
             Some(key) if count > 20 => {
                 let value = self.keys.value(&mut self.random);
-                Op::RequestPut(PutRequest {
-                    key: key.clone(),
-                    value,
-                    ..PutRequest::default()
-                })
+                Op::RequestPut(put_request(key, &value, 0))
             }
-            _ => {
-                let key = self.keys.key(&mut self.random);
-                Op::RequestRange(RangeRequest {
-                    key,
-                    ..RangeRequest::default()
-                })
-            }
+            _ => Op::RequestRange(get_request(self.keys.key(&mut self.random))),
         };
         (0..count)
             .map(op)
@@ -238,22 +219,13 @@ impl Generator {
     /// A chain of txns with a put at its end (TXN-28).
     fn deep_txn(&mut self) -> TxnRequest {
         let depth = self.random.random_range(1..super::DEEPEST_CHAIN);
-        let put = PutRequest {
-            key: self.keys.some_key(&mut self.random),
-            ..PutRequest::default()
-        };
-        let mut op = Op::RequestPut(put);
-        for _ in 0..depth {
-            let txn = TxnRequest {
-                success: vec![RequestOp { request: Some(op) }],
-                ..TxnRequest::default()
-            };
-            op = Op::RequestTxn(txn);
+        let key = self.keys.some_key(&mut self.random);
+        let mut txn = txn_request([op(&Change::put(key, "", 0))]);
+        for _ in 1..depth {
+            let request = Some(Op::RequestTxn(txn));
+            txn = txn_request([RequestOp { request }]);
         }
-        match op {
-            Op::RequestTxn(txn) => txn,
-            _ => unreachable!("the chain has at least one link"),
-        }
+        txn
     }
 }
 

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use rand::seq::IndexedRandom;
 use stele::proto::client::etcdserverpb::{
     DeleteRangeRequest, HashKvRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
     TxnRequest, WatchCreateRequest,
@@ -12,6 +11,8 @@ use stele::proto::client::etcdserverpb::{
 use super::txn::may_crash_etcd;
 use super::{Generator, Step};
 use crate::request::{Damage, Request};
+use crate::support::requests::{delete_request, get_request, put_request};
+use crate::support::settings::pick;
 
 /// Field 100 in every wire type, a group among them.
 const UNKNOWN_FIELDS: [&[u8]; 5] = [
@@ -126,7 +127,7 @@ impl Generator {
             _ if matches!(base, Request::Range(_) | Request::RangeStream(_)) => &ODD_RANGE_FIELDS,
             _ => &UNKNOWN_FIELDS,
         };
-        body.extend_from_slice(table.choose(&mut self.random).expect("not empty"));
+        body.extend_from_slice(pick(&mut self.random, table));
         body
     }
 
@@ -150,37 +151,21 @@ impl Generator {
             1_000_000, 1_572_700, 1_572_864, 1_600_000, 2_097_000, 2_097_152, 2_400_000,
         ];
         let key = self.keys.some_key(&mut self.random);
-        let size = *SIZES.choose(&mut self.random).expect("not empty");
+        let size = pick(&mut self.random, &SIZES);
         let value = Bytes::from(vec![b'g'; size]);
-        let put = PutRequest {
-            key: key.clone(),
-            value: value.clone(),
-            ..PutRequest::default()
-        };
-        let delete = DeleteRangeRequest {
-            key: key.clone(),
-            ..DeleteRangeRequest::default()
-        };
+        let delete = delete_request(&key, &Bytes::new());
         let first = match self.random.random_range(0..4) {
             // Reads are subject only to gRPC's message limit.
-            0 => Request::Range(RangeRequest {
-                key: value,
-                ..RangeRequest::default()
-            }),
-            1 => Request::RangeStream(RangeRequest {
-                key: value,
-                ..RangeRequest::default()
-            }),
-            _ => Request::Put(put),
+            0 => Request::Range(get_request(value)),
+            1 => Request::RangeStream(get_request(value)),
+            _ => Request::Put(put_request(&key, &value, 0)),
         };
         vec![
             Step::Request(first),
             Step::Request(Request::DeleteRange(delete)),
         ]
     }
-}
 
-impl Generator {
     /// A delete whose events, with previous values, exceed the request size limit. It is watched
     /// with and without fragments (WAT-31).
     pub(super) fn giant_events(&mut self) -> Vec<Step> {
@@ -201,19 +186,11 @@ impl Generator {
         for index in 0..self.random.random_range(2..6) {
             let key = Bytes::from(format!("giant/{index}"));
             let value = Bytes::from(vec![b'g'; self.random.random_range(SIZE..2 * SIZE)]);
-            let put = PutRequest {
-                key,
-                value,
-                ..PutRequest::default()
-            };
+            let put = put_request(&key, &value, 0);
             steps.push(Step::Request(Request::Put(put)));
         }
         let (key, range_end) = prefix();
-        let delete = DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: false,
-        };
+        let delete = delete_request(&key, &range_end);
         steps.push(Step::Request(Request::DeleteRange(delete)));
         steps.push(Step::SyncWatches);
         steps
