@@ -2,7 +2,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 
-# In CI the clone is thrown away, the artifacts (RocksDB above all) are not.
+# CI discards the clone, so the build artifacts are kept outside it.
 ifeq ($(CI),true)
 export CARGO_TARGET_DIR ?= $(or $(STELE_TARGET),$(HOME)/.cache/stele/target)
 endif
@@ -18,11 +18,18 @@ cargo := scripts/cargo.sh
 cargo_flags := --profile quick --locked
 # Lets the crash tests stop the process at named points.
 test_features := --features failpoints
+# Optimising stele and its tests takes longer than running the tests without it. Dependencies are
+# always optimised. Use OPT_LEVEL=2 for long runs.
+OPT_LEVEL ?= 0
+# Many tests wait for timers and disks, so two run per core.
+cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCESSORS_ONLN)))} \
+    $(cargo) test $(cargo_flags) $(test_features) --config profile.quick.package.stele.opt-level=$(OPT_LEVEL)
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
-load := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd \
-    $(cargo) bench $(cargo_flags) $(test_features) --bench load
+# Makes a test run the server as users get it, and real etcd.
+real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
+load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
 .PHONY: help
 help: ## these lines
@@ -63,7 +70,7 @@ prerequisites: ## install missing compilers and build RocksDB, once
 
 .PHONY: test
 test: prerequisites ## every Rust test: no network, no etcd; OPTIONS='--lib mvcc' for some
-	$(cargo) test $(cargo_flags) $(test_features) $(OPTIONS)
+	$(cargo_test) $(OPTIONS)
 
 .PHONY: reference
 reference: ## etcdctl and grpcurl, in reference/ of the target directory; installs Go if needed
@@ -74,25 +81,13 @@ etcd: ## the same with real etcd, etcdutl and etcd's load generator, for tests a
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd h2spec ## the scripts against real etcd, 52,000 random requests beside it, real clients
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test it -- --ignored against_etcd against_a_leader
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential -- --include-ignored --nocapture
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --include-ignored --nocapture
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
-	    $(cargo) test $(cargo_flags) $(test_features) --test differential random_requests -- --include-ignored --nocapture
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test snapshots -- --include-ignored --nocapture
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test process metrics -- --include-ignored --nocapture
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test formats -- --ignored etcd
-	STELE_REFERENCE_ETCD=$(reference)/etcd \
-	    $(cargo) test $(cargo_flags) $(test_features) --test crash damage:: -- --ignored
+compat: server etcd h2spec differential ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 against_etcd members_of_a_cluster
+	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
+	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
+	STELE_DIFF_GATEWAY=1 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
+	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
+	$(real_servers) $(cargo_test) --test snapshots --test process --test formats --test robustness -- --ignored etcd
 	go=$$(scripts/install-compat.sh); \
 	for client in $(clients); do \
 	    echo "-- $$client"; begun=$$SECONDS; \
@@ -101,21 +96,33 @@ compat: server etcd h2spec ## the scripts against real etcd, 52,000 random reque
 	    echo "-- $$client: $$((SECONDS - begun)) s"; \
 	done
 
+.PHONY: differential
+differential: server etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
+	$(real_servers) $(cargo_test) --test differential -- --ignored --nocapture
+
+.PHONY: crash
+crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
+	$(real_servers) $(cargo_test) --test robustness nothing_acknowledged_is_lost
+
+.PHONY: sim
+sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
+	$(cargo_test) --test sim
+
 .PHONY: h2spec
 h2spec: prerequisites ## the HTTP/2 server under the conformance suite h2spec
 	@scripts/build-reference.sh $(reference) h2spec
-	STELE_H2SPEC=$(reference)/h2spec $(cargo) test $(cargo_flags) $(test_features) --test h2 -- --ignored --nocapture
+	STELE_H2SPEC=$(reference)/h2spec $(cargo_test) --test h2 -- --ignored --nocapture
 
 .PHONY: compat-page
-compat-page: prerequisites ## write COMPAT.md: what is the same as etcd's, what differs, what is not there yet
-	STELE_WRITE_COMPAT=1 $(cargo) test $(cargo_flags) $(test_features) --test it the_page_on_compatibility
+compat-page: prerequisites ## write COMPAT.md: the differences from etcd
+	STELE_WRITE_COMPAT=1 $(cargo_test) --test it the_page_on_compatibility
 
 .PHONY: diff
 diff: etcd ## REQ='put a 1 ; get a': etcd's and stele's answers to one request, side by side
 	@STELE_REFERENCE=$(reference) CARGO_TARGET_DIR=$(target) scripts/diff.sh '$(REQ)'
 
 .PHONY: etcd-tests
-etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, an hour and more; STELE_ETCD_TESTS='TestKV' for some
+etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, over an hour; STELE_ETCD_TESTS='TestKV' for some
 	@[[ -n "$${STELE_BINARY:-}" ]] || $(cargo) build $(cargo_flags) $(test_features) --bin stele
 	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
 	    STELE_BINARY=$${STELE_BINARY:-$(target)/quick/stele} scripts/etcd-tests.sh $(reference)
@@ -123,11 +130,11 @@ etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, 
 .PHONY: robustness
 robustness: prerequisites ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
-	    $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --ignored --nocapture --test-threads 1
+	    $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 --skip crash::
 
 .PHONY: robustness-short
 robustness-short: prerequisites ## six of those trials, in about two minutes
-	STELE_ROBUSTNESS=short $(cargo) test $(cargo_flags) $(test_features) --test robustness -- --ignored --test-threads 1 \
+	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
 
 .PHONY: bench
@@ -139,11 +146,11 @@ bench-quick: server etcd ## the same with small data and short rounds: under 10 
 	$(load) -- --quick
 
 .PHONY: bench-scale
-bench-scale: server etcd ## what ten million keys do to memory, lists and restarts
+bench-scale: server etcd ## memory, lists and restarts with ten million keys
 	$(load) -- --scale
 
 .PHONY: bench-cluster
-bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, how soon after the leader's end
+bench-cluster: server etcd ## three members of etcd and of stele: puts, gets, failover time
 	$(load) -- --cluster
 
 .PHONY: bench-etcd
