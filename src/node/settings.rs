@@ -31,11 +31,11 @@ pub(super) fn import(config: &Config) -> import::Settings {
 }
 
 /// The ring for watchers that are a little behind shrinks with the caches.
-pub(super) fn watch(config: &Config) -> watch::Settings {
+pub(super) fn watch(config: &Config) -> watch::HubSettings {
     /// A sixteenth of the default cache is the default ring.
     const RING_SHARE: usize = 16;
-    let defaults = watch::Settings::default();
-    watch::Settings {
+    let defaults = watch::HubSettings::default();
+    watch::HubSettings {
         ring_bytes: defaults.ring_bytes.min(config.cache_bytes / RING_SHARE),
         ..defaults
     }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn the_ring_shrinks_with_the_caches_and_grows_no_further() {
-        let default = watch::Settings::default().ring_bytes;
+        let default = watch::HubSettings::default().ring_bytes;
         assert_eq!(watch(&config(&[])).ring_bytes, default);
         let many = config(&["--stele-cache-bytes=1000000000"]);
         assert_eq!(watch(&many).ring_bytes, default);

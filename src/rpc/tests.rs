@@ -135,7 +135,7 @@ impl Fixture {
             source: Box::new(NoSnapshots),
             installer: Box::new(NoSnapshots),
         };
-        let hub = Hub::new(store.clone(), crate::watch::Settings::default());
+        let hub = Hub::new(store.clone(), crate::watch::HubSettings::default());
         let follower = lessor.clone();
         let publisher = hub.clone();
         let on_effects = Box::new(move |effects: &crate::machine::Effects| {

@@ -19,7 +19,7 @@ use crate::auth::{Access, Check, Permissions, no_leases};
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
-use crate::watch::{Body, CreateRequest, End, Filters, Hub, Responses, StreamHandle};
+use crate::watch::{Body, CreateRequest, StreamEnd, Filters, Hub, Responses, StreamHandle};
 
 /// A watch waits this many ticks for a lost permission to return. That is long enough for a script
 /// to replace a role.
@@ -176,7 +176,7 @@ impl RangeWatch {
         loop {
             let response = self.responses.recv().await.map_err(|end| match end {
                 // Clients resume watches, but not Lock or Campaign calls.
-                End::LoginRequired => status::PERMISSION_DENIED.into(),
+                StreamEnd::LoginRequired => status::PERMISSION_DENIED.into(),
                 end => end_status(end),
             })?;
             match response.body {
@@ -215,10 +215,10 @@ fn create_request(request: WatchCreateRequest) -> CreateRequest {
 }
 
 /// On these errors, clients reconnect and resume their watches.
-pub(super) fn end_status(end: End) -> Status {
+pub(super) fn end_status(end: StreamEnd) -> Status {
     match end {
-        End::Stopped => status::STOPPED.into(),
-        End::HistoryFailed => status::HISTORY_FAILED.into(),
-        End::LoginRequired => LOGIN_REQUIRED.into(),
+        StreamEnd::Stopped => status::STOPPED.into(),
+        StreamEnd::HistoryFailed => status::HISTORY_FAILED.into(),
+        StreamEnd::LoginRequired => LOGIN_REQUIRED.into(),
     }
 }

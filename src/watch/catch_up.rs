@@ -15,11 +15,11 @@
 
 use bytes::Bytes;
 
-use super::hub::{Shared, WATCHERS_PER_LOCK};
-use super::outbox::End;
-use super::ranges::Ranges;
-use super::state::State;
-use super::watcher::{Body, Claim, Response};
+use super::messages::{Body, Response, StreamEnd};
+use super::ranges::WatcherIndex;
+use super::shared::{HubShared, WATCHERS_PER_LOCK};
+use super::state::HubState;
+use super::watcher::{Claim, Phase};
 use crate::metrics;
 use crate::mvcc::{Event, EventsRequest, ReadError, RevisionEvents};
 
@@ -49,30 +49,16 @@ const JOIN_REVISIONS: i64 = 32;
 const JOIN_EVENTS: usize = 512;
 
 /// Runs turns until the hub is dropped.
-pub(super) fn run(shared: &Shared) {
-    let mut sweep = Sweep::default();
-    while wait_for_work(shared) {
-        sweep.turn(shared);
-    }
-}
-
-/// Sleeps until a watcher is queued. Returns false if the thread must stop.
-fn wait_for_work(shared: &Shared) -> bool {
-    let mut state = shared.state.lock();
-    loop {
-        if shared.is_stopping() {
-            return false;
-        }
-        if state.has_queued() {
-            return true;
-        }
-        shared.work.wait(&mut state);
+pub(super) fn run(shared: &HubShared) {
+    let mut scheduler = CatchUpScheduler::default();
+    while shared.wait_for_work() {
+        scheduler.turn(shared);
     }
 }
 
 /// Chooses the watchers for each turn.
 #[derive(Default)]
-pub struct Sweep {
+pub struct CatchUpScheduler {
     turns: u64,
     /// The revision at which the sweep continues.
     position: i64,
@@ -81,9 +67,9 @@ pub struct Sweep {
     end: i64,
 }
 
-impl Sweep {
+impl CatchUpScheduler {
     /// Runs one turn. Returns false if no watcher was queued.
-    pub(super) fn turn(&mut self, shared: &Shared) -> bool {
+    pub(super) fn turn(&mut self, shared: &HubShared) -> bool {
         let Some(group) = self.claim(shared) else {
             return false;
         };
@@ -92,7 +78,7 @@ impl Sweep {
     }
 
     /// Moves the sweep past the next queued watcher and returns that one's revision.
-    fn advance(&mut self, state: &State) -> Option<i64> {
+    fn advance(&mut self, state: &HubState) -> Option<i64> {
         let mut from = state.queued_from(self.position)?;
         if !(self.position..self.end).contains(&from) {
             from = state.queued_from(0)?;
@@ -102,7 +88,7 @@ impl Sweep {
         Some(from)
     }
 
-    fn claim(&mut self, shared: &Shared) -> Option<Group> {
+    fn claim(&mut self, shared: &HubShared) -> Option<CatchUpGroup> {
         self.turns += 1;
         let is_for_the_nearest = self.turns.is_multiple_of(2);
         let mut state = shared.state.lock();
@@ -112,7 +98,10 @@ impl Sweep {
             self.advance(&state)?
         };
         let to = from.saturating_add(TURN_REVISIONS - 1);
-        let mut group = Group::new(from);
+        let mut group = CatchUpGroup {
+            reached: from,
+            ..CatchUpGroup::default()
+        };
         loop {
             let claims = state.claim(from, to, WATCHERS_PER_LOCK);
             drop(state);
@@ -127,10 +116,11 @@ impl Sweep {
 }
 
 /// The watchers of one turn.
-struct Group {
-    members: Vec<Member>,
+#[derive(Default)]
+struct CatchUpGroup {
+    members: Vec<ClaimedWatcher>,
     /// Maps keys to indexes into `members`.
-    ranges: Ranges,
+    ranges: WatcherIndex,
     /// The next revision to read.
     reached: i64,
     /// Whether any watcher in the group wants previous values.
@@ -140,53 +130,38 @@ struct Group {
 }
 
 /// One watcher of a turn, and the response that is being collected for it.
-struct Member {
+struct ClaimedWatcher {
     /// `claim.next` advances with each response that is queued.
     claim: Claim,
+    response: PartialResponse,
+    /// The claim has not ended yet.
+    is_active: bool,
+}
+
+#[derive(Default)]
+struct PartialResponse {
     events: Vec<Bytes>,
     bytes: usize,
     revisions: usize,
     /// The first and the last revision of `events`.
     first: i64,
     last: i64,
-    /// The claim has not ended yet.
-    is_active: bool,
 }
 
-/// Whether to go on reading.
-enum Step {
-    More { bytes: usize },
-    End,
-}
-
-impl Group {
-    fn new(from: i64) -> Group {
-        Group {
-            members: Vec::new(),
-            ranges: Ranges::default(),
-            reached: from,
-            needs_prev: false,
-            touched: Vec::new(),
-        }
-    }
-
+impl CatchUpGroup {
     fn add(&mut self, claim: Claim) {
         let position = u32::try_from(self.members.len()).expect("a group is small");
         self.ranges.insert(&claim.range, position);
         self.needs_prev |= claim.prev_kv;
-        self.members.push(Member {
+        self.members.push(ClaimedWatcher {
             claim,
-            events: Vec::new(),
-            bytes: 0,
-            revisions: 0,
-            first: 0,
-            last: 0,
+            response: PartialResponse::default(),
             is_active: true,
         });
     }
 
     /// Reads history up to the published revision or the turn's limits, then releases the watchers.
-    fn read(mut self, shared: &Shared) {
+    fn read(mut self, shared: &HubShared) {
         let stop_at = self.reached.saturating_add(TURN_REVISIONS);
         let mut budget = TURN_BYTES;
         loop {
@@ -196,9 +171,9 @@ impl Group {
                 break;
             }
             match self.read_page(shared, compacted) {
-                Ok(Step::More { bytes }) => budget = budget.saturating_sub(bytes),
-                // A compaction happened after the check above. The next turn handles it.
-                Ok(Step::End) | Err(ReadError::Compacted | ReadError::FutureRevision) => break,
+                Ok(Some(bytes)) => budget = budget.saturating_sub(bytes),
+                // The next turn handles a compaction that happened after the check above.
+                Ok(None) | Err(ReadError::Compacted | ReadError::FutureRevision) => break,
                 Err(ReadError::Storage(error)) => {
                     tracing::error!(%error, revision = self.reached, "failed to read history for watchers; their streams end");
                     self.end_streams(shared);
@@ -212,15 +187,18 @@ impl Group {
         self.settle(shared);
     }
 
-    /// Reads one page and routes its events. Events at the compacted revision itself are delivered,
-    /// but without previous values, which are older (WAT-19, WAT-30).
-    fn read_page(&mut self, shared: &Shared, compacted: i64) -> Result<Step, ReadError> {
+    /// Reads one page and routes its events. Returns its size, or `None` at the end of history.
+    fn read_page(
+        &mut self,
+        shared: &HubShared,
+        compacted: i64,
+    ) -> Result<Option<usize>, ReadError> {
         let before = self.reached;
         let mut bytes = 0;
         let (published, recent) = {
             let state = shared.state.lock();
             if self.reached > state.published {
-                return Ok(Step::End);
+                return Ok(None);
             }
             let page = state
                 .ring
@@ -252,25 +230,22 @@ impl Group {
             }
             self.reached = page.next_revision.min(published + 1);
         }
-        debug_assert!(self.reached > before, "a page that does not get ahead");
-        Ok(if self.reached > before {
-            Step::More { bytes }
-        } else {
-            Step::End
-        })
+        debug_assert!(self.reached > before, "the page is empty");
+        Ok((self.reached > before).then_some(bytes))
     }
 
     /// Routes a revision and queues the responses that are then full. Returns the revision's size.
     fn route_and_flush(
         &mut self,
-        shared: &Shared,
+        shared: &HubShared,
         revision: &RevisionEvents,
         compacted: i64,
     ) -> usize {
         self.route(revision, compacted);
         for position in &self.touched {
             let member = &mut self.members[*position as usize];
-            if member.revisions >= RESPONSE_REVISIONS || member.bytes >= RESPONSE_BYTES {
+            let response = &member.response;
+            if response.revisions >= RESPONSE_REVISIONS || response.bytes >= RESPONSE_BYTES {
                 member.copy_out();
                 member.flush(&mut shared.state.lock(), shared.history.revision());
             }
@@ -285,30 +260,25 @@ impl Group {
     /// Adds each event of a revision to the responses of the matching members, and lists those
     /// members in `touched`.
     fn route(&mut self, revision: &RevisionEvents, compacted: i64) {
+        // The previous values of the compacted revision are compacted (WAT-19, WAT-30).
         let has_prev = revision.revision > compacted;
-        let Group {
-            members,
-            ranges,
-            touched,
-            ..
-        } = self;
-        touched.clear();
+        self.touched.clear();
         for event in &revision.events {
-            ranges.visit(&event.key, |position| {
-                if members[position as usize].take(revision.revision, event, has_prev) {
-                    touched.push(position);
+            self.ranges.visit(&event.key, |position| {
+                if self.members[position as usize].add(revision.revision, event, has_prev) {
+                    self.touched.push(position);
                 }
             });
         }
     }
 
     /// Cancels the watchers whose next revision has been compacted (WAT-34, WAT-35).
-    fn drop_compacted(&mut self, shared: &Shared, compacted: i64) {
+    fn drop_compacted(&mut self, shared: &HubShared, compacted: i64) {
         let reached = self.reached;
-        let is_dropped = |member: &&mut Member| member.claim.next.max(reached) < compacted;
+        let is_dropped = |member: &&mut ClaimedWatcher| member.claim.next.max(reached) < compacted;
         for members in self.members.chunks_mut(WATCHERS_PER_LOCK) {
             let dropped = members.iter_mut().filter(is_dropped);
-            dropped.for_each(Member::copy_out);
+            dropped.for_each(ClaimedWatcher::copy_out);
             let mut state = shared.state.lock();
             for member in members.iter_mut().filter(is_dropped) {
                 member.flush(&mut state, shared.history.revision());
@@ -319,40 +289,34 @@ impl Group {
 
     /// Queues the collected events and ends the claims. Each watcher becomes synced or waits for
     /// another turn.
-    fn settle(&mut self, shared: &Shared) {
+    fn settle(&mut self, shared: &HubShared) {
         for from in (0..self.members.len()).step_by(WATCHERS_PER_LOCK) {
             let to = self.members.len().min(from + WATCHERS_PER_LOCK);
-            self.members[from..to].iter_mut().for_each(Member::copy_out);
+            self.members[from..to]
+                .iter_mut()
+                .for_each(ClaimedWatcher::copy_out);
             let mut state = shared.state.lock();
-            self.take_the_last(shared, &state);
+            self.route_remaining(shared, &state);
             for member in &mut self.members[from..to] {
                 member.flush(&mut state, shared.history.revision());
-                if member.is_active {
-                    member.is_active = false;
-                    state.settle(&member.claim, member.claim.next.max(self.reached));
+                if std::mem::take(&mut member.is_active) && state.claimed(&member.claim).is_some() {
+                    state.resume_at(member.claim.slot, member.claim.next.max(self.reached));
                 }
             }
         }
     }
 
     /// Routes the remaining published revisions under the hub's lock, if they are few and small.
-    fn take_the_last(&mut self, shared: &Shared, state: &State) {
+    fn route_remaining(&mut self, shared: &HubShared, state: &HubState) {
         if state.published - self.reached >= JOIN_REVISIONS {
             return;
         }
-        let max_revisions = JOIN_REVISIONS as usize;
         let page = state
             .ring
-            .page(self.reached, max_revisions, self.needs_prev);
-        let Some(revisions) = page else {
-            return;
-        };
-        if revisions
-            .iter()
-            .map(|revision| revision.events.len())
-            .sum::<usize>()
-            > JOIN_EVENTS
-        {
+            .page(self.reached, JOIN_REVISIONS as usize, self.needs_prev);
+        let revisions = page.unwrap_or_default();
+        let events: usize = revisions.iter().map(|revision| revision.events.len()).sum();
+        if events > JOIN_EVENTS {
             return;
         }
         let compacted = shared.history.compacted_revision();
@@ -363,107 +327,83 @@ impl Group {
     }
 
     /// Ends the watchers' streams after a read error, so that their clients reconnect.
-    fn end_streams(&mut self, shared: &Shared) {
+    fn end_streams(&mut self, shared: &HubShared) {
         let mut state = shared.state.lock();
         for member in &self.members {
             if let Some(watcher) = state.claimed(&member.claim) {
-                let stream = watcher.stream;
-                state.end_stream(stream, End::HistoryFailed);
+                watcher.queue.end(StreamEnd::HistoryFailed);
             }
         }
     }
 }
 
-impl Member {
+impl ClaimedWatcher {
     /// Adds an event if the watcher wants it and has not got it yet.
-    fn take(&mut self, revision: i64, event: &Event, has_prev: bool) -> bool {
-        if !self.is_active || revision < self.claim.next || !self.claim.filters.lets_pass(event) {
+    fn add(&mut self, revision: i64, event: &Event, has_prev: bool) -> bool {
+        let (claim, response) = (&self.claim, &mut self.response);
+        if !self.is_active || revision < claim.next {
             return false;
         }
-        let encoded = if self.claim.prev_kv && has_prev {
-            event.with_prev()
-        } else {
-            event.without_prev()
+        let Some(encoded) = claim.filters.select(event, claim.prev_kv && has_prev) else {
+            return false;
         };
-        if self.events.is_empty() {
-            self.first = revision;
+        if response.events.is_empty() {
+            response.first = revision;
         }
-        if self.events.is_empty() || self.last != revision {
-            self.revisions += 1;
-            self.last = revision;
+        if response.last != revision {
+            response.revisions += 1;
+            response.last = revision;
         }
-        self.bytes += encoded.len();
-        self.events.push(encoded);
+        response.bytes += encoded.len();
+        response.events.push(encoded);
         true
     }
 
     /// Copies a small response's events, so that their pages can be freed. Call this before taking
     /// the hub's lock, because copying takes time.
     fn copy_out(&mut self) {
-        if !self.events.is_empty() && self.bytes < COPIED_BELOW_BYTES {
-            self.events = copied_out(&self.events);
+        let events = &mut self.response.events;
+        if !events.is_empty() && self.response.bytes < COPIED_BELOW_BYTES {
+            let mut copy = Bytes::from(events.concat());
+            *events = events.iter().map(|old| copy.split_to(old.len())).collect();
         }
     }
 
     /// Queues the collected events as one response. If the queue is full, drops them and parks the
     /// watcher; they are read again later.
-    fn flush(&mut self, state: &mut State, current: i64) {
-        if self.events.is_empty() {
+    fn flush(&mut self, state: &mut HubState, current: i64) {
+        let response = std::mem::take(&mut self.response);
+        let count = response.events.len() as u64;
+        if count == 0 {
             return;
         }
-        let events = std::mem::take(&mut self.events);
-        let count = events.len() as u64;
-        self.bytes = 0;
-        self.revisions = 0;
         let Some(watcher) = state.claimed(&self.claim) else {
             self.is_active = false;
             return;
         };
-        let response = || Response {
-            watch_id: watcher.id,
-            revision: current,
-            body: Body::Events {
-                events,
-                fragment: watcher.fragment,
-            },
-        };
-        if watcher.outbox.offer_or_park(response) {
-            watcher.has_had_events = true;
-            self.claim.next = self.last + 1;
+        if watcher.offer_events(response.events, current) {
+            self.claim.next = response.last + 1;
             // Store the position now, because a suspension may end the claim at any time.
             watcher.next = self.claim.next;
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(count);
         } else {
-            state.park(&self.claim, self.first);
+            state.set_phase(self.claim.slot, Phase::Parked, response.first);
             self.is_active = false;
         }
     }
 
-    /// Sends a `Compacted` response and removes the watcher.
-    fn drop_compacted(&mut self, state: &mut State, compact_revision: i64, reached: i64) {
-        if !self.is_active {
-            return;
-        }
-        self.is_active = false;
-        let Some(watcher) = state.claimed(&self.claim) else {
+    /// Sends a `Compacted` response and removes the watcher. Its id can be reused at once, whereas
+    /// etcd waits for the client to cancel it (WAT-36).
+    fn drop_compacted(&mut self, state: &mut HubState, compact_revision: i64, reached: i64) {
+        let was_active = std::mem::take(&mut self.is_active);
+        let Some(watcher) = state.claimed(&self.claim).filter(|_| was_active) else {
             return;
         };
-        let response = || Response {
-            watch_id: watcher.id,
-            revision: 0,
-            body: Body::Compacted { compact_revision },
-        };
-        if watcher.outbox.offer_or_park(response) {
-            state.drop_claimed(&self.claim);
+        let response = Response::new(watcher.id, 0, Body::Compacted { compact_revision });
+        if watcher.queue.offer(response) {
+            state.remove(self.claim.slot);
         } else {
-            state.park(&self.claim, self.claim.next.max(reached));
+            state.set_phase(self.claim.slot, Phase::Parked, self.claim.next.max(reached));
         }
     }
-}
-
-/// Copies the events into one new allocation.
-fn copied_out(events: &[Bytes]) -> Vec<Bytes> {
-    let mut all = Bytes::from(events.concat());
-    let events = events.iter();
-    events.map(|event| all.split_to(event.len())).collect()
 }

@@ -5,7 +5,7 @@
 //!      |                                      ^
 //!      | publish(revisions)                   | responses, in order
 //!      v                                      |
-//!  [state: watchers by key, ring]  ------> [outbox: bounded queue]
+//!  [state: watchers by key, ring]  ------> [bounded queue]
 //!      |        ^                             ^
 //!      | behind | caught up                   | whole pages
 //!      v        |                             |
@@ -27,19 +27,24 @@
 mod catch_up;
 mod history;
 mod hub;
-mod outbox;
+mod messages;
+mod queue;
 mod ranges;
 mod ring;
+mod shared;
 mod spans;
 mod state;
+mod stream;
 mod watcher;
 
 #[cfg(test)]
 mod tests;
 
 #[doc(hidden)]
-pub use catch_up::Sweep;
+pub use catch_up::CatchUpScheduler;
 pub use history::History;
-pub use hub::{Hub, MayWatch, Settings, StreamHandle};
-pub use outbox::{End, Responses};
-pub use watcher::{Body, CreateError, CreateRequest, Filters, NO_WATCHER, Response};
+pub use hub::{Hub, HubSettings};
+pub use messages::{
+    Body, CreateError, CreateRequest, Filters, MayWatch, NO_WATCHER, Response, StreamEnd,
+};
+pub use stream::{Responses, StreamHandle};

@@ -8,19 +8,15 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
-use super::spans::Spans;
-use super::watcher::CreateError;
+use super::messages::CreateError;
+use super::spans::{KeySpan, SpanEnd, Spans};
 use crate::mvcc::{KeyRange, RangeEnd};
 
 /// The keys a watcher watches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum WatchRange {
     Single(Bytes),
-    /// The keys in `[start, end)`. `None` means no upper bound.
-    Span {
-        start: Bytes,
-        end: Option<Bytes>,
-    },
+    Span(KeySpan),
 }
 
 impl WatchRange {
@@ -41,17 +37,20 @@ impl WatchRange {
             RangeEnd::Before(end) if is_successor(end, &start) => {
                 return Ok(WatchRange::Single(start));
             }
-            RangeEnd::Before(_) => Some(range_end),
-            RangeEnd::Open => None,
+            RangeEnd::Before(_) => SpanEnd::Before(range_end),
+            RangeEnd::Open => SpanEnd::Open,
         };
-        Ok(WatchRange::Span { start, end })
+        Ok(WatchRange::Span(KeySpan { start, end }))
     }
 
     /// Converts back to the `key` and `range_end` of a request.
     pub(super) fn request(&self) -> (&[u8], &[u8]) {
         match self {
             WatchRange::Single(key) => (key, b""),
-            WatchRange::Span { start, end } => (start, end.as_deref().unwrap_or(b"\0")),
+            WatchRange::Span(span) => match &span.end {
+                SpanEnd::Before(end) => (&span.start, end),
+                SpanEnd::Open => (&span.start, b"\0"),
+            },
         }
     }
 }
@@ -63,18 +62,18 @@ fn is_successor(next: &[u8], key: &[u8]) -> bool {
 
 /// Maps a key to the slots whose range contains it.
 #[derive(Default)]
-pub(super) struct Ranges {
+pub(super) struct WatcherIndex {
     keys: HashMap<Bytes, BTreeSet<u32>>,
     spans: Spans,
 }
 
-impl Ranges {
+impl WatcherIndex {
     pub(super) fn insert(&mut self, range: &WatchRange, slot: u32) {
         match range {
             WatchRange::Single(key) => {
                 self.keys.entry(key.clone()).or_default().insert(slot);
             }
-            WatchRange::Span { start, end } => self.spans.insert(start, end, slot),
+            WatchRange::Span(span) => self.spans.insert(span, slot),
         }
     }
 
@@ -88,7 +87,7 @@ impl Ranges {
                     }
                 }
             }
-            WatchRange::Span { start, end } => self.spans.remove(start, end, slot),
+            WatchRange::Span(span) => self.spans.remove(span, slot),
         }
     }
 
@@ -115,7 +114,7 @@ mod tests {
         WatchRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end))
     }
 
-    fn found(ranges: &Ranges, key: &[u8]) -> Vec<u32> {
+    fn found(ranges: &WatcherIndex, key: &[u8]) -> Vec<u32> {
         let mut slots = Vec::new();
         ranges.visit(key, |slot| slots.push(slot));
         slots.sort_unstable();
@@ -124,12 +123,8 @@ mod tests {
 
     /// The reference implementation, without an index.
     fn holds(range: &WatchRange, key: &[u8]) -> bool {
-        match range {
-            WatchRange::Single(single) => *single == *key,
-            WatchRange::Span { start, end } => {
-                *start <= *key && end.as_ref().is_none_or(|end| *key < **end)
-            }
-        }
+        let (start, end) = range.request();
+        KeyRange::new(start, end).contains(key)
     }
 
     #[test]
@@ -138,13 +133,8 @@ mod tests {
         assert_eq!(range(b"", b""), single(b"\0"));
         assert_eq!(range(b"a", b""), single(b"a"));
         assert_eq!(range(b"a", b"a\0"), single(b"a"));
-        assert_eq!(
-            range(b"", b"\0"),
-            Ok(WatchRange::Span {
-                start: Bytes::from_static(b"\0"),
-                end: None
-            })
-        );
+        let everything = range(b"", b"\0").unwrap();
+        assert_eq!(everything.request(), (&b"\0"[..], &b"\0"[..]));
         assert_eq!(range(b"a", b"a"), Err(CreateError::EmptyRange));
         assert_eq!(range(b"b", b"a"), Err(CreateError::EmptyRange));
         assert_eq!(range(b"", b"\0\0"), single(b"\0"));
@@ -152,12 +142,10 @@ mod tests {
 
     #[test]
     fn ten_thousand_keys_and_one_shared_prefix() {
-        let mut ranges = Ranges::default();
+        let mut ranges = WatcherIndex::default();
         for slot in 0..10_000 {
-            ranges.insert(
-                &range(format!("k/{slot:05}").as_bytes(), b"").unwrap(),
-                slot,
-            );
+            let key = format!("k/{slot:05}");
+            ranges.insert(&range(key.as_bytes(), b"").unwrap(), slot);
         }
         let prefix = range(b"k/", b"k0").unwrap();
         for slot in 10_000..11_000 {
@@ -182,7 +170,7 @@ mod tests {
             ),
             probes in prop::collection::vec(prop::collection::vec(0u8..3, 1..5), 1..30),
         ) {
-            let mut ranges = Ranges::default();
+            let mut ranges = WatcherIndex::default();
             let mut model: Vec<(u32, WatchRange)> = Vec::new();
             for (key, end, slot, adds) in steps {
                 let Ok(range) = range(&key, &end) else { continue };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::mvcc::{Event, RevisionEvents};
 
+#[derive(Default)]
 pub(super) struct Ring {
     revisions: VecDeque<Arc<RevisionEvents>>,
     bytes: usize,

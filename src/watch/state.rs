@@ -20,7 +20,7 @@
 //!   Progress goes through the same queue, so it may report that revision.
 //! - For a watcher that is behind, exactly the matching events below `next` have been queued.
 //! - `next` of a queued or parked watcher is at most the published revision. That revision may
-//!   advance while a watcher is `Reading`, so `settle` compares them again.
+//!   advance while a watcher is `Reading`, so `resume_at` compares them again.
 //! - Responses are queued only under the hub's lock. So a watcher gets nothing before its `Created`
 //!   response or after its `Canceled` response.
 
@@ -31,27 +31,28 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::Bytes;
+use slab::Slab;
 
-use super::hub::Settings;
-use super::outbox::{End, Outbox};
-use super::ranges::{Ranges, WatchRange};
+use super::messages::{Body, CreateError, CreateRequest, NO_WATCHER, Response, StreamEnd};
+use super::queue::ResponseQueue;
+use super::ranges::{WatchRange, WatcherIndex};
 use super::ring::Ring;
-use super::watcher::{
-    Body, Claim, CreateError, CreateRequest, NO_WATCHER, Phase, Response, Watcher,
-};
+use super::watcher::{Claim, Phase, Watcher};
 use crate::metrics;
 use crate::mvcc::{KeyRange, RevisionEvents};
 
-pub(super) struct State {
+const STREAM_IS_OPEN: &str = "a stream is removed only after its watchers";
+
+#[derive(Default)]
+pub(super) struct HubState {
     /// The last revision that was handed to the synced watchers.
     pub(super) published: i64,
     pub(super) ring: Ring,
     /// Maps keys to the slots of all watchers, synced or behind.
-    ranges: Ranges,
-    watchers: Vec<Option<Watcher>>,
-    free: Vec<u32>,
-    streams: HashMap<u64, Stream>,
+    ranges: WatcherIndex,
+    /// A watcher's index here is its *slot*.
+    watchers: Slab<Watcher>,
+    streams: HashMap<u64, StreamWatchers>,
     /// The queued watchers by their next revision.
     queued: BTreeSet<(i64, u32)>,
     suspended: BTreeMap<u32, denials::Suspension>,
@@ -59,15 +60,15 @@ pub(super) struct State {
     next_serial: u64,
     /// Number of watchers that want previous values.
     previous_wanted: Arc<AtomicUsize>,
-    /// Once set, new streams end immediately with this reason.
-    end: Option<End>,
+    /// New streams end immediately.
+    is_closed: bool,
     /// Scratch buffer for `publish`: pairs of slot and event index.
     matches: Vec<(u32, u32)>,
 }
 
 /// One stream's watchers.
-struct Stream {
-    outbox: Arc<Outbox>,
+struct StreamWatchers {
+    queue: Arc<ResponseQueue>,
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     slots: BTreeMap<i64, u32>,
@@ -75,44 +76,31 @@ struct Stream {
     notified: BTreeMap<i64, u32>,
     parked: BTreeSet<u32>,
     behind: usize,
-    /// Watchers that start at a future revision, ordered by it. They hold back progress responses.
+    /// Watchers whose start revision was in the future when they were created, ordered by it.
     future: BTreeSet<(i64, u32)>,
 }
 
-impl State {
-    pub(super) fn new(
-        published: i64,
-        previous_wanted: Arc<AtomicUsize>,
-        settings: &Settings,
-    ) -> State {
-        State {
+impl HubState {
+    pub(super) fn new(published: i64, previous_wanted: Arc<AtomicUsize>, ring: Ring) -> HubState {
+        HubState {
             published,
-            ring: Ring::new(settings.ring_revisions, settings.ring_bytes),
-            ranges: Ranges::default(),
-            watchers: Vec::new(),
-            free: Vec::new(),
-            streams: HashMap::new(),
-            queued: BTreeSet::new(),
-            suspended: BTreeMap::new(),
-            next_stream: 0,
-            next_serial: 0,
+            ring,
             previous_wanted,
-            end: None,
-            matches: Vec::new(),
+            ..HubState::default()
         }
     }
 
     // Streams
 
-    pub(super) fn open_stream(&mut self, outbox: Arc<Outbox>) -> u64 {
+    pub(super) fn open_stream(&mut self, queue: Arc<ResponseQueue>) -> u64 {
         let number = self.next_stream;
         self.next_stream += 1;
-        if let Some(end) = self.end {
-            outbox.end(end);
+        if self.is_closed {
+            queue.end(StreamEnd::Stopped);
             return number;
         }
-        let stream = Stream {
-            outbox,
+        let stream = StreamWatchers {
+            queue,
             next_id: 0,
             slots: BTreeMap::new(),
             notified: BTreeMap::new(),
@@ -131,32 +119,23 @@ impl State {
         let Some(stream) = self.streams.get(&number) else {
             return false;
         };
+        let has_more = stream.slots.len() > max_watchers;
         let slots: Vec<u32> = stream.slots.values().copied().take(max_watchers).collect();
         for slot in slots {
             self.remove(slot);
         }
-        let is_empty = self
-            .streams
-            .get(&number)
-            .is_none_or(|stream| stream.slots.is_empty());
-        if is_empty && self.streams.remove(&number).is_some() {
+        if !has_more {
+            self.streams.remove(&number);
             metrics::DEBUGGING_MVCC_WATCH_STREAM_TOTAL.dec();
         }
-        !is_empty
-    }
-
-    /// Ends one stream. Its watchers are removed when its receiver is dropped.
-    pub(super) fn end_stream(&self, number: u64, end: End) {
-        if let Some(stream) = self.streams.get(&number) {
-            stream.outbox.end(end);
-        }
+        has_more
     }
 
     /// Ends all current and future streams.
-    pub(super) fn end_all(&mut self, end: End) {
-        self.end.get_or_insert(end);
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
         for stream in self.streams.values() {
-            stream.outbox.end(end);
+            stream.queue.end(StreamEnd::Stopped);
         }
     }
 
@@ -169,16 +148,12 @@ impl State {
         let Some(stream) = self.streams.get(&number) else {
             return;
         };
-        let outbox = Arc::clone(&stream.outbox);
+        let queue = Arc::clone(&stream.queue);
         let (watch_id, body) = match self.register(number, request, current) {
             Ok(watch_id) => (watch_id, Body::Created),
             Err(error) => (NO_WATCHER, Body::Refused(error)),
         };
-        outbox.push_control(Response {
-            watch_id,
-            revision: current,
-            body,
-        });
+        queue.offer(Response::new(watch_id, current, body));
     }
 
     fn register(
@@ -191,21 +166,14 @@ impl State {
             return Err(CreateError::NegativeStart);
         }
         let range = WatchRange::new(request.key, request.range_end)?;
-        let stream = self
-            .streams
-            .get_mut(&number)
-            .expect("the caller has looked it up");
+        let stream = self.streams.get_mut(&number).expect("checked by `create`");
         let id = stream.choose_id(request.watch_id)?;
 
         let (next, progress_from) = match request.start_revision {
             0 => (current + 1, current),
             start => (start, start),
         };
-        let is_synced = next > self.published;
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.watchers.push(None);
-            u32::try_from(self.watchers.len() - 1).expect("memory ends before 2^32 watchers")
-        });
+        let slot = u32::try_from(self.watchers.vacant_key()).expect("fewer than 2^32 watchers");
         self.ranges.insert(&range, slot);
         stream.slots.insert(id, slot);
         if request.progress_notify {
@@ -218,16 +186,11 @@ impl State {
         if request.prev_kv {
             self.previous_wanted.fetch_add(1, Ordering::Relaxed);
         }
-        if !is_synced {
-            stream.behind += 1;
-            metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
-            self.queued.insert((next, slot));
-        }
-        self.watchers[slot as usize] = Some(Watcher {
+        self.watchers.insert(Watcher {
             serial: self.next_serial,
             id,
             stream: number,
-            outbox: Arc::clone(&stream.outbox),
+            queue: Arc::clone(&stream.queue),
             range,
             owner: request.owner,
             filters: request.filters,
@@ -236,55 +199,36 @@ impl State {
             has_had_events: false,
             progress_from,
             next,
-            phase: if is_synced {
-                Phase::Synced
-            } else {
-                Phase::Queued
-            },
+            phase: Phase::Synced,
         });
         self.next_serial += 1;
+        if next <= self.published {
+            self.set_phase(slot, Phase::Queued, next);
+        }
         Ok(id)
     }
 
     /// Cancels a watcher and queues the response. Ignores an unknown id (WAT-15).
     pub(super) fn cancel(&mut self, number: u64, id: i64, current: i64) {
-        let Some(stream) = self.streams.get(&number) else {
-            return;
-        };
-        let Some(&slot) = stream.slots.get(&id) else {
-            return;
-        };
-        let outbox = Arc::clone(&stream.outbox);
-        self.remove(slot);
-        outbox.push_control(Response {
-            watch_id: id,
-            revision: current,
-            body: Body::Canceled,
-        });
+        if let Some(stream) = self.streams.get(&number)
+            && let Some(&slot) = stream.slots.get(&id)
+        {
+            let queue = self.remove(slot).queue;
+            queue.offer(Response::new(id, current, Body::Canceled));
+        }
     }
 
     /// Responds to a progress request if the stream has watchers and all are synced and have
     /// reached their start revision. Otherwise drops the request (WAT-39 to WAT-41).
-    pub(super) fn progress(&mut self, number: u64) {
-        let published = self.published;
-        let Some(stream) = self.streams.get_mut(&number) else {
+    pub(super) fn progress(&self, number: u64) {
+        let Some(stream) = self.streams.get(&number) else {
             return;
         };
-        while stream
-            .future
-            .first()
-            .is_some_and(|(from, _)| *from <= published)
-        {
-            stream.future.pop_first();
+        let latest_start = stream.future.last().map_or(0, |(start, _)| *start);
+        if !stream.slots.is_empty() && stream.behind == 0 && latest_start <= self.published {
+            let progress = Response::new(NO_WATCHER, self.published, Body::Progress);
+            stream.queue.offer(progress);
         }
-        if stream.slots.is_empty() || stream.behind > 0 || !stream.future.is_empty() {
-            return;
-        }
-        stream.outbox.offer(Response {
-            watch_id: NO_WATCHER,
-            revision: published,
-            body: Body::Progress,
-        });
     }
 
     /// Sends progress to `progress_notify` watchers that had no events since the last tick
@@ -293,50 +237,68 @@ impl State {
         let stream = self.streams.get(&number)?;
         let mut rest = stream.notified.range(from..);
         for (id, slot) in rest.by_ref().take(max_watchers) {
-            let watcher = self.watchers[*slot as usize]
-                .as_mut()
-                .expect("a stream's slots are taken");
+            let watcher = &mut self.watchers[*slot as usize];
             let is_due = !mem::take(&mut watcher.has_had_events)
                 && watcher.phase == Phase::Synced
                 && watcher.progress_from <= self.published;
             if is_due {
-                stream.outbox.offer(Response {
-                    watch_id: *id,
-                    revision: self.published,
-                    body: Body::Progress,
-                });
+                let progress = Response::new(*id, self.published, Body::Progress);
+                stream.queue.offer(progress);
             }
         }
         rest.next().map(|(id, _)| *id)
     }
 
     /// Removes a watcher from all indexes and frees its slot.
-    fn remove(&mut self, slot: u32) {
-        let Some(watcher) = self.watchers[slot as usize].take() else {
-            return;
-        };
-        self.free.push(slot);
-        self.suspended.remove(&slot);
+    pub(super) fn remove(&mut self, slot: u32) -> Watcher {
+        if self.watchers[slot as usize].phase != Phase::Synced {
+            self.set_phase(slot, Phase::Synced, 0);
+        }
+        let watcher = self.watchers.remove(slot as usize);
         self.ranges.remove(&watcher.range, slot);
         metrics::DEBUGGING_MVCC_WATCHER_TOTAL.dec();
         if watcher.prev_kv {
             self.previous_wanted.fetch_sub(1, Ordering::Relaxed);
         }
-        if watcher.phase != Phase::Synced {
-            metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.dec();
-        }
-        if watcher.phase == Phase::Queued {
-            self.queued.remove(&(watcher.next, slot));
-        }
-        let Some(stream) = self.streams.get_mut(&watcher.stream) else {
-            return;
-        };
+        let stream = self.streams.get_mut(&watcher.stream).expect(STREAM_IS_OPEN);
         stream.slots.remove(&watcher.id);
         stream.notified.remove(&watcher.id);
         stream.future.remove(&(watcher.progress_from, slot));
-        stream.parked.remove(&slot);
-        if watcher.phase != Phase::Synced {
-            stream.behind -= 1;
+        watcher
+    }
+
+    /// Moves a watcher to another phase, and updates the indexes and counters that depend on it.
+    pub(super) fn set_phase(&mut self, slot: u32, phase: Phase, next: i64) {
+        let watcher = &mut self.watchers[slot as usize];
+        let stream = self.streams.get_mut(&watcher.stream).expect(STREAM_IS_OPEN);
+        match watcher.phase {
+            Phase::Synced => {
+                stream.behind += 1;
+                metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
+            }
+            Phase::Queued => _ = self.queued.remove(&(watcher.next, slot)),
+            Phase::Parked => _ = stream.parked.remove(&slot),
+            Phase::Suspended => _ = self.suspended.remove(&slot),
+            Phase::Reading => {}
+        }
+        (watcher.phase, watcher.next) = (phase, next);
+        match phase {
+            Phase::Synced => {
+                stream.behind -= 1;
+                metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.dec();
+            }
+            Phase::Queued => _ = self.queued.insert((next, slot)),
+            Phase::Parked => _ = stream.parked.insert(slot),
+            Phase::Suspended | Phase::Reading => {}
+        }
+    }
+
+    /// Resumes a watcher that is behind and has all events below `next`. It becomes synced if
+    /// `next` is not published yet, and otherwise waits for the catch-up thread.
+    pub(super) fn resume_at(&mut self, slot: u32, next: i64) {
+        match next > self.published {
+            true => self.set_phase(slot, Phase::Synced, next),
+            false => self.set_phase(slot, Phase::Queued, next),
         }
     }
 
@@ -380,47 +342,25 @@ impl State {
 
     /// Queues a revision's matching events for one watcher. Returns the number of events queued.
     fn deliver(&mut self, slot: u32, revision: &RevisionEvents, matches: &[(u32, u32)]) -> usize {
-        let watcher = self.watchers[slot as usize]
-            .as_mut()
-            .expect("indexed slots are taken");
+        let watcher = &mut self.watchers[slot as usize];
         if watcher.phase != Phase::Synced || revision.revision < watcher.next {
             return 0;
         }
-        let lacks_prev = |(_, index): &(u32, u32)| revision.events[*index as usize].lacks_prev;
-        if watcher.prev_kv && matches.iter().any(lacks_prev) {
-            // No watcher wanted previous values at the time of the write. Read them from the store.
-            self.fall_behind(slot, revision.revision);
-            return 0;
-        }
-        let events: Vec<Bytes> = matches
+        let events = matches
             .iter()
-            .filter_map(|(_, index)| watcher.select(&revision.events[*index as usize]))
-            .collect();
-        if events.is_empty() {
+            .map(|(_, index)| &revision.events[*index as usize]);
+        if watcher.prev_kv && events.clone().any(|event| event.lacks_prev) {
+            // No watcher wanted previous values at the time of the write. Read them from the store.
+            self.set_phase(slot, Phase::Queued, revision.revision);
             return 0;
         }
+        let select = |event| watcher.filters.select(event, watcher.prev_kv);
+        let events: Vec<_> = events.filter_map(select).collect();
         let count = events.len();
-        let response = || Response {
-            watch_id: watcher.id,
-            revision: revision.revision,
-            body: Body::Events {
-                events,
-                fragment: watcher.fragment,
-            },
-        };
-        if watcher.outbox.offer_or_park(response) {
-            watcher.has_had_events = true;
+        if count == 0 || watcher.offer_events(events, revision.revision) {
             return count;
         }
-        watcher.next = revision.revision;
-        watcher.phase = Phase::Parked;
-        metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
-        let stream = self
-            .streams
-            .get_mut(&watcher.stream)
-            .expect("a watcher's stream is open");
-        stream.behind += 1;
-        stream.parked.insert(slot);
+        self.set_phase(slot, Phase::Parked, revision.revision);
         0
     }
 
@@ -435,34 +375,20 @@ impl State {
     /// installed, or when a revision is too large to publish. Watchers whose range `is_affected`
     /// fall behind. The others stay synced, so a compaction cannot cancel them.
     fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
-        for slot in 0..self.watchers.len() {
-            let Some(watcher) = &self.watchers[slot] else {
+        for slot in 0..self.watchers.capacity() {
+            let Some(watcher) = self.watchers.get(slot) else {
                 continue;
             };
             let next = watcher.next.max(self.published + 1);
             let (key, range_end) = watcher.range.request();
             let range = KeyRange::new(key, range_end);
             if watcher.phase == Phase::Synced && next < revision && is_affected(&range) {
-                self.fall_behind(slot as u32, next);
+                self.set_phase(slot as u32, Phase::Queued, next);
             }
         }
         self.published = revision - 1;
         // The ring must end at the published revision or be empty.
         self.ring.clear();
-    }
-
-    /// Queues a synced watcher for the catch-up thread, starting at revision `next`.
-    fn fall_behind(&mut self, slot: u32, next: i64) {
-        let watcher = self.watchers[slot as usize]
-            .as_mut()
-            .expect("a synced watcher's slot is taken");
-        watcher.next = next;
-        watcher.phase = Phase::Queued;
-        self.queued.insert((next, slot));
-        metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
-        if let Some(stream) = self.streams.get_mut(&watcher.stream) {
-            stream.behind += 1;
-        }
     }
 
     // Catching up
@@ -480,108 +406,49 @@ impl State {
 
     /// Claims up to `max_watchers` queued watchers whose `next` is in `from..=to`, lowest first.
     pub(super) fn claim(&mut self, from: i64, to: i64, max_watchers: usize) -> Vec<Claim> {
-        let entries: Vec<(i64, u32)> = self
-            .queued
-            .range((from, 0)..=(to, u32::MAX))
-            .copied()
-            .take(max_watchers)
-            .collect();
-        let claim = |(next, slot): (i64, u32)| {
-            self.queued.remove(&(next, slot));
-            let watcher = self.watchers[slot as usize]
-                .as_mut()
-                .expect("queued slots are taken");
-            watcher.phase = Phase::Reading;
-            Claim {
+        let mut claims = Vec::new();
+        while claims.len() < max_watchers
+            && let Some(&(next, slot)) = self.queued.range((from, 0)..=(to, u32::MAX)).next()
+        {
+            self.set_phase(slot, Phase::Reading, next);
+            let watcher = &self.watchers[slot as usize];
+            claims.push(Claim {
                 slot,
                 serial: watcher.serial,
                 next,
                 range: watcher.range.clone(),
                 filters: watcher.filters,
                 prev_kv: watcher.prev_kv,
-            }
-        };
-        entries.into_iter().map(claim).collect()
+            });
+        }
+        claims
     }
 
     /// The claim's watcher, unless it has been cancelled or suspended.
     pub(super) fn claimed(&mut self, claim: &Claim) -> Option<&mut Watcher> {
-        let watcher = self.watchers[claim.slot as usize].as_mut()?;
+        let watcher = self.watchers.get_mut(claim.slot as usize)?;
         (watcher.serial == claim.serial).then_some(watcher)
     }
 
-    /// Ends a claim because the stream's queue is full. The watcher will resume at `next`.
-    pub(super) fn park(&mut self, claim: &Claim, next: i64) {
-        let Some(watcher) = self.claimed(claim) else {
-            return;
-        };
-        debug_assert_eq!(watcher.phase, Phase::Reading);
-        watcher.next = next;
-        watcher.phase = Phase::Parked;
-        let number = watcher.stream;
+    /// Queues a stream's parked watchers for the catch-up thread.
+    pub(super) fn unpark(&mut self, number: u64) {
         if let Some(stream) = self.streams.get_mut(&number) {
-            stream.parked.insert(claim.slot);
+            for slot in mem::take(&mut stream.parked) {
+                self.set_phase(slot, Phase::Queued, self.watchers[slot as usize].next);
+            }
         }
-    }
-
-    /// Ends a claim after all events below `next` were queued. The watcher becomes synced if `next`
-    /// is past the published revision. Otherwise it waits for another turn.
-    pub(super) fn settle(&mut self, claim: &Claim, next: i64) {
-        let published = self.published;
-        let Some(watcher) = self.claimed(claim) else {
-            return;
-        };
-        debug_assert_eq!(watcher.phase, Phase::Reading);
-        watcher.next = next;
-        if next <= published {
-            watcher.phase = Phase::Queued;
-            self.queued.insert((next, claim.slot));
-            return;
-        }
-        watcher.phase = Phase::Synced;
-        let number = watcher.stream;
-        metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.dec();
-        if let Some(stream) = self.streams.get_mut(&number) {
-            stream.behind -= 1;
-        }
-    }
-
-    /// Removes a watcher whose history has been compacted. Its id can be reused at once, whereas
-    /// etcd waits for the client to cancel it (WAT-36).
-    pub(super) fn drop_claimed(&mut self, claim: &Claim) {
-        if self.claimed(claim).is_some() {
-            self.remove(claim.slot);
-        }
-    }
-
-    /// Queues a stream's parked watchers for the catch-up thread. Returns whether there were any.
-    pub(super) fn unpark(&mut self, number: u64) -> bool {
-        let Some(stream) = self.streams.get_mut(&number) else {
-            return false;
-        };
-        let parked = mem::take(&mut stream.parked);
-        for slot in &parked {
-            let watcher = self.watchers[*slot as usize]
-                .as_mut()
-                .expect("parked slots are taken");
-            watcher.phase = Phase::Queued;
-            self.queued.insert((watcher.next, *slot));
-        }
-        !parked.is_empty()
     }
 
     /// Returns the numbers of all watchers, of watchers that are behind, and of streams.
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize, usize) {
-        let watchers = || self.watchers.iter().flatten();
-        let behind = watchers()
-            .filter(|watcher| watcher.phase != Phase::Synced)
-            .count();
-        (watchers().count(), behind, self.streams.len())
+        let phases = self.watchers.iter().map(|(_, watcher)| watcher.phase);
+        let behind = phases.filter(|phase| *phase != Phase::Synced).count();
+        (self.watchers.len(), behind, self.streams.len())
     }
 }
 
-impl Stream {
+impl StreamWatchers {
     /// Chooses the id of a new watcher. A failure consumes no id (WAT-3, WAT-4).
     fn choose_id(&mut self, wanted: i64) -> Result<i64, CreateError> {
         if wanted != 0 {

@@ -25,7 +25,7 @@ use stele::proto::etcdserverpb::Member;
 use stele::rpc::Authorizer;
 use stele::storage::{self, Engine, StorageError};
 use stele::wal::Wal;
-use stele::watch::{self, Hub, Sweep};
+use stele::watch::{self, Hub, CatchUpScheduler};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};
@@ -71,7 +71,7 @@ pub struct Life {
     pub lessor: Arc<Lessor>,
     pub hub: Arc<Hub>,
     pub authorizer: Arc<Authorizer>,
-    pub sweep: Sweep,
+    pub sweep: CatchUpScheduler,
     pub log: Arc<Wal>,
     /// The disk has not completed the last write.
     pub is_syncing: bool,
@@ -159,7 +159,7 @@ impl Host {
         let (machine, store) = Machine::open(engine.clone()).unwrap();
         let now = around.clock.instant();
         let lessor = Arc::new(Lessor::new(machine.leases(), ELECTION_TIMEOUT, now));
-        let hub = Arc::new(Hub::stepped(store.clone(), watch::Settings::default()));
+        let hub = Arc::new(Hub::stepped(store.clone(), watch::HubSettings::default()));
         let (tokens, published) = (Arc::new(Tokens::default()), machine.published());
         around
             .oracle
@@ -234,7 +234,7 @@ impl Host {
             store,
             lessor,
             hub,
-            sweep: Sweep::default(),
+            sweep: CatchUpScheduler::default(),
             log,
             is_syncing: false,
             outgoing,

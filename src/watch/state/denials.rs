@@ -8,17 +8,11 @@
 //! A watcher without an owner began before authentication was on, when no client could
 //! log in. Its stream ends, so that the client reconnects with its login.
 
-use std::mem;
 use std::sync::Arc;
 
-use super::State;
-use crate::metrics;
-use crate::watch::hub::MayWatch;
-use crate::watch::outbox::End;
-use crate::watch::watcher::{Body, Phase, Response};
-
-const TAKEN: &str = "the slot has a watcher";
-const OPEN: &str = "a watcher's stream is open";
+use super::HubState;
+use crate::watch::messages::{Body, MayWatch, Response, StreamEnd};
+use crate::watch::watcher::Phase;
 
 /// Kept for each suspended watcher, by its slot.
 pub(super) struct Suspension {
@@ -28,7 +22,7 @@ pub(super) struct Suspension {
     ticks: u32,
 }
 
-impl State {
+impl HubState {
     /// Suspends or resumes the watchers of `max_watchers` slots, starting at `from`.
     /// Returns the next slot.
     pub(in crate::watch) fn review(
@@ -37,22 +31,22 @@ impl State {
         max_watchers: usize,
         may_watch: &MayWatch<'_>,
     ) -> Option<usize> {
-        let until = self.watchers.len().min(from + max_watchers);
+        let until = self.watchers.capacity().min(from + max_watchers);
         for slot in from..until {
-            let Some(watcher) = &self.watchers[slot] else {
+            let Some(watcher) = self.watchers.get(slot) else {
                 continue;
             };
             let slot = slot as u32;
             let (key, range_end) = watcher.range.request();
             let is_suspended = watcher.phase == Phase::Suspended;
             match may_watch(watcher.owner.as_deref(), key, range_end) {
-                Ok(()) if is_suspended => self.resume(slot),
-                Err(_) if watcher.owner.is_none() => watcher.outbox.end(End::LoginRequired),
+                Ok(()) if is_suspended => self.resume_at(slot, watcher.next),
+                Err(_) if watcher.owner.is_none() => watcher.queue.end(StreamEnd::LoginRequired),
                 Err(reason) if !is_suspended => self.suspend(slot, reason),
                 Ok(()) | Err(_) => {}
             }
         }
-        (until < self.watchers.len()).then_some(until)
+        (until < self.watchers.capacity()).then_some(until)
     }
 
     /// Counts a tick for `max_watchers` suspended watchers, starting at slot `from`, and
@@ -74,43 +68,23 @@ impl State {
         }
         let next = rest.next().map(|(&slot, _)| slot);
         for (slot, reason) in expired {
-            let watcher = self.watchers[slot as usize].as_ref().expect(TAKEN);
-            watcher.outbox.push_control(Response {
-                watch_id: watcher.id,
-                revision: current,
-                body: Body::Denied(reason),
-            });
-            self.remove(slot);
+            let watcher = self.remove(slot);
+            let denial = Response::new(watcher.id, current, Body::Denied(reason));
+            watcher.queue.offer(denial);
         }
         next
     }
 
     fn suspend(&mut self, slot: u32, reason: Arc<str>) {
-        let watcher = self.watchers[slot as usize].as_mut().expect(TAKEN);
-        let stream = self.streams.get_mut(&watcher.stream).expect(OPEN);
-        if mem::replace(&mut watcher.phase, Phase::Suspended) == Phase::Synced {
-            watcher.next = watcher.next.max(self.published + 1);
-            stream.behind += 1;
-            metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.inc();
-        }
-        self.queued.remove(&(watcher.next, slot));
-        stream.parked.remove(&slot);
+        let watcher = &mut self.watchers[slot as usize];
+        let next = match watcher.phase {
+            Phase::Synced => watcher.next.max(self.published + 1),
+            _ => watcher.next,
+        };
         // A new serial invalidates any claim that the catch-up thread holds.
         watcher.serial = self.next_serial;
         self.next_serial += 1;
+        self.set_phase(slot, Phase::Suspended, next);
         self.suspended.insert(slot, Suspension { reason, ticks: 0 });
-    }
-
-    fn resume(&mut self, slot: u32) {
-        self.suspended.remove(&slot);
-        let watcher = self.watchers[slot as usize].as_mut().expect(TAKEN);
-        if watcher.next <= self.published {
-            watcher.phase = Phase::Queued;
-            self.queued.insert((watcher.next, slot));
-        } else {
-            watcher.phase = Phase::Synced;
-            self.streams.get_mut(&watcher.stream).expect(OPEN).behind -= 1;
-            metrics::DEBUGGING_MVCC_SLOW_WATCHER_TOTAL.dec();
-        }
     }
 }

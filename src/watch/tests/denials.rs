@@ -19,69 +19,59 @@ fn permit(hub: &Hub, user: &str) {
 
 #[test]
 fn a_denied_watcher_gets_nothing_but_its_cancellation() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     script.put(&hub, "a");
     handle.create(owned("alice", 0));
     handle.create(owned("bob", 0));
     handle.create(owned("bob", FIRST));
-    all(&mut responses);
+    responses.all();
 
     permit(&hub, "alice");
     script.put(&hub, "a");
     catch_up(&hub);
     handle.progress();
     hub.tick_suspended(1);
-    expect(&mut responses, &["0 events @3: 3/0/a/Put"]);
+    responses.expect(&["0 events @3: 3/0/a/Put"]);
     // Another change of permissions does not extend the grace period.
     permit(&hub, "alice");
     hub.tick_suspended(1);
-    expect(
-        &mut responses,
-        &[r#"1 Denied("denied") @3"#, r#"2 Denied("denied") @3"#],
-    );
-    assert_eq!(hub.shared().state.lock().counts(), (1, 0, 1));
+    responses.expect(&[r#"1 Denied("denied") @3"#, r#"2 Denied("denied") @3"#]);
+    assert_eq!(hub.shared.state.lock().counts(), (1, 0, 1));
 }
 
 #[test]
 fn a_watcher_whose_permission_returns_misses_nothing() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     handle.create(owned("bob", 0));
     script.put(&hub, "a");
-    all(&mut responses);
+    responses.all();
 
     permit(&hub, "alice");
     script.put(&hub, "a");
     permit(&hub, "bob");
     catch_up(&hub);
-    expect(&mut responses, &["0 events @3: 3/0/a/Put"]);
+    responses.expect(&["0 events @3: 3/0/a/Put"]);
 
     permit(&hub, "alice");
     permit(&hub, "bob");
     hub.tick_suspended(0);
     script.put(&hub, "a");
     handle.progress();
-    expect(
-        &mut responses,
-        &["0 events @4: 4/0/a/Put", "-1 Progress @4"],
-    );
+    responses.expect(&["0 events @4: 4/0/a/Put", "-1 Progress @4"]);
 }
 
 #[test]
 fn a_watcher_is_suspended_while_its_history_is_read() {
-    let script = Scripted::new();
+    let script = Scripted::default();
     script.commit(&[("a", EventKind::Put)]);
-    let hub = hub(&script, Settings::default());
+    let hub = hub(&script, HubSettings::default());
     let (handle, mut responses) = hub.open_stream();
     handle.create(owned("bob", FIRST));
     let same_hub = Arc::clone(&hub);
     script.0.lock().interrupt = Some(Box::new(move || permit(&same_hub, "alice")));
     catch_up(&hub);
-    expect(&mut responses, &["0 Created @2"]);
+    responses.expect(&["0 Created @2"]);
     permit(&hub, "bob");
     catch_up(&hub);
-    expect(&mut responses, &["0 events @2: 2/0/a/Put"]);
+    responses.expect(&["0 events @2: 2/0/a/Put"]);
 }

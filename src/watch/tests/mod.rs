@@ -7,12 +7,11 @@ mod store;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 
-use super::catch_up::Sweep;
 use super::*;
 use crate::mvcc::{Event, EventKind, EventsPage, EventsRequest, ReadError, RevisionEvents};
 
@@ -27,7 +26,8 @@ struct Script {
     /// be checked against it.
     log: Vec<RevisionEvents>,
     compacted: i64,
-    published: i64,
+    /// The number of revisions in `log` that are published.
+    published: usize,
     /// Runs during the next read of history, to simulate activity in the middle of a turn.
     interrupt: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -36,13 +36,6 @@ struct Script {
 struct Scripted(Arc<Mutex<Script>>);
 
 impl Scripted {
-    fn new() -> Scripted {
-        let scripted = Scripted::default();
-        scripted.0.lock().compacted = -1;
-        scripted.0.lock().published = FIRST - 1;
-        scripted
-    }
-
     /// Commits a revision with these events, without publishing it.
     fn commit(&self, changes: &[(&str, EventKind)]) -> i64 {
         let mut script = self.0.lock();
@@ -69,12 +62,18 @@ impl Scripted {
         revision
     }
 
+    /// Commits puts of the key `a` that are never published, like those in a snapshot.
+    fn skip(&self, puts: usize) {
+        for _ in 0..puts {
+            self.commit(&[("a", EventKind::Put)]);
+        }
+        self.unpublished();
+    }
+
     fn unpublished(&self) -> Vec<RevisionEvents> {
-        let mut script = self.0.lock();
-        let from = (script.published + 1 - FIRST) as usize;
-        let revisions: Vec<_> = script.log[from..].to_vec();
-        script.published = FIRST - 1 + script.log.len() as i64;
-        revisions
+        let script = &mut *self.0.lock();
+        let from = std::mem::replace(&mut script.published, script.log.len());
+        script.log[from..].to_vec()
     }
 
     fn publish(&self, hub: &Hub) {
@@ -89,7 +88,8 @@ impl Scripted {
     }
 
     fn compact(&self, revision: i64) {
-        self.0.lock().compacted = revision;
+        let mut script = self.0.lock();
+        script.compacted = script.compacted.max(revision);
     }
 }
 
@@ -107,7 +107,7 @@ impl History for Scripted {
     }
 
     fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-        let (from, max_bytes) = (request.from_revision, request.max_bytes);
+        let from = request.from_revision;
         let interrupt = self.0.lock().interrupt.take();
         if let Some(interrupt) = interrupt {
             interrupt();
@@ -117,26 +117,13 @@ impl History for Scripted {
         if from < script.compacted {
             return Err(ReadError::Compacted);
         }
-        let mut bytes = 0;
-        let mut revisions = Vec::new();
         let skipped = usize::try_from(from - FIRST).unwrap_or(0);
-        for revision in script.log.iter().skip(skipped).take(request.max_revisions) {
-            bytes += revision
-                .events
-                .iter()
-                .map(|event| event.encoded.len())
-                .sum::<usize>();
-            let mut revision = revision.clone();
+        let page = script.log.iter().skip(skipped).take(request.max_revisions);
+        let mut revisions: Vec<_> = page.cloned().collect();
+        for revision in &mut revisions {
             revision.events.retain(|event| (request.wants)(&event.key));
-            revisions.push(revision);
-            if bytes >= max_bytes {
-                break;
-            }
         }
-        let next_revision = revisions
-            .last()
-            .map_or(store_revision, |last| last.revision)
-            + 1;
+        let next_revision = from.max(FIRST) + revisions.len() as i64;
         Ok(EventsPage {
             revisions,
             next_revision,
@@ -146,8 +133,8 @@ impl History for Scripted {
 }
 
 /// A queue and a ring so small that watchers fall behind all the time.
-fn tiny() -> Settings {
-    Settings {
+fn tiny() -> HubSettings {
+    HubSettings {
         queue_responses: 4,
         queue_bytes: 1 << 10,
         ring_revisions: 6,
@@ -155,24 +142,36 @@ fn tiny() -> Settings {
     }
 }
 
-fn hub(script: &Scripted, settings: Settings) -> Arc<Hub> {
-    Arc::new(Hub::without_thread(script.clone(), settings))
+fn hub(script: &Scripted, settings: HubSettings) -> Arc<Hub> {
+    Arc::new(Hub::stepped(script.clone(), settings))
+}
+
+/// An empty history, its hub, and one stream.
+fn start(settings: HubSettings) -> (Scripted, Arc<Hub>, StreamHandle, Responses) {
+    let script = Scripted::default();
+    let hub = hub(&script, settings);
+    let (handle, responses) = hub.open_stream();
+    (script, hub, handle, responses)
 }
 
 fn catch_up(hub: &Hub) {
-    let mut sweep = Sweep::default();
-    while sweep.turn(hub.shared()) {}
+    let mut scheduler = CatchUpScheduler::default();
+    while hub.catch_up(&mut scheduler) {}
 }
 
-fn next(responses: &mut Responses) -> Option<Response> {
-    match responses.poll_recv(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(response) => Some(response.expect("the stream goes on")),
-        Poll::Pending => None,
+impl Responses {
+    fn next(&mut self) -> Option<Response> {
+        Some(self.recv().now_or_never()?.expect("the stream is open"))
     }
-}
 
-fn all(responses: &mut Responses) -> Vec<Response> {
-    std::iter::from_fn(|| next(responses)).collect()
+    fn all(&mut self) -> Vec<Response> {
+        std::iter::from_fn(|| self.next()).collect()
+    }
+
+    #[track_caller]
+    fn expect(&mut self, expected: &[&str]) {
+        assert_eq!(self.all().iter().map(brief).collect::<Vec<_>>(), expected);
+    }
 }
 
 fn watch(key: &str, start_revision: i64) -> CreateRequest {
@@ -183,28 +182,27 @@ fn watch(key: &str, start_revision: i64) -> CreateRequest {
     }
 }
 
-fn watch_all(start_revision: i64) -> CreateRequest {
-    CreateRequest {
-        range_end: Bytes::from_static(b"\0"),
-        ..watch("", start_revision)
+impl CreateRequest {
+    fn until(mut self, range_end: &'static str) -> CreateRequest {
+        self.range_end = range_end.into();
+        self
+    }
+
+    fn with_prev(mut self) -> CreateRequest {
+        self.prev_kv = true;
+        self
     }
 }
 
 fn text(events: &[Bytes]) -> Vec<String> {
-    events
-        .iter()
-        .map(|event| String::from_utf8(event.to_vec()).unwrap())
-        .collect()
+    let text = |event: &Bytes| String::from_utf8(event.to_vec()).unwrap();
+    events.iter().map(text).collect()
 }
 
 /// Summarizes a response in one line.
 fn brief(response: &Response) -> String {
-    let Response {
-        watch_id,
-        revision,
-        body,
-    } = response;
-    match body {
+    let (watch_id, revision) = (response.watch_id, response.revision);
+    match &response.body {
         Body::Events { events, .. } => {
             format!("{watch_id} events @{revision}: {}", text(events).join(" "))
         }
@@ -216,62 +214,41 @@ fn brief(response: &Response) -> String {
     }
 }
 
-#[track_caller]
-fn expect(responses: &mut Responses, expected: &[&str]) {
-    let got: Vec<String> = all(responses).iter().map(brief).collect();
-    assert_eq!(got, expected);
-}
-
 // Single behaviours
 
 /// Covers VEC-7 and WAT-10.
 #[test]
 fn ids_are_chosen_and_refused_as_in_etcd() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
-    for watch_id in [5, 5, 0, 0, 1, 2, 0, -7] {
-        handle.create(CreateRequest {
-            watch_id,
-            ..watch("a", 0)
-        });
-    }
-    let ids: Vec<i64> = all(&mut responses)
-        .iter()
-        .map(|response| response.watch_id)
-        .collect();
+    let (_, _hub, handle, mut responses) = start(HubSettings::default());
+    let with_id = |watch_id| CreateRequest {
+        watch_id,
+        ..watch("a", 0)
+    };
+    let ids = [5, 5, 0, 0, 1, 2, 0, -7].map(|watch_id| {
+        handle.create(with_id(watch_id));
+        responses.next().unwrap().watch_id
+    });
     assert_eq!(ids, [5, -1, 0, 1, -1, 2, 3, -7]);
 
     handle.create(watch("a", -1));
-    handle.create(CreateRequest {
-        range_end: Bytes::from_static(b"a"),
-        ..watch("b", 0)
-    });
+    handle.create(watch("b", 0).until("a"));
     handle.create(watch("a", 0));
     handle.cancel(5);
     handle.cancel(5);
-    handle.create(CreateRequest {
-        watch_id: 5,
-        ..watch("a", 0)
-    });
-    expect(
-        &mut responses,
-        &[
-            "-1 refused @1: etcdserver: mvcc: required revision has been compacted",
-            "-1 refused @1: mvcc: watcher range is empty",
-            "4 Created @1",
-            "5 Canceled @1",
-            "5 Created @1",
-        ],
-    );
+    handle.create(with_id(5));
+    responses.expect(&[
+        "-1 refused @1: etcdserver: mvcc: required revision has been compacted",
+        "-1 refused @1: mvcc: watcher range is empty",
+        "4 Created @1",
+        "5 Canceled @1",
+        "5 Created @1",
+    ]);
 }
 
 /// A revision that is committed but not yet published precedes the watch (WAT-7).
 #[test]
-fn from_now_on_begins_after_the_header_of_the_created_response() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+fn a_watch_without_a_start_begins_after_the_revision_in_its_header() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     script.commit(&[("a", EventKind::Put)]);
     handle.create(watch("a", 0));
     handle.progress();
@@ -280,37 +257,22 @@ fn from_now_on_begins_after_the_header_of_the_created_response() {
     script.put(&hub, "a");
     script.put(&hub, "b");
     handle.progress();
-    expect(
-        &mut responses,
-        &[
-            "0 Created @2",
-            "-1 Progress @2",
-            "0 events @3: 3/0/a/Put",
-            "-1 Progress @4",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @2",
+        "-1 Progress @2",
+        "0 events @3: 3/0/a/Put",
+        "-1 Progress @4",
+    ]);
 }
 
 #[test]
-fn revisions_arrive_whole_filtered_and_with_what_was_asked_for() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
-    handle.create(CreateRequest {
-        prev_kv: true,
-        ..watch("a", 0)
-    });
-    handle.create(CreateRequest {
-        filters: Filters {
-            no_put: true,
-            no_delete: false,
-        },
-        ..watch_all(0)
-    });
-    handle.create(CreateRequest {
-        range_end: Bytes::from_static(b"c"),
-        ..watch("b", 0)
-    });
+fn revisions_arrive_whole_filtered_and_with_requested_previous_values() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    handle.create(watch("a", 0).with_prev());
+    let mut deletions = watch("", 0).until("\0");
+    deletions.filters.no_put = true;
+    handle.create(deletions);
+    handle.create(watch("b", 0).until("c"));
     script.commit(&[
         ("a", EventKind::Put),
         ("b", EventKind::Delete),
@@ -318,70 +280,53 @@ fn revisions_arrive_whole_filtered_and_with_what_was_asked_for() {
     ]);
     script.commit(&[("c", EventKind::Put)]);
     script.publish(&hub);
-    expect(
-        &mut responses,
-        &[
-            "0 Created @1",
-            "1 Created @1",
-            "2 Created @1",
-            "0 events @2: 2/0/a/Put+prev",
-            "1 events @2: 2/1/b/Delete",
-            "2 events @2: 2/1/b/Delete 2/2/bb/Put",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @1",
+        "1 Created @1",
+        "2 Created @1",
+        "0 events @2: 2/0/a/Put+prev",
+        "1 events @2: 2/1/b/Delete",
+        "2 events @2: 2/1/b/Delete 2/2/bb/Put",
+    ]);
 }
 
 /// Past events come first (WAT-25, VEC-6). A watch can start at the compacted revision but not
 /// before it (WAT-30, WAT-34), and that revision has no previous values (WAT-19).
 #[test]
 fn the_past_comes_first_and_ends_at_the_compacted_revision() {
-    let script = Scripted::new();
-    let hub = hub(&script, tiny());
+    let (script, hub, handle, mut responses) = start(tiny());
     for key in ["a", "b", "a", "a", "b", "a", "b", "b", "a"] {
         script.put(&hub, key);
     }
     script.compact(7);
-    let (handle, mut responses) = hub.open_stream();
-    handle.create(CreateRequest {
-        prev_kv: true,
-        ..watch("a", 7)
-    });
+    handle.create(watch("a", 7).with_prev());
     handle.create(watch("a", 6));
     handle.create(watch("a", 10));
     handle.progress();
     script.put(&hub, "b");
     catch_up(&hub);
     handle.progress();
-    expect(
-        &mut responses,
-        &[
-            "0 Created @10",
-            "1 Created @10",
-            "2 Created @10",
-            "1 compacted @0: 7",
-            "0 events @11: 7/0/a/Put 10/0/a/Put+prev",
-            "2 events @11: 10/0/a/Put",
-            "-1 Progress @11",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @10",
+        "1 Created @10",
+        "2 Created @10",
+        "1 compacted @0: 7",
+        "0 events @11: 7/0/a/Put 10/0/a/Put+prev",
+        "2 events @11: 10/0/a/Put",
+        "-1 Progress @11",
+    ]);
     handle.cancel(1);
-    expect(&mut responses, &[]);
+    responses.expect(&[]);
 }
 
 /// Neither events nor progress are sent before the start revision (WAT-8, WAT-39).
 #[test]
 fn a_start_in_the_future_waits() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
-    handle.create(CreateRequest {
-        progress_notify: true,
-        ..watch("a", 4)
-    });
-    handle.create(CreateRequest {
-        progress_notify: true,
-        ..watch("b", 0)
-    });
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
+    for mut request in [watch("a", 4), watch("b", 0)] {
+        request.progress_notify = true;
+        handle.create(request);
+    }
     script.put(&hub, "a");
     script.put(&hub, "a");
     handle.progress();
@@ -390,130 +335,95 @@ fn a_start_in_the_future_waits() {
     handle.tick();
     handle.progress();
     handle.tick();
-    expect(
-        &mut responses,
-        &[
-            "0 Created @1",
-            "1 Created @1",
-            "1 Progress @3",
-            "0 events @4: 4/0/a/Put",
-            // Watcher 0 is skipped because it had events since the last tick (WAT-37).
-            "1 Progress @4",
-            "-1 Progress @4",
-            "0 Progress @4",
-            "1 Progress @4",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @1",
+        "1 Created @1",
+        "1 Progress @3",
+        "0 events @4: 4/0/a/Put",
+        // Watcher 0 is skipped because it had events since the last tick (WAT-37).
+        "1 Progress @4",
+        "-1 Progress @4",
+        "0 Progress @4",
+        "1 Progress @4",
+    ]);
 }
 
 #[test]
 fn a_stream_without_watchers_has_no_progress() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+    let (_, _hub, handle, mut responses) = start(HubSettings::default());
     handle.progress();
     handle.create(watch("a", 0));
     handle.cancel(0);
     handle.progress();
     handle.tick();
-    expect(&mut responses, &["0 Created @1", "0 Canceled @1"]);
+    responses.expect(&["0 Created @1", "0 Canceled @1"]);
 }
 
 /// A watcher that is behind gets no progress, and loses no events (WAT-41, WAT-45).
 #[test]
-fn a_full_queue_makes_its_watchers_behind_and_no_others() {
-    let script = Scripted::new();
-    let hub = hub(&script, tiny());
-    let (slow, mut slow_responses) = hub.open_stream();
+fn a_full_queue_delays_only_its_own_watchers() {
+    let (script, hub, slow, mut slow_responses) = start(tiny());
     let (fast, mut fast_responses) = hub.open_stream();
     slow.create(watch("a", 0));
     fast.create(watch("a", 0));
     for revision in FIRST..FIRST + 50 {
         script.put(&hub, "a");
         catch_up(&hub);
-        let last = all(&mut fast_responses).pop().unwrap();
-        assert_eq!(
-            brief(&last),
-            format!("0 events @{revision}: {revision}/0/a/Put")
-        );
+        let last = brief(&fast_responses.all().pop().unwrap());
+        assert_eq!(last, format!("0 events @{revision}: {revision}/0/a/Put"));
     }
-    assert_eq!(hub.shared().state.lock().counts(), (2, 1, 2));
+    assert_eq!(hub.shared.state.lock().counts(), (2, 1, 2));
     slow.progress();
     let mut seen = Vec::new();
-    loop {
-        let responses = all(&mut slow_responses);
-        if responses.is_empty() {
-            break;
-        }
-        for response in responses {
-            assert!(!matches!(response.body, Body::Progress));
-            if let Body::Events { events, .. } = response.body {
-                seen.extend(text(&events));
-            }
-        }
+    while let Some(response) = slow_responses.next() {
+        assert_ne!(response.body, Body::Progress);
+        seen.extend(text(response.events()));
         catch_up(&hub);
     }
     let expected: Vec<_> = (FIRST..FIRST + 50)
         .map(|main| format!("{main}/0/a/Put"))
         .collect();
     assert_eq!(seen, expected);
-    assert_eq!(hub.shared().state.lock().counts(), (2, 0, 2));
+    assert_eq!(hub.shared.state.lock().counts(), (2, 0, 2));
     slow.progress();
-    expect(&mut slow_responses, &["-1 Progress @51"]);
+    slow_responses.expect(&["-1 Progress @51"]);
 }
 
 /// A stuck watcher is cancelled rather than silently missing compacted events (WAT-35).
 #[test]
 fn a_stuck_watcher_learns_that_its_history_is_gone() {
-    let script = Scripted::new();
-    let hub = hub(&script, tiny());
-    let (handle, mut responses) = hub.open_stream();
+    let (script, hub, handle, mut responses) = start(tiny());
     handle.create(watch("a", 0));
     for _ in 0..20 {
         script.put(&hub, "a");
     }
     script.compact(21);
     catch_up(&hub);
-    let mut got = all(&mut responses);
+    assert_eq!(brief(&responses.all()[0]), "0 Created @1");
     catch_up(&hub);
-    got.extend(all(&mut responses));
-    let got: Vec<String> = got.iter().map(brief).collect();
-    assert_eq!(got.first().map(String::as_str), Some("0 Created @1"));
-    assert_eq!(got.last().map(String::as_str), Some("0 compacted @0: 21"));
-    assert_eq!(hub.shared().state.lock().counts(), (0, 0, 1));
+    responses.expect(&["0 compacted @0: 21"]);
+    assert_eq!(hub.shared.state.lock().counts(), (0, 0, 1));
 }
 
 #[test]
 fn long_histories_come_in_responses_of_a_thousand_revisions() {
-    let script = Scripted::new();
-    let hub = hub(&script, tiny());
+    let script = Scripted::default();
     for _ in 0..2500 {
         script.commit(&[("a", EventKind::Put), ("b", EventKind::Put)]);
-        script.put(&hub, "c");
+        script.commit(&[("c", EventKind::Put)]);
     }
-    let big = Settings {
-        queue_responses: 100,
-        queue_bytes: 1 << 30,
-        ..tiny()
-    };
-    let hub = Arc::new(Hub::without_thread(script.clone(), big));
+    let hub = hub(&script, HubSettings::default());
     let (handle, mut responses) = hub.open_stream();
-    handle.create(CreateRequest {
-        range_end: Bytes::from_static(b"c"),
-        ..watch("a", 1)
-    });
+    handle.create(watch("a", 1).until("c"));
     catch_up(&hub);
-    let sizes: Vec<usize> = all(&mut responses)
-        .iter()
-        .map(Response::event_count)
-        .collect();
-    assert_eq!(sizes, [0, 2000, 2000, 1000]);
+    let sizes = responses.all().into_iter().map(|each| each.events().len());
+    assert_eq!(sizes.collect::<Vec<_>>(), [0, 2000, 2000, 1000]);
 }
 
 /// Covers WAT-44c.
 #[test]
 fn closing_a_stream_leaves_nothing_behind() {
-    let script = Scripted::new();
+    let script = Scripted::default();
     let hub = hub(&script, tiny());
     for _ in 0..30 {
         script.put(&hub, "k1");
@@ -521,54 +431,51 @@ fn closing_a_stream_leaves_nothing_behind() {
     let mut streams: Vec<_> = (0..4).map(|_| hub.open_stream()).collect();
     for (handle, _) in &streams {
         for number in 0..1000 {
-            handle.create(watch(
-                &format!("k{number}"),
-                if number % 3 == 0 { 2 } else { 0 },
-            ));
-            handle.create(watch_all(3));
+            let start = if number % 3 == 0 { 2 } else { 0 };
+            handle.create(watch(&format!("k{number}"), start));
+            handle.create(watch("", 3).until("\0"));
         }
     }
     catch_up(&hub);
     script.put(&hub, "k1");
-    assert_eq!(hub.shared().state.lock().counts().0, 8000);
+    assert_eq!(hub.shared.state.lock().counts().0, 8000);
     streams.truncate(1);
-    assert_eq!(hub.shared().state.lock().counts().0, 2000);
+    assert_eq!(hub.shared.state.lock().counts().0, 2000);
     let (handle, _) = &streams[0];
     (0..2000).for_each(|id| handle.cancel(id));
-    assert_eq!(hub.shared().state.lock().counts(), (0, 0, 1));
+    assert_eq!(hub.shared.state.lock().counts(), (0, 0, 1));
     streams.clear();
-    assert_eq!(hub.shared().state.lock().counts(), (0, 0, 0));
+    assert_eq!(hub.shared.state.lock().counts(), (0, 0, 0));
     script.put(&hub, "k1");
     catch_up(&hub);
 }
 
 #[test]
 fn requests_wait_while_their_answers_are_not_read() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
-    let mut context = Context::from_waker(Waker::noop());
+    let (_, _hub, handle, mut responses) = start(HubSettings::default());
     let mut created = 0;
-    while handle.poll_room(&mut context).is_ready() {
+    while handle.room().now_or_never().is_some() {
         handle.create(watch("a", 0));
         created += 1;
         assert!(created < 10_000);
     }
-    assert!(next(&mut responses).is_some());
-    assert!(handle.poll_room(&mut context).is_ready());
+    assert!(responses.next().is_some());
+    assert!(handle.room().now_or_never().is_some());
 }
 
 #[test]
 fn a_closed_hub_ends_all_streams() {
-    let script = Scripted::new();
-    let hub = Hub::new(script, Settings::default());
+    let script = Scripted::default();
+    let hub = Hub::new(script, HubSettings::default());
     let (handle, mut responses) = hub.open_stream();
     handle.create(watch("a", 0));
     hub.close();
     let (_later, mut later_responses) = hub.open_stream();
     for responses in [&mut responses, &mut later_responses] {
-        let end = responses.poll_recv(&mut Context::from_waker(Waker::noop()));
-        assert_eq!(end, Poll::Ready(Err(End::Stopped)));
+        assert_eq!(
+            responses.recv().now_or_never(),
+            Some(Err(StreamEnd::Stopped))
+        );
     }
     drop(hub);
     handle.create(watch("a", 0));
@@ -578,13 +485,10 @@ fn a_closed_hub_ends_all_streams() {
 /// A write reaches the store before it is published. A watcher that catches up in between must not
 /// get it yet, or the next progress response would go backwards.
 #[test]
-fn what_is_not_published_yet_is_not_read_from_the_store() {
-    let script = Scripted::new();
-    for _ in 0..2 {
-        script.commit(&[("a", EventKind::Put)]);
-    }
-    let hub = hub(&script, Settings::default());
-    script.unpublished();
+fn an_unpublished_revision_is_not_read_from_the_store() {
+    let script = Scripted::default();
+    script.skip(2);
+    let hub = hub(&script, HubSettings::default());
     script.commit(&[("a", EventKind::Put)]);
     let (handle, mut responses) = hub.open_stream();
     handle.create(watch("a", 2));
@@ -592,35 +496,27 @@ fn what_is_not_published_yet_is_not_read_from_the_store() {
     handle.progress();
     script.publish(&hub);
     handle.progress();
-    expect(
-        &mut responses,
-        &[
-            "0 Created @4",
-            "0 events @4: 2/0/a/Put 3/0/a/Put",
-            "-1 Progress @3",
-            "0 events @4: 4/0/a/Put",
-            "-1 Progress @4",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @4",
+        "0 events @4: 2/0/a/Put 3/0/a/Put",
+        "-1 Progress @3",
+        "0 events @4: 4/0/a/Put",
+        "-1 Progress @4",
+    ]);
 }
 
 /// After a snapshot is installed, watchers read the missed events from the store, and get no
 /// progress until they are done (WAT-49).
 #[test]
 fn watchers_outlive_a_replaced_store() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     script.put(&hub, "a");
     handle.create(watch("a", 0));
     handle.create(watch("a", 9));
     handle.create(watch("b", 2));
     catch_up(&hub);
-    for _ in 0..4 {
-        script.commit(&[("a", EventKind::Put)]);
-    }
-    script.unpublished();
-    // The store shows the new state, the hub does not know yet.
+    script.skip(4);
+    // The store has the snapshot, but the hub has not been told yet.
     handle.create(watch("a", 0));
     hub.replaced(script.revision());
     handle.progress();
@@ -630,96 +526,76 @@ fn watchers_outlive_a_replaced_store() {
     script.put(&hub, "a");
     script.put(&hub, "a");
     script.put(&hub, "a");
-    expect(
-        &mut responses,
-        &[
-            "0 Created @2",
-            "1 Created @2",
-            "2 Created @2",
-            "3 Created @6",
-            "0 events @6: 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put",
-            "0 events @7: 7/0/a/Put",
-            "3 events @7: 7/0/a/Put",
-            "0 events @8: 8/0/a/Put",
-            "3 events @8: 8/0/a/Put",
-            "0 events @9: 9/0/a/Put",
-            "1 events @9: 9/0/a/Put",
-            "3 events @9: 9/0/a/Put",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @2",
+        "1 Created @2",
+        "2 Created @2",
+        "3 Created @6",
+        "0 events @6: 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put",
+        "0 events @7: 7/0/a/Put",
+        "3 events @7: 7/0/a/Put",
+        "0 events @8: 8/0/a/Put",
+        "3 events @8: 8/0/a/Put",
+        "0 events @9: 9/0/a/Put",
+        "1 events @9: 9/0/a/Put",
+        "3 events @9: 9/0/a/Put",
+    ]);
 }
 
 /// A watcher is cancelled if the installed snapshot has compacted the events that it needs.
 #[test]
-fn a_replaced_store_may_have_compacted_what_is_owed() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+fn a_replaced_store_may_have_compacted_undelivered_events() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     handle.create(watch("a", 0));
     handle.create(watch("a", 6));
-    for _ in 0..5 {
-        script.commit(&[("a", EventKind::Put)]);
-    }
-    script.unpublished();
+    script.skip(5);
     script.compact(4);
     hub.replaced(script.revision());
     catch_up(&hub);
-    expect(
-        &mut responses,
-        &[
-            "0 Created @1",
-            "1 Created @1",
-            "0 compacted @0: 4",
-            "1 events @6: 6/0/a/Put",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @1",
+        "1 Created @1",
+        "0 compacted @0: 4",
+        "1 events @6: 6/0/a/Put",
+    ]);
 }
 
 /// Revisions that were never published, as after a snapshot, are read from the store (WAT-49).
 #[test]
-fn a_gap_in_what_is_published_is_caught_up() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
-    let (handle, mut responses) = hub.open_stream();
+fn watchers_catch_up_after_a_gap_in_published_revisions() {
+    let (script, hub, handle, mut responses) = start(HubSettings::default());
     handle.create(watch("a", 0));
     handle.create(watch("a", 9));
-    for _ in 0..5 {
-        script.commit(&[("a", EventKind::Put)]);
-    }
-    script.unpublished();
+    script.skip(5);
     script.put(&hub, "a");
     handle.progress();
     catch_up(&hub);
-    expect(
-        &mut responses,
-        &[
-            "0 Created @1",
-            "1 Created @1",
-            "0 events @7: 2/0/a/Put 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put 7/0/a/Put",
-        ],
-    );
+    responses.expect(&[
+        "0 Created @1",
+        "1 Created @1",
+        "0 events @7: 2/0/a/Put 3/0/a/Put 4/0/a/Put 5/0/a/Put 6/0/a/Put 7/0/a/Put",
+    ]);
 }
 
 #[test]
 fn an_old_watch_is_served_while_recent_ones_keep_falling_behind() {
-    let script = Scripted::new();
-    let hub = hub(&script, Settings::default());
+    let script = Scripted::default();
+    let hub = hub(&script, HubSettings::default());
     let first = script.put(&hub, "old");
     // More revisions than one turn reads.
     for _ in 0..17_000 {
         script.commit(&[]);
     }
     let (recent, _responses) = hub.open_stream();
-    let mut sweep = Sweep::default();
+    let mut scheduler = CatchUpScheduler::default();
     let mut busy_turn = || {
         recent.create(watch("recent", script.put(&hub, "other")));
-        sweep.turn(hub.shared());
+        scheduler.turn(&hub.shared);
     };
     busy_turn();
     let (old, mut responses) = hub.open_stream();
     old.create(watch("old", first));
     busy_turn();
     busy_turn();
-    let events: usize = all(&mut responses).iter().map(Response::event_count).sum();
-    assert_eq!(events, 1);
+    assert_eq!(responses.all().iter().flat_map(Response::events).count(), 1);
 }

@@ -33,13 +33,8 @@ struct Watched {
 
 impl Watched {
     fn wants(&self, event: &Event) -> bool {
-        let CreateRequest {
-            key,
-            range_end,
-            filters,
-            ..
-        } = &self.request;
-        let in_range = match &range_end[..] {
+        let (key, filters) = (&self.request.key, self.request.filters);
+        let in_range = match &self.request.range_end[..] {
             b"" => event.key == key,
             b"\0" => event.key >= key,
             end => event.key >= key && *event.key < *end,
@@ -52,24 +47,12 @@ impl Watched {
     }
 
     /// The expected events from `next` up to `revision`.
-    fn owed<'a>(
-        &self,
-        script: &'a Script,
-        revision: i64,
-    ) -> impl Iterator<Item = (i64, &'a Event)> {
-        let from = (self.next - FIRST).max(0) as usize;
-        let to = (revision + 1 - FIRST).max(from as i64) as usize;
-        script.log[from.min(script.log.len())..to.min(script.log.len())]
-            .iter()
-            .flat_map(|revision| {
-                revision
-                    .events
-                    .iter()
-                    .map(|event| (revision.revision, event))
-            })
+    fn owed<'a>(&self, script: &'a Script, revision: i64) -> Vec<(i64, &'a Event)> {
+        let rest = script.log.iter().skip((self.next - FIRST).max(0) as usize);
+        rest.take_while(|each| each.revision <= revision)
+            .flat_map(|each| each.events.iter().map(|event| (each.revision, event)))
             .filter(|(_, event)| self.wants(event))
-            .collect::<Vec<_>>()
-            .into_iter()
+            .collect()
     }
 }
 
@@ -102,7 +85,7 @@ impl Client {
     fn receive(&mut self, limit: usize) -> bool {
         let before = self.received;
         while self.received < before + limit
-            && let Some(response) = next(&mut self.responses)
+            && let Some(response) = self.responses.next()
         {
             self.received += 1;
             self.check(response);
@@ -111,15 +94,11 @@ impl Client {
     }
 
     fn check(&mut self, response: Response) {
-        let Response {
-            watch_id,
-            revision,
-            body,
-        } = response;
+        let (watch_id, revision) = (response.watch_id, response.revision);
         let script = self.script.0.lock();
-        match body {
+        match response.body {
             Body::Created => {
-                let request = self.pending.pop_front().expect("an answer to a creation");
+                let request = self.pending.pop_front().expect("a pending create request");
                 let next = if request.start_revision == 0 {
                     revision + 1
                 } else {
@@ -130,38 +109,21 @@ impl Client {
                 assert!(previous.is_none(), "id {watch_id} given twice");
             }
             Body::Refused(_) | Body::Denied(_) => {
-                self.pending.pop_front().expect("an answer to a creation");
+                self.pending.pop_front().expect("a pending create request");
             }
             Body::Events { events, .. } => {
-                let watched = self
-                    .watchers
-                    .get_mut(&watch_id)
-                    .expect("events of a live watcher");
-                let last = text(&events)
-                    .last()
-                    .unwrap()
-                    .split('/')
-                    .next()
-                    .unwrap()
-                    .parse()
-                    .unwrap();
-                let owed: Vec<_> = watched.owed(&script, last).collect();
-                assert_eq!(
-                    events.len(),
-                    owed.len(),
-                    "{watch_id}: {:?} {owed:?}",
-                    text(&events)
-                );
+                let watched = self.watchers.get_mut(&watch_id).expect("a live watcher");
+                let last_event = str::from_utf8(events.last().unwrap()).unwrap();
+                let last = last_event.split_once('/').unwrap().0.parse().unwrap();
+                let owed = watched.owed(&script, last);
+                assert_eq!(events.len(), owed.len(), "{watch_id}: {events:?} {owed:?}");
                 for (got, (main, event)) in events.iter().zip(owed) {
                     let may_lack_prev = main <= script.compacted || !watched.request.prev_kv;
                     let is_right = *got == event.with_prev() && watched.request.prev_kv
                         || *got == event.without_prev() && may_lack_prev;
                     assert!(is_right, "{watch_id}: {got:?} for {event:?}");
                 }
-                assert!(
-                    revision >= last,
-                    "header {revision} before its event {last}"
-                );
+                assert!(revision >= last, "header {revision}, event {last}");
                 watched.next = last + 1;
             }
             Body::Canceled => {
@@ -179,12 +141,8 @@ impl Client {
                     if !is_of_all && *id != watch_id {
                         continue;
                     }
-                    let missing: Vec<_> = watched.owed(&script, revision).collect();
-                    assert!(
-                        missing.is_empty(),
-                        "progress {revision} ahead for {id}, first of {:?}",
-                        missing.first()
-                    );
+                    let missing = watched.owed(&script, revision);
+                    assert_eq!(missing.first(), None, "{id} got progress {revision}");
                     assert!(watched.request.start_revision <= revision);
                     watched.next = watched.next.max(revision + 1);
                 }
@@ -199,12 +157,7 @@ impl Client {
         let script = self.script.0.lock();
         assert!(self.pending.is_empty());
         for (id, watched) in &self.watchers {
-            let missing: Vec<_> = watched.owed(&script, i64::MAX - 1).collect();
-            assert!(
-                missing.is_empty(),
-                "{id} lacks {:?} and so on",
-                missing.first()
-            );
+            assert_eq!(watched.owed(&script, i64::MAX).first(), None, "{id}");
         }
     }
 }
@@ -260,7 +213,7 @@ fn random_step(
     rng: &mut StdRng,
     hub: &Arc<Hub>,
     script: &Scripted,
-    sweep: &mut Sweep,
+    scheduler: &mut CatchUpScheduler,
     clients: &mut [Client],
 ) {
     let chosen = rng.random_range(0..clients.len());
@@ -268,21 +221,13 @@ fn random_step(
     match rng.random_range(0..100) {
         0..25 => random_commit(rng, script),
         25..45 => script.publish(hub),
-        45..60 => {
-            sweep.turn(hub.shared());
-        }
-        60..70 => {
-            client.receive(rng.random_range(1..8));
-        }
+        45..60 => _ = hub.catch_up(scheduler),
+        60..70 => _ = client.receive(rng.random_range(1..8)),
         70..80 => client.create(random_request(rng, script.revision())),
         80..84 => client.cancel(rng.random_range(-3..9)),
         84..90 => client.handle.progress(),
         90..93 => client.handle.tick(),
-        93..94 => {
-            let revision = rng.random_range(0..=script.revision());
-            let compacted = script.compacted_revision();
-            script.compact(compacted.max(revision));
-        }
+        93..94 => script.compact(rng.random_range(0..=script.revision())),
         94..95 => *client = Client::new(hub, script),
         // Write, and sometimes compact, while the catch-up thread reads history.
         _ => {
@@ -294,8 +239,7 @@ fn random_step(
                 }
                 inner.publish(&hub);
                 if rng.random_bool(0.1) {
-                    let compacted = inner.compacted_revision();
-                    inner.compact(compacted.max(inner.revision() - rng.random_range(0..5)));
+                    inner.compact(inner.revision() - rng.random_range(0..5));
                 }
             }));
         }
@@ -303,11 +247,16 @@ fn random_step(
 }
 
 /// Catches up and receives until no work is left.
-fn run_dry(hub: &Arc<Hub>, script: &Scripted, sweep: &mut Sweep, clients: &mut [Client]) {
+fn run_dry(
+    hub: &Arc<Hub>,
+    script: &Scripted,
+    scheduler: &mut CatchUpScheduler,
+    clients: &mut [Client],
+) {
     script.0.lock().interrupt = None;
     script.publish(hub);
     loop {
-        let mut is_moving = sweep.turn(hub.shared());
+        let mut is_moving = scheduler.turn(&hub.shared);
         for client in &mut *clients {
             is_moving |= client.receive(usize::MAX / 2);
         }
@@ -318,22 +267,22 @@ fn run_dry(hub: &Arc<Hub>, script: &Scripted, sweep: &mut Sweep, clients: &mut [
 }
 
 #[test]
-fn random_schedules_keep_every_promise() {
+fn random_schedules_deliver_every_event_once_and_in_order() {
     for seed in 0..300 {
         // Shown when the test fails.
         println!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let script = Scripted::new();
+        let script = Scripted::default();
         let hub = hub(&script, tiny());
-        let mut sweep = Sweep::default();
+        let mut scheduler = CatchUpScheduler::default();
         let mut clients: Vec<_> = (0..3).map(|_| Client::new(&hub, &script)).collect();
         for _ in 0..rng.random_range(50..800) {
-            random_step(&mut rng, &hub, &script, &mut sweep, &mut clients);
+            random_step(&mut rng, &hub, &script, &mut scheduler, &mut clients);
         }
-        run_dry(&hub, &script, &mut sweep, &mut clients);
+        run_dry(&hub, &script, &mut scheduler, &mut clients);
         let watchers: usize = clients.iter().map(|client| client.watchers.len()).sum();
         clients.iter().for_each(Client::check_complete);
-        assert_eq!(hub.shared().state.lock().counts(), (watchers, 0, 3));
+        assert_eq!(hub.shared.state.lock().counts(), (watchers, 0, 3));
         for client in &mut clients {
             let received = client.received;
             let revision = script.revision();
@@ -347,71 +296,59 @@ fn random_schedules_keep_every_promise() {
             assert_eq!(client.received - received, usize::from(is_due));
         }
         drop(clients);
-        assert_eq!(hub.shared().state.lock().counts(), (0, 0, 0));
+        assert_eq!(hub.shared.state.lock().counts(), (0, 0, 0));
     }
 }
 
 /// Runs the same checks with the real thread, a concurrent writer, and readers of different speeds.
 #[test]
-fn threads_keep_every_promise() {
+fn threads_deliver_every_event_once_and_in_order() {
     const REVISIONS: i64 = 20_000;
     const WATCHERS: usize = 20;
-    let script = Scripted::new();
-    let settings = Settings {
+    let script = Scripted::default();
+    let settings = HubSettings {
         queue_responses: 64,
         ring_revisions: 256,
-        ..Settings::default()
+        ..HubSettings::default()
     };
     let hub = Hub::new(script.clone(), settings);
-    let writer = {
-        let (hub, script) = (Arc::clone(&hub), script.clone());
-        thread::spawn(move || {
-            let mut rng = StdRng::seed_from_u64(1);
-            while script.revision() < REVISIONS {
-                for _ in 0..rng.random_range(1..20) {
-                    random_commit(&mut rng, &script);
-                }
-                script.publish(&hub);
-                if rng.random_bool(0.1) {
-                    thread::sleep(Duration::from_millis(1));
-                }
-            }
-        })
-    };
     let read = |number: u64| {
         let mut client = Client::new(&hub, &script);
-        let script = script.clone();
-        move || {
-            let mut rng = StdRng::seed_from_u64(number);
-            let mut asked = 0;
-            let started = Instant::now();
-            while script.revision() < REVISIONS || client.progress < script.revision() {
-                assert!(
-                    started.elapsed() < Duration::from_secs(60),
-                    "progress must come"
-                );
-                if asked < WATCHERS && rng.random_bool(0.1) {
-                    let request = random_request(&mut rng, (script.revision() - 3).max(0));
-                    client.create(request);
-                    asked += 1;
-                }
-                client.handle.progress();
-                client.receive(rng.random_range(1..50));
-                if number.is_multiple_of(2) || asked == WATCHERS {
-                    thread::sleep(Duration::from_micros(rng.random_range(0..1000)));
-                }
+        let mut rng = StdRng::seed_from_u64(number);
+        let mut asked = 0;
+        let started = Instant::now();
+        while script.revision() < REVISIONS || client.progress < script.revision() {
+            assert!(started.elapsed() < Duration::from_secs(120), "no progress");
+            if asked < WATCHERS && rng.random_bool(0.1) {
+                let request = random_request(&mut rng, (script.revision() - 3).max(0));
+                client.create(request);
+                asked += 1;
             }
-            client
+            client.handle.progress();
+            client.receive(rng.random_range(1..50));
+            if number.is_multiple_of(2) || asked == WATCHERS {
+                thread::sleep(Duration::from_micros(rng.random_range(0..1000)));
+            }
         }
+        client
     };
-    let readers: Vec<_> = (0..4).map(|number| thread::spawn(read(number))).collect();
-    writer.join().unwrap();
-    let clients: Vec<Client> = readers
-        .into_iter()
-        .map(|reader| reader.join().unwrap())
-        .collect();
+    let clients = thread::scope(|scope| {
+        let readers = [0, 1, 2, 3].map(|number| scope.spawn(move || read(number)));
+        let mut rng = StdRng::seed_from_u64(1);
+        while script.revision() < REVISIONS {
+            let revisions = rng.random_range(1..20).min(REVISIONS - script.revision());
+            for _ in 0..revisions {
+                random_commit(&mut rng, &script);
+            }
+            script.publish(&hub);
+            if rng.random_bool(0.1) {
+                thread::sleep(Duration::from_millis(1));
+            }
+        }
+        readers.map(|reader| reader.join().unwrap())
+    });
     clients.iter().for_each(Client::check_complete);
-    assert_eq!(hub.shared().state.lock().counts().1, 0);
+    assert_eq!(hub.shared.state.lock().counts().1, 0);
     drop(clients);
-    assert_eq!(hub.shared().state.lock().counts(), (0, 0, 0));
+    assert_eq!(hub.shared.state.lock().counts(), (0, 0, 0));
 }

@@ -14,7 +14,7 @@ use crate::storage::{self, Engine};
 
 /// A store, its writer, and the events that watchers should see.
 struct Written {
-    hub: Arc<Hub>,
+    hub: Hub,
     writer: Writer,
     store: Store,
     live: BTreeMap<Vec<u8>, mvccpb::KeyValue>,
@@ -25,11 +25,15 @@ struct Written {
 }
 
 impl Written {
-    fn new(settings: Settings) -> Written {
-        Written::with(settings, storage::Settings::default().large_value_bytes)
+    fn new() -> Written {
+        Written::with(1, storage::Settings::default().large_value_bytes)
     }
 
-    fn with(settings: Settings, large_value_bytes: usize) -> Written {
+    fn with(ring_revisions: usize, large_value_bytes: usize) -> Written {
+        let settings = HubSettings {
+            ring_revisions,
+            ..HubSettings::default()
+        };
         let dir = TempDir::new().unwrap();
         let storage_settings = storage::Settings {
             large_value_bytes,
@@ -37,9 +41,8 @@ impl Written {
         };
         let engine = Engine::open(dir.path(), &storage_settings).unwrap();
         let (store, writer) = Store::open(Arc::new(engine)).unwrap();
-        let hub = Arc::new(Hub::without_thread(store.clone(), settings));
         Written {
-            hub,
+            hub: Hub::stepped(store.clone(), settings),
             writer,
             store,
             live: BTreeMap::new(),
@@ -126,66 +129,36 @@ impl Written {
 
 fn decoded(responses: &[Response]) -> Vec<mvccpb::Event> {
     let decode = |event: &Bytes| mvccpb::Event::decode(event.clone()).unwrap();
-    let events = |response: &Response| match &response.body {
-        Body::Events { events, .. } => events.iter().map(decode).collect(),
-        _ => Vec::new(),
-    };
-    responses.iter().flat_map(events).collect()
+    let events = responses.iter().flat_map(Response::events);
+    events.map(decode).collect()
 }
 
 /// Covers VEC-6.
 #[test]
-fn a_key_s_whole_life_comes_in_one_response() {
-    let mut written = Written::new(Settings {
-        ring_revisions: 1,
-        ..tiny()
-    });
-    for (deletes, puts) in [
-        (&[][..], &["a"][..]),
-        (&[], &["a"]),
-        (&[], &["a"]),
-        (&[], &["b"]),
-        (&["a"], &[]),
-        (&[], &["a"]),
-    ] {
-        written.change(deletes, puts);
-        written.commit();
+fn the_history_of_a_key_comes_in_one_response() {
+    let mut written = Written::new();
+    for key in ["a", "a", "a", "b"] {
+        written.change(&[], &[key]);
     }
+    written.change(&["a"], &[]);
+    written.change(&[], &["a"]);
+    written.commit();
     let (handle, mut responses) = written.hub.open_stream();
-    handle.create(CreateRequest {
-        prev_kv: true,
-        ..watch("a", 1)
-    });
+    handle.create(watch("a", 1).with_prev());
     catch_up(&written.hub);
-    let responses = all(&mut responses);
+    let responses = responses.all();
     assert_eq!(responses.len(), 2);
     assert_eq!(responses[1].revision, 7);
-    let brief: Vec<(i32, i64, Option<i64>)> = decoded(&responses)
-        .into_iter()
-        .map(|event| {
-            let prev = event.prev_kv.map(|prev| prev.mod_revision);
-            (event.r#type, event.kv.unwrap().mod_revision, prev)
-        })
-        .collect();
-    assert_eq!(
-        brief,
-        [
-            (0, 2, None),
-            (0, 3, Some(2)),
-            (0, 4, Some(3)),
-            (1, 6, Some(4)),
-            (0, 7, None)
-        ]
-    );
+    let mut expected = written.expected(1);
+    expected.retain(|event| event.kv.as_ref().unwrap().key == "a");
+    assert_eq!(expected.len(), 5);
+    assert_eq!(decoded(&responses), expected);
 }
 
 /// Covers VEC-11.
 #[test]
 fn the_compacted_revision_itself_can_be_watched() {
-    let mut written = Written::new(Settings {
-        ring_revisions: 1,
-        ..tiny()
-    });
+    let mut written = Written::new();
     for _ in 0..6 {
         written.change(&[], &["a"]);
     }
@@ -193,46 +166,27 @@ fn the_compacted_revision_itself_can_be_watched() {
     written.change(&[], &["c"]);
     written.compact(8);
     let (handle, mut responses) = written.hub.open_stream();
-    handle.create(CreateRequest {
-        prev_kv: true,
-        ..watch("a", 8)
-    });
+    handle.create(watch("a", 8).with_prev());
     handle.create(watch("a", 7));
     catch_up(&written.hub);
-    let responses = all(&mut responses);
-    let mut expected = written.expected(8);
-    expected.truncate(1);
-    assert_eq!(decoded(&responses), expected);
-    assert_eq!(
-        responses[2].body,
-        Body::Compacted {
-            compact_revision: 8
-        },
-        "the older one is told first"
-    );
+    let responses = responses.all();
+    assert_eq!(decoded(&responses), written.expected(8)[..1]);
+    assert_eq!(brief(&responses[2]), "1 compacted @0: 8");
 }
 
 /// Every start revision sees the same past, through the ring and the log,
 /// before and after compactions.
 #[test]
-fn any_start_sees_all_that_followed() {
+fn a_watch_from_any_revision_gets_all_later_events() {
     check_any_start(storage::Settings::default().large_value_bytes);
-}
-
-/// Large previous values must be fetched separately if no watcher wanted them at write time.
-#[test]
-fn any_start_sees_all_that_followed_with_large_values() {
+    // Large previous values are fetched separately if no watcher wanted them at write time.
     check_any_start(0);
 }
 
 fn check_any_start(large_value_bytes: usize) {
     let mut rng = StdRng::seed_from_u64(7);
     let keys = ["a", "aa", "b", "c", "d"];
-    let settings = Settings {
-        ring_revisions: 20,
-        ..Settings::default()
-    };
-    let mut written = Written::with(settings, large_value_bytes);
+    let mut written = Written::with(20, large_value_bytes);
     for round in 0..40 {
         for _ in 0..rng.random_range(1..30) {
             let (deletes, puts): (Vec<&str>, Vec<&str>) = keys
@@ -254,17 +208,10 @@ fn check_any_start(large_value_bytes: usize) {
         let (handle, mut responses) = written.hub.open_stream();
         for _ in 0..5 {
             let from = rng.random_range(compacted.max(1)..=revision + 1);
-            handle.create(CreateRequest {
-                prev_kv: true,
-                ..watch_all(from)
-            });
+            handle.create(watch("", from).until("\0").with_prev());
             catch_up(&written.hub);
-            let got = all(&mut responses);
-            assert_eq!(
-                decoded(&got),
-                written.expected(from),
-                "from {from}, compacted {compacted}"
-            );
+            let (got, expected) = (decoded(&responses.all()), written.expected(from));
+            assert_eq!(got, expected, "from {from}, compacted {compacted}");
         }
     }
 }
@@ -274,7 +221,7 @@ fn a_large_deletion_and_a_compaction_leave_watches_of_other_keys_alone() {
     let doomed = ["b1", "b2", "b3", "b4", "b5", "d1", "d2"];
     // The keys of a lease may have other keys between them.
     for (is_lease, other) in [(false, "a"), (false, "e"), (true, "c")] {
-        let mut written = Written::new(Settings::default());
+        let mut written = Written::with(20, 1 << 10);
         written.change(&[], &doomed);
         written.change(&[], &[other]);
         written.commit();
@@ -291,13 +238,13 @@ fn a_large_deletion_and_a_compaction_leave_watches_of_other_keys_alone() {
         written.change(&[], &[other]);
         written.compact(6);
         catch_up(&written.hub);
-        assert_eq!(decoded(&all(&mut responses)).len(), 2, "{other}");
+        assert_eq!(decoded(&responses.all()).len(), 2, "{other}");
     }
 }
 
 #[test]
 fn a_large_deletion_reaches_every_watch_of_its_keys() {
-    let mut written = Written::new(Settings::default());
+    let mut written = Written::with(20, 1 << 10);
     written.change(&[], &["b1", "b2", "b3", "c1", "c2", "c3"]);
     written.commit();
     let watches = [
@@ -309,10 +256,7 @@ fn a_large_deletion_reaches_every_watch_of_its_keys() {
     ];
     let streams = watches.map(|(key, range_end, events)| {
         let (handle, responses) = written.hub.open_stream();
-        handle.create(CreateRequest {
-            range_end: range_end.into(),
-            ..watch(key, 0)
-        });
+        handle.create(watch(key, 0).until(range_end));
         (handle, responses, events)
     });
     let mut staged = written.writer.begin();
@@ -322,6 +266,6 @@ fn a_large_deletion_reaches_every_watch_of_its_keys() {
     written.commit();
     catch_up(&written.hub);
     for (_handle, mut responses, events) in streams {
-        assert_eq!(decoded(&all(&mut responses)).len(), events);
+        assert_eq!(decoded(&responses.all()).len(), events);
     }
 }

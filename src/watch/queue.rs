@@ -1,0 +1,151 @@
+//! The queue between the hub and one stream's sender.
+//!
+//! Two kinds of responses share the queue, which keeps them in order. *Control* responses answer
+//! the client's requests. They are always accepted, and are bounded by not reading further requests
+//! ([`ResponseQueue::poll_room`]). Events and progress are accepted only while the queue is below its
+//! count and size limits. A watcher whose events do not fit is *parked* until there is room.
+//!
+//! The queue can exceed its size limit by one response. That response may be large, because a
+//! revision is never split (WAT-22).
+
+use std::collections::VecDeque;
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+
+use super::messages::{Body, Response, StreamEnd};
+use crate::metrics;
+
+/// With this many control responses queued, no further requests are read. A higher limit would not
+/// help a client that is not reading.
+const CONTROL_LIMIT: usize = 128;
+
+pub(super) struct ResponseQueue {
+    limit_responses: usize,
+    limit_bytes: usize,
+    queue: Mutex<QueueState>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    responses: VecDeque<Response>,
+    /// Number of control responses in `responses`.
+    control: usize,
+    /// Total size of the other responses.
+    bytes: usize,
+    /// Wakes the sending task when a response is queued.
+    sender: Option<Waker>,
+    /// Wakes the task that reads requests when a control response is removed.
+    reader: Option<Waker>,
+    /// At least one watcher is parked.
+    has_parked: bool,
+    end: Option<StreamEnd>,
+}
+
+impl QueueState {
+    fn push(&mut self, response: Response) {
+        if self.end.is_some() {
+            return;
+        }
+        if response.is_control() {
+            self.control += 1;
+        } else {
+            self.bytes += response.queued_bytes();
+        }
+        let events = response.events().len();
+        if events > 0 {
+            metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.add(events as i64);
+        }
+        self.responses.push_back(response);
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+    }
+
+    fn pop(&mut self) -> Option<Response> {
+        let response = self.responses.pop_front()?;
+        if response.is_control() {
+            self.control -= 1;
+            if let Some(reader) = self.reader.take() {
+                reader.wake();
+            }
+        } else {
+            self.bytes -= response.queued_bytes();
+        }
+        let events = response.events().len();
+        if events > 0 {
+            metrics::DEBUGGING_MVCC_PENDING_EVENTS_TOTAL.sub(events as i64);
+        }
+        Some(response)
+    }
+}
+
+impl ResponseQueue {
+    pub(super) fn new(limit_responses: usize, limit_bytes: usize) -> ResponseQueue {
+        ResponseQueue {
+            limit_responses,
+            limit_bytes,
+            queue: Mutex::default(),
+        }
+    }
+
+    /// Queues a response, or drops it and returns false if the queue is full. Clients ask again
+    /// for dropped progress (WAT-41). For dropped events, the caller must park the watcher before
+    /// it releases the hub's lock. Unparking takes that lock, so the wakeup cannot be lost.
+    pub(super) fn offer(&self, response: Response) -> bool {
+        let mut queue = self.queue.lock();
+        let fits = response.is_control() || self.has_room(&queue, 1);
+        if fits {
+            queue.push(response);
+        } else if response.body != Body::Progress {
+            queue.has_parked = true;
+        }
+        fits
+    }
+
+    /// Ends the stream and drops the queued responses.
+    pub(super) fn end(&self, end: StreamEnd) {
+        let mut queue = self.queue.lock();
+        queue.end.get_or_insert(end);
+        while queue.pop().is_some() {}
+        let tasks = [queue.reader.take(), queue.sender.take()];
+        tasks.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Ready when there is room for another control response.
+    pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut queue = self.queue.lock();
+        if queue.control < CONTROL_LIMIT {
+            return Poll::Ready(());
+        }
+        queue.reader = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Returns the next response, and whether to unpark the stream's watchers.
+    pub(super) fn poll_pop(
+        &self,
+        context: &Context<'_>,
+    ) -> Poll<Result<(Response, bool), StreamEnd>> {
+        let mut queue = self.queue.lock();
+        if let Some(end) = queue.end {
+            return Poll::Ready(Err(end));
+        }
+        let Some(response) = queue.pop() else {
+            queue.sender = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        // Wait until the queue is half empty, to avoid unparking for every single free entry.
+        let unparks = queue.has_parked && self.has_room(&queue, 2);
+        if unparks {
+            queue.has_parked = false;
+        }
+        Poll::Ready(Ok((response, unparks)))
+    }
+
+    /// Whether the queue is less than `1 / share` full.
+    fn has_room(&self, queue: &QueueState, share: usize) -> bool {
+        queue.responses.len() - queue.control < self.limit_responses.div_ceil(share)
+            && queue.bytes < self.limit_bytes.div_ceil(share)
+    }
+}

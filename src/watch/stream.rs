@@ -1,0 +1,103 @@
+//! The two ends of a client's watch stream. Neither keeps the hub or its store alive.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+
+use super::messages::{Body, CreateRequest, NO_WATCHER, Response, StreamEnd};
+use super::queue::ResponseQueue;
+use super::shared::{HubShared, WATCHERS_PER_LOCK};
+use super::state::HubState;
+
+pub(super) fn open(
+    shared: &Arc<HubShared>,
+    queue: Arc<ResponseQueue>,
+) -> (StreamHandle, Responses) {
+    let handle = StreamHandle {
+        shared: Arc::downgrade(shared),
+        stream: shared.state.lock().open_stream(queue.clone()),
+        queue,
+    };
+    (handle.clone(), Responses(handle))
+}
+
+/// The request side of a stream. Its methods respond through [`Responses`], and do nothing once
+/// that is dropped.
+#[derive(Clone)]
+pub struct StreamHandle {
+    shared: Weak<HubShared>,
+    stream: u64,
+    queue: Arc<ResponseQueue>,
+}
+
+impl StreamHandle {
+    /// Creates a watcher and responds with `Created` or `Refused`.
+    pub fn create(&self, request: CreateRequest) {
+        self.update(|state, current| state.create(self.stream, request, current));
+    }
+
+    /// Responds with `Denied` to a create request that is not authorized.
+    pub fn refuse(&self, reason: Arc<str>) {
+        let response = |current| Response::new(NO_WATCHER, current, Body::Denied(reason));
+        self.update(|_, current| self.queue.offer(response(current)));
+    }
+
+    /// Cancels a watcher and responds with `Canceled`. Ignores an unknown id.
+    pub fn cancel(&self, watch_id: i64) {
+        self.update(|state, current| state.cancel(self.stream, watch_id, current));
+    }
+
+    /// Requests progress for the whole stream. Responds only if all its watchers are synced.
+    pub fn progress(&self) {
+        self.update(|state, _| state.progress(self.stream));
+    }
+
+    /// Sends periodic progress notifications. Call it once per progress interval.
+    pub fn tick(&self) {
+        let mut from = Some(i64::MIN);
+        while let Some(id) = from {
+            let next = self.update(|state, _| state.tick(self.stream, id, WATCHERS_PER_LOCK));
+            from = next.flatten();
+        }
+    }
+
+    /// Waits until the queue can take the response to another request. Call this before reading
+    /// each request, or a client that never reads could queue unlimited responses. Only one task
+    /// may wait at a time.
+    pub async fn room(&self) {
+        poll_fn(|context| self.queue.poll_room(context)).await;
+    }
+
+    /// Calls `change` under the hub's lock with the store's revision, unless the hub is gone.
+    fn update<T>(&self, change: impl FnOnce(&mut HubState, i64) -> T) -> Option<T> {
+        let shared = self.shared.upgrade()?;
+        Some(shared.update(|state| change(state, shared.history.revision())))
+    }
+}
+
+/// The responses of one stream, in order. Dropping it closes the stream and cancels its watchers.
+pub struct Responses(StreamHandle);
+
+impl Responses {
+    /// Returns the next response, or the reason why the stream has ended.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Response, StreamEnd>> {
+        let (response, unparks) = ready!(self.0.queue.poll_pop(context))?;
+        if unparks {
+            self.0.update(|state, _| state.unpark(self.0.stream));
+        }
+        Poll::Ready(Ok(response))
+    }
+
+    /// [`Responses::poll_recv`] as a future.
+    pub async fn recv(&mut self) -> Result<Response, StreamEnd> {
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        self.0.queue.end(StreamEnd::Stopped);
+        let close = |state: &mut HubState, _| state.close_stream(self.0.stream, WATCHERS_PER_LOCK);
+        while self.0.update(close) == Some(true) {}
+    }
+}
