@@ -86,7 +86,7 @@ impl Check<'_> {
             return Err(Denied::OldRevision);
         }
         let user = self.permissions.user(name);
-        if user.is_some_and(|user| user.is_root() || user.permits(access, key, range_end)) {
+        if user.is_some_and(|user| user.permits(access, key, range_end)) {
             Ok(())
         } else {
             Err(Denied::PermissionDenied)
@@ -181,7 +181,7 @@ mod tests {
     proptest! {
         /// An end of one zero byte is open, and an empty end means a single key.
         #[test]
-        fn a_set_is_judged_like_its_keys_with_one_seek_for_each_range(
+        fn checking_a_set_equals_checking_each_key_and_seeks_once_per_range(
             ranges in vec((vec(0..3_u8, 1..3), vec(0..4_u8, 0..3)), 0..5),
             keys in btree_set(vec(0..3_u8, 1..4), 0..8),
         ) {
@@ -192,7 +192,7 @@ mod tests {
                     role.key_permission.push(Permission { key, range_end, perm_type: 0 });
                 }
             }
-            let user = UserPermissions::unite(&["reader".to_owned()], |_| Some(&role));
+            let user = UserPermissions::merge(&["reader".to_owned()], |_| Some(&role));
             let permissions = Permissions {
                 is_enabled: true,
                 revision: 1,

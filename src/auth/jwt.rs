@@ -8,27 +8,26 @@
 //! common encoding. A certificate can serve as the public key.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeyPair as RsaKeyPair;
 use aws_lc_rs::signature::{
     self as s, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, ParsedPublicKey,
     RsaEncoding, VerificationAlgorithm,
 };
-use aws_lc_rs::{error, hmac};
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use parking_lot::RwLock;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::json;
 use thiserror::Error;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Encode as _};
 
-use super::Identity;
-use super::token::IssueError;
+use super::{AuthInfo, IssueError};
 
 /// Capacity of the cache of verified tokens, which saves a signature check on each request. The
 /// cache is cleared when it is full.
@@ -38,7 +37,7 @@ const MAX_KNOWN: usize = 4096;
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct JwtSettings {
     /// For example `RS256`.
     pub method: String,
     /// A PEM file, optional if there is a private key. With only a public key, this member can
@@ -71,12 +70,12 @@ pub enum JwtError {
 pub struct Jwt {
     method: &'static str,
     ttl: Duration,
-    keys: Keys,
+    keys: JwtKeys,
     /// Cache of verified tokens, with their identity and expiry (Unix time in seconds).
-    known: RwLock<HashMap<String, (Identity, Option<f64>)>>,
+    known: RwLock<HashMap<String, (AuthInfo, Option<f64>)>>,
 }
 
-enum Keys {
+enum JwtKeys {
     Secret(hmac::Key),
     Pair {
         public: ParsedPublicKey,
@@ -105,19 +104,9 @@ enum Signing {
     Ed25519,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Header<'a> {
+#[derive(Deserialize)]
+struct JwtHeader<'a> {
     alg: &'a str,
-    #[serde(skip_deserializing)]
-    typ: &'a str,
-}
-
-/// The claims of a token that we issue.
-#[derive(Serialize)]
-struct NewClaims<'a> {
-    exp: u64,
-    revision: u64,
-    username: &'a str,
 }
 
 /// The claims of a received token. Numbers are floats because other issuers may write a decimal
@@ -149,41 +138,29 @@ static METHODS: [(&str, Family); 13] = [
 
 impl Jwt {
     /// Reads the key files. As with etcd, changing a key requires a restart.
-    pub fn open(settings: &Settings) -> Result<Jwt, JwtError> {
+    pub fn open(settings: &JwtSettings) -> Result<Jwt, JwtError> {
         let mut methods = METHODS.iter();
         let (method, family) = methods
             .find(|(name, _)| *name == settings.method)
             .ok_or(JwtError::UnknownMethod)?;
-        let read = |path: &Option<PathBuf>| -> Result<Option<KeyFile>, JwtError> {
-            path.as_deref().map(KeyFile::read).transpose()
-        };
-        let public = read(&settings.public_key)?;
-        let private = read(&settings.private_key)?;
+        let read = |path: &Option<PathBuf>| path.as_deref().map(KeyFile::read).transpose();
+        let (public, private) = (read(&settings.public_key)?, read(&settings.private_key)?);
         Ok(Jwt {
             method,
             ttl: settings.ttl,
-            keys: Keys::of(*family, public.as_ref(), private.as_ref())?,
+            keys: JwtKeys::of(*family, public.as_ref(), private.as_ref())?,
             known: RwLock::default(),
         })
     }
 
     /// Signs a token for a user whose password was verified at `auth_revision`.
     pub(super) fn sign(&self, user: &str, auth_revision: u64) -> Result<String, IssueError> {
-        let header = Header {
-            alg: self.method,
-            typ: "JWT",
-        };
-        let claims = NewClaims {
-            exp: (now() + self.ttl.as_secs_f64()) as u64,
-            revision: auth_revision,
-            username: user,
-        };
-        let part = |json: serde_json::Result<Vec<u8>>| {
-            let json = json.map_err(|_| IssueError::NotSigned)?;
-            Ok(BASE64_URL_SAFE_NO_PAD.encode(json))
-        };
-        let header = part(serde_json::to_vec(&header))?;
-        let claims = part(serde_json::to_vec(&claims))?;
+        let exp = (now() + self.ttl.as_secs_f64()) as u64;
+        let parts = [
+            json!({"alg": self.method, "typ": "JWT"}),
+            json!({"exp": exp, "revision": auth_revision, "username": user}),
+        ];
+        let [header, claims] = parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
         let mut token = format!("{header}.{claims}");
         let signature = self.keys.sign(token.as_bytes())?;
         token.push('.');
@@ -192,16 +169,13 @@ impl Jwt {
     }
 
     /// Returns `None` if the token is invalid or has expired.
-    pub(super) fn identify(&self, token: &str) -> Option<Identity> {
+    pub(super) fn identify(&self, token: &str) -> Option<AuthInfo> {
         let found = self.known.read().get(token).cloned();
-        let (identity, exp) = match found {
-            Some(known) => known,
-            None => self.check(token)?,
-        };
+        let (identity, exp) = found.or_else(|| self.check(token))?;
         exp.is_none_or(|exp| now() < exp).then_some(identity)
     }
 
-    fn check(&self, token: &str) -> Option<(Identity, Option<f64>)> {
+    fn check(&self, token: &str) -> Option<(AuthInfo, Option<f64>)> {
         if token.len() > MAX_TOKEN_BYTES {
             return None;
         }
@@ -209,7 +183,7 @@ impl Jwt {
         let (header, claims) = signed.split_once('.')?;
         let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).ok();
         let header = decode(header)?;
-        let header: Header<'_> = serde_json::from_slice(&header).ok()?;
+        let header: JwtHeader<'_> = serde_json::from_slice(&header).ok()?;
         if header.alg != self.method || !self.keys.verify(signed.as_bytes(), &decode(signature)?) {
             return None;
         }
@@ -217,7 +191,7 @@ impl Jwt {
         if claims.nbf.is_some_and(|nbf| now() < nbf) {
             return None;
         }
-        let identity = Identity {
+        let identity = AuthInfo {
             user: claims.username.into(),
             // Truncates, as Go does. A negative number becomes 0 and counts as an old revision.
             auth_revision: claims.revision as u64,
@@ -232,49 +206,38 @@ impl Jwt {
     }
 }
 
-impl fmt::Debug for Jwt {
-    /// Omits keys and tokens.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Jwt")
-            .field("method", &self.method)
-            .field("ttl", &self.ttl)
-            .finish_non_exhaustive()
-    }
-}
-
 fn now() -> f64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.unwrap_or_default().as_secs_f64()
 }
 
-impl Keys {
+impl JwtKeys {
     fn of(
         family: Family,
         public: Option<&KeyFile>,
         private: Option<&KeyFile>,
-    ) -> Result<Keys, JwtError> {
+    ) -> Result<JwtKeys, JwtError> {
         let (signing, check) = match family {
             Family::Pair(signing, check) => (signing, check),
             Family::Secret(algorithm) => {
                 let secret = private.filter(|file| !file.bytes.is_empty());
                 let secret = secret.ok_or(JwtError::NoKey)?;
-                return Ok(Keys::Secret(hmac::Key::new(algorithm, &secret.bytes)));
+                return Ok(JwtKeys::Secret(hmac::Key::new(algorithm, &secret.bytes)));
             }
         };
         let private = private.map(|file| file.private(signing)).transpose()?;
         let public = public.map(|file| file.public(check)).transpose()?;
-        let Some(private) = private else {
-            let public = public.ok_or(JwtError::NoKey)?;
-            return Ok(Keys::Pair {
-                public,
-                private: None,
-            });
+        let derived = match &private {
+            Some(PrivateKey::Rsa(key, _)) => ParsedPublicKey::new(check, key.public_key()),
+            Some(PrivateKey::Ecdsa(key)) => ParsedPublicKey::new(check, key.public_key()),
+            Some(PrivateKey::Ed25519(key)) => ParsedPublicKey::new(check, key.public_key()),
+            None => {
+                let public = public.ok_or(JwtError::NoKey)?;
+                return Ok(JwtKeys::Pair { public, private });
+            }
         };
-        let own = private.public(check).map_err(|_| JwtError::NoKey)?;
-        let keys = Keys::Pair {
-            public: public.unwrap_or(own),
-            private: Some(private),
-        };
+        let public = public.unwrap_or(derived.map_err(|_| JwtError::NoKey)?);
+        let keys = JwtKeys::Pair { public, private };
         // Sign and verify a test message to check that the two keys match.
         let probe = b"stele";
         let signature = keys.sign(probe).map_err(|_| JwtError::OtherKey)?;
@@ -286,8 +249,8 @@ impl Keys {
 
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, IssueError> {
         let private = match self {
-            Keys::Secret(key) => return Ok(hmac::sign(key, message).as_ref().to_vec()),
-            Keys::Pair { private, .. } => private.as_ref().ok_or(IssueError::VerifyOnly)?,
+            JwtKeys::Secret(key) => return Ok(hmac::sign(key, message).as_ref().to_vec()),
+            JwtKeys::Pair { private, .. } => private.as_ref().ok_or(IssueError::VerifyOnly)?,
         };
         let random = SystemRandom::new();
         let signature = match private {
@@ -306,21 +269,8 @@ impl Keys {
 
     fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
-            Keys::Secret(key) => hmac::verify(key, message, signature).is_ok(),
-            Keys::Pair { public, .. } => public.verify_sig(message, signature).is_ok(),
-        }
-    }
-}
-
-impl PrivateKey {
-    fn public(
-        &self,
-        check: &'static dyn VerificationAlgorithm,
-    ) -> Result<ParsedPublicKey, error::KeyRejected> {
-        match self {
-            PrivateKey::Rsa(key, _) => ParsedPublicKey::new(check, key.public_key()),
-            PrivateKey::Ecdsa(key) => ParsedPublicKey::new(check, key.public_key()),
-            PrivateKey::Ed25519(key) => ParsedPublicKey::new(check, key.public_key()),
+            JwtKeys::Secret(key) => hmac::verify(key, message, signature).is_ok(),
+            JwtKeys::Pair { public, .. } => public.verify_sig(message, signature).is_ok(),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Tests of signed tokens: every method, every key encoding, and invalid tokens.
 
-use std::sync::LazyLock;
-
 use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::KeySize;
 use rcgen::CertificateParams;
@@ -35,19 +33,34 @@ impl Files {
     }
 }
 
-fn settings(method: &str, public_key: Option<PathBuf>, private_key: Option<PathBuf>) -> Settings {
-    Settings {
+fn open(
+    method: &str,
+    public_key: Option<PathBuf>,
+    private_key: Option<PathBuf>,
+) -> Result<Jwt, JwtError> {
+    Jwt::open(&JwtSettings {
         method: method.to_owned(),
         public_key,
         private_key,
         ttl: Duration::from_secs(60),
-    }
+    })
+}
+
+const SECRET: &[u8] = b"any text";
+const HEADER: &str = r#"{"typ":"JWT","alg":"HS256"}"#;
+
+/// Signs any header and claims with HS256.
+fn signed(header: &str, claims: impl AsRef<[u8]>) -> String {
+    let encode = |part: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(part);
+    let text = format!("{}.{}", encode(header.as_bytes()), encode(claims.as_ref()));
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), text.as_bytes());
+    format!("{text}.{}", encode(signature.as_ref()))
 }
 
 /// Asserts that `checker` accepts a token from `signer` and rejects altered copies.
 fn check_pair(signer: &Jwt, checker: &Jwt) {
     let token = signer.sign("Zoë", 7).unwrap();
-    let expected = Identity {
+    let expected = AuthInfo {
         user: "Zoë".into(),
         auth_revision: 7,
     };
@@ -67,10 +80,10 @@ fn secrets_sign_and_check() {
     let files = Files::new();
     let secret = files.write("secret", "any text");
     for method in ["HS256", "HS384", "HS512"] {
-        let jwt = Jwt::open(&settings(method, None, secret.clone())).unwrap();
+        let jwt = open(method, None, secret.clone()).unwrap();
         check_pair(&jwt, &jwt);
     }
-    let nothing = Jwt::open(&settings("HS256", secret, None));
+    let nothing = open("HS256", secret, None);
     assert!(matches!(nothing, Err(JwtError::NoKey)));
 }
 
@@ -86,17 +99,17 @@ fn rsa_keys_sign_and_check() {
         files.write_pem("rfc8017", key.public_key().as_ref()),
     ];
     for method in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"] {
-        let signer = Jwt::open(&settings(method, None, private.clone())).unwrap();
+        let signer = open(method, None, private.clone()).unwrap();
         for public in &publics {
-            let checker = Jwt::open(&settings(method, public.clone(), None)).unwrap();
+            let checker = open(method, public.clone(), None).unwrap();
             check_pair(&signer, &checker);
             assert_eq!(checker.sign("ann", 1), Err(IssueError::VerifyOnly));
         }
     }
-    let other = Jwt::open(&settings("PS256", None, private.clone())).unwrap();
-    let jwt = Jwt::open(&settings("RS256", None, private.clone())).unwrap();
+    let other = open("PS256", None, private.clone()).unwrap();
+    let jwt = open("RS256", None, private.clone()).unwrap();
     assert_eq!(jwt.identify(&other.sign("ann", 1).unwrap()), None);
-    let wrong = Jwt::open(&settings("ES256", None, private));
+    let wrong = open("ES256", None, private);
     assert!(matches!(wrong, Err(JwtError::WrongKey(_))));
 }
 
@@ -117,8 +130,8 @@ fn elliptic_keys_sign_and_check() {
             files.write_pem("sec1", sec1.as_ref()),
         ];
         for private in privates {
-            let jwt = Jwt::open(&settings(method, public.clone(), private.clone())).unwrap();
-            let checker = Jwt::open(&settings(method, public.clone(), None)).unwrap();
+            let jwt = open(method, public.clone(), private.clone()).unwrap();
+            let checker = open(method, public.clone(), None).unwrap();
             check_pair(&jwt, &checker);
         }
     }
@@ -131,88 +144,61 @@ fn ed25519_keys_and_certificates_sign_and_check() {
     let certificate = CertificateParams::default().self_signed(&key).unwrap();
     let certificate = files.write("certificate", certificate.pem());
     let private = files.write("private", key.serialize_pem());
-    let jwt = Jwt::open(&settings("EdDSA", certificate, private.clone())).unwrap();
+    let jwt = open("EdDSA", certificate, private.clone()).unwrap();
     check_pair(&jwt, &jwt);
 
     let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let other = files.write("other", other.public_key_pem());
-    let mismatch = Jwt::open(&settings("EdDSA", other, private));
+    let mismatch = open("EdDSA", other, private);
     assert!(matches!(mismatch, Err(JwtError::OtherKey)));
-    let nothing = Jwt::open(&settings("EdDSA", None, None));
+    let nothing = open("EdDSA", None, None);
     assert!(matches!(nothing, Err(JwtError::NoKey)));
 }
 
 #[test]
-fn claims_are_needed_and_times_kept() {
-    let files = Files::new();
-    let secret = files.write("secret", "any text");
-    let jwt = Jwt::open(&settings("HS256", None, secret)).unwrap();
-    let identify = |header: &str, claims: &str| {
-        let encode = |text: &str| BASE64_URL_SAFE_NO_PAD.encode(text);
-        let signed = format!("{}.{}", encode(header), encode(claims));
-        let signature = jwt.keys.sign(signed.as_bytes()).unwrap();
-        let token = format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature));
-        jwt.identify(&token).map(|identity| identity.auth_revision)
-    };
-    let header = r#"{"typ":"JWT","alg":"HS256"}"#;
+fn the_method_the_claims_and_the_times_are_checked() {
+    let jwt = open("HS256", None, Files::new().write("secret", SECRET)).unwrap();
+    let identify = |header, claims| Some(jwt.identify(&signed(header, claims))?.auth_revision);
     let valid = r#"{"username":"ann","revision":3,"iss":"somebody"}"#;
-    assert_eq!(identify(header, valid), Some(3));
-    assert_eq!(identify(r#"{"alg":"none"}"#, valid), None);
-    assert_eq!(identify(r#"{"alg":"HS512"}"#, valid), None);
-    assert_eq!(identify(header, r#"{"username":"ann"}"#), None);
-    assert_eq!(identify(header, r#"{"username":1,"revision":3}"#), None);
-    assert_eq!(
-        identify(header, r#"{"username":"a","revision":3,"exp":1000}"#),
-        None
-    );
-    assert_eq!(
-        identify(header, r#"{"username":"a","revision":3,"nbf":99999999999}"#),
-        None
-    );
+    assert_eq!(identify(HEADER, valid), Some(3));
+    for (header, claims) in [
+        (r#"{"alg":"none"}"#, valid),
+        (r#"{"alg":"HS512"}"#, valid),
+        (HEADER, r#"{"username":"ann"}"#),
+        (HEADER, r#"{"username":1,"revision":3}"#),
+        (HEADER, r#"{"username":"a","revision":3,"exp":1000}"#),
+        (HEADER, r#"{"username":"a","revision":3,"nbf":99999999999}"#),
+    ] {
+        assert_eq!(identify(header, claims), None, "{header} {claims}");
+    }
     for text in ["", ".", "..", "a.b.c", "abcdefghijklmnop.12"] {
         assert_eq!(jwt.identify(text), None, "{text}");
     }
     assert_eq!(jwt.identify(&"x".repeat(MAX_TOKEN_BYTES + 1)), None);
 }
 
-/// An altered token is never accepted, and arbitrary signed claims cause no panic.
 #[test]
-fn fuzzed_tokens_are_good_or_nobodys() {
-    static SECRET: &[u8] = b"any text";
+fn fuzzed_tokens_are_refused_and_fuzzed_claims_cause_no_panic() {
     const CLAIMS: &[&str] = &[
         r#"{"username":"ann","revision":3,"exp":99999999999}"#,
         r#"{"exp":1e300,"nbf":-0.5,"username":"\u0000\ud83d","revision":18446744073709551616}"#,
         r#"{"aud":["a",{"b":null}],"username":"","revision":-1,"username":"twice"}"#,
     ];
-    static TOKENS: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let tokens = CLAIMS.iter().map(|claims| signed(claims.as_bytes()));
-        tokens.collect()
-    });
-    fn signed(claims: &[u8]) -> String {
-        let encode = |part: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(part);
-        let text = format!("{}.{}", encode(br#"{"alg":"HS256"}"#), encode(claims));
-        let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET);
-        let signature = hmac::sign(&key, text.as_bytes());
-        format!("{text}.{}", encode(signature.as_ref()))
-    }
-    let files = Files::new();
-    let secret = files.write("secret", SECRET);
-    let jwt = Jwt::open(&settings("HS256", None, secret)).unwrap();
-    assert!(jwt.identify(&TOKENS[0]).is_some());
-    fuzz(&TOKENS, |text| {
+    let tokens = &*Vec::from_iter(CLAIMS.iter().map(|claims| signed(HEADER, claims))).leak();
+    let jwt = open("HS256", None, Files::new().write("secret", SECRET)).unwrap();
+    assert!(jwt.identify(&tokens[0]).is_some());
+    fuzz(tokens, |text| {
         let token = String::from_utf8_lossy(text);
-        let is_known = TOKENS.iter().any(|known| *known == token);
+        let is_known = tokens.iter().any(|known| *known == token);
         assert!(is_known || jwt.identify(&token).is_none());
     });
-    fuzz(CLAIMS, |claims| {
-        let _ = jwt.identify(&signed(claims));
-    });
+    fuzz(CLAIMS, |claims| _ = jwt.identify(&signed(HEADER, claims)));
 }
 
 #[test]
-fn a_method_that_nobody_knows_is_refused() {
+fn an_unknown_method_is_refused() {
     for method in ["", "none", "rs256"] {
-        let jwt = Jwt::open(&settings(method, None, None));
+        let jwt = open(method, None, None);
         assert!(matches!(jwt, Err(JwtError::UnknownMethod)), "{method}");
     }
 }

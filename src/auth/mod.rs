@@ -23,7 +23,7 @@ pub mod token;
 use std::sync::Arc;
 
 pub use check::{Check, Denied, LeaseKeys, no_leases};
-pub use jwt::{Jwt, JwtError, Settings as JwtSettings};
+pub use jwt::{Jwt, JwtError, JwtSettings};
 pub use password::{PasswordError, Passwords, hash_password};
 pub use permission::{Access, Permissions, ROOT, UserPermissions};
 pub use table::AuthError;
@@ -31,10 +31,23 @@ pub use token::Tokens;
 
 /// An authenticated user, and the auth revision at the time of authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct AuthInfo {
     pub user: Arc<str>,
     /// A request is refused if the auth revision has advanced past this one (AUT-7).
     pub auth_revision: u64,
+}
+
+/// Why a login got no token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum IssueError {
+    /// The text is etcd's (AUT-25).
+    #[error("auth: token signing attempted with verify-only key")]
+    VerifyOnly,
+    #[error("the token cannot be signed")]
+    NotSigned,
+    /// Tokens are disabled.
+    #[error("there are no tokens")]
+    NoTokens,
 }
 
 /// A command's effect on the simple tokens that each member keeps.

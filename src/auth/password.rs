@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 
 use thiserror::Error;
-use tokio::sync::{AcquireError, Semaphore};
-use tokio::task::JoinError;
+use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 /// bcrypt ignores any further bytes.
@@ -33,24 +32,14 @@ pub enum PasswordError {
     NoSalt,
 }
 
-impl From<JoinError> for PasswordError {
-    fn from(_: JoinError) -> PasswordError {
-        PasswordError::Stopped
-    }
-}
-
-impl From<AcquireError> for PasswordError {
-    fn from(_: AcquireError) -> PasswordError {
-        PasswordError::Stopped
-    }
-}
-
 /// Hashes and verifies passwords with limited concurrency.
 #[derive(Debug)]
 pub struct Passwords {
     cost: u32,
-    turns: Arc<Semaphore>,
-    places: Semaphore,
+    /// One permit for each running hash.
+    running: Arc<Semaphore>,
+    /// One permit for each running or queued call.
+    admitted: Semaphore,
     /// A dummy hash that matches no password. See [`Passwords::verify`].
     decoy: String,
 }
@@ -59,11 +48,11 @@ impl Passwords {
     /// `cost` ranges from 4 to 31. Each step doubles the work.
     pub fn new(cost: u32) -> Passwords {
         // Leave half of the cores to other requests.
-        let turns = available_parallelism().map_or(1, |processors| processors.get() / 2);
+        let cores = available_parallelism().map_or(1, |cores| cores.get() / 2);
         Passwords {
             cost,
-            turns: Arc::new(Semaphore::new(turns.max(1))),
-            places: Semaphore::new(MAX_WAITING),
+            running: Arc::new(Semaphore::new(cores.max(1))),
+            admitted: Semaphore::new(MAX_WAITING),
             decoy: format!("$2a${cost:02}${}", ".".repeat(53)),
         }
     }
@@ -107,14 +96,14 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PasswordError> {
-        let _place = self.places.try_acquire().map_err(|_| PasswordError::Busy)?;
-        let turn = self.turns.clone().acquire_owned().await?;
+        let _admitted = self.admitted.try_acquire().or(Err(PasswordError::Busy))?;
+        let permit = self.running.clone().acquire_owned().await;
         let running = tokio::task::spawn_blocking(move || {
             // Hold the permit until the work ends, even if the caller has given up.
-            let _turn = turn;
+            let _permit = permit.expect("the semaphore is never closed");
             work()
         });
-        Ok(running.await?)
+        running.await.map_err(|_| PasswordError::Stopped)
     }
 }
 
@@ -133,16 +122,17 @@ mod tests {
         Zeroizing::new(password.to_owned())
     }
 
+    async fn verify(password: &str, hash: &str) -> bool {
+        let (passwords, hash) = (Passwords::new(4), Some(hash.into()));
+        passwords.verify(text(password), hash).await.unwrap()
+    }
+
     #[tokio::test]
-    async fn a_hash_fits_its_password_only() {
+    async fn a_hash_matches_its_password_only() {
         let passwords = Passwords::new(4);
         let hash = passwords.hash(text("secret")).await.unwrap();
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         assert_ne!(hash, passwords.hash(text("secret")).await.unwrap());
-        let verify = async |password: &str, hash: &str| {
-            let hash = Some(hash.as_bytes().to_vec());
-            passwords.verify(text(password), hash).await.unwrap()
-        };
         assert!(verify("secret", &hash).await);
         assert!(!verify("Secret", &hash).await && !verify("", &hash).await);
         // An empty or missing hash does not even match the empty password.
@@ -153,30 +143,20 @@ mod tests {
     /// The hash was made by `golang.org/x/crypto/bcrypt`, which etcd uses.
     #[tokio::test]
     async fn hashes_of_etcd_are_understood() {
-        let hash = b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga".to_vec();
-        let passwords = Passwords::new(4);
-        let verify = passwords.verify(text("allmine"), Some(hash));
-        assert!(verify.await.unwrap());
+        let hash = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
+        assert!(verify("allmine", hash).await);
     }
 
     #[tokio::test]
     async fn a_long_password_can_log_in_but_cannot_be_set() {
         let passwords = Passwords::new(4);
         let longest = "x".repeat(MAX_PASSWORD_BYTES);
-        let hash = passwords.hash(text(&longest)).await.unwrap().into_bytes();
-        assert!(
-            passwords
-                .verify(text(&longest), Some(hash.clone()))
-                .await
-                .unwrap()
-        );
+        let hash = passwords.hash(text(&longest)).await.unwrap();
+        assert!(verify(&longest, &hash).await);
         let longer = longest + "x";
-        let wrong = text(&format!("{}yx", &longer[2..]));
-        assert!(!passwords.verify(wrong, Some(hash.clone())).await.unwrap());
-        assert!(passwords.verify(text(&longer), Some(hash)).await.unwrap());
-        assert_eq!(
-            passwords.hash(text(&longer)).await,
-            Err(PasswordError::TooLong)
-        );
+        assert!(!verify(&format!("{}yx", &longer[2..]), &hash).await);
+        assert!(verify(&longer, &hash).await);
+        let refused = passwords.hash(text(&longer)).await;
+        assert_eq!(refused, Err(PasswordError::TooLong));
     }
 }

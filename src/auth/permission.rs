@@ -71,26 +71,28 @@ impl Permissions {
 pub struct UserPermissions {
     /// Sorted.
     roles: Vec<String>,
-    reads: Ranges,
-    writes: Ranges,
+    reads: PermittedRanges,
+    writes: PermittedRanges,
 }
 
 impl UserPermissions {
     /// Merges the permissions of `roles`, which must be sorted. `find` looks up a role by name. The
     /// role `root` can be granted without being stored.
-    pub(super) fn unite<'a>(roles: &[String], find: impl Fn(&str) -> Option<&'a Role>) -> Self {
+    pub(super) fn merge<'a>(roles: &[String], find: impl Fn(&str) -> Option<&'a Role>) -> Self {
         let found = roles.iter().filter_map(|name| find(name));
         let permissions: Vec<&Permission> = found.flat_map(|role| &role.key_permission).collect();
-        let united = |refused: Type| {
+        let merged = |refused: Type| {
             let granted = permissions
                 .iter()
                 .filter(|each| Type::try_from(each.perm_type).is_ok_and(|kind| kind != refused));
-            Ranges::unite(granted.map(|each| Range::of(&each.key, &each.range_end)))
+            PermittedRanges::merge(
+                granted.map(|each| PermittedRange::of(&each.key, &each.range_end)),
+            )
         };
         UserPermissions {
             roles: roles.to_vec(),
-            reads: united(Type::Write),
-            writes: united(Type::Read),
+            reads: merged(Type::Write),
+            writes: merged(Type::Read),
         }
     }
 
@@ -113,12 +115,12 @@ impl UserPermissions {
     /// Given a permitted `key`, returns the next key that is not permitted, if any.
     pub(super) fn next_forbidden(&self, access: Access, key: &[u8]) -> Option<&[u8]> {
         match &self.ranges(access).last_starting_by(key)?.end {
-            End::Before(end) if !self.is_root() => Some(end),
-            End::Before(_) | End::Open => None,
+            PermittedEnd::Before(end) if !self.is_root() => Some(end),
+            PermittedEnd::Before(_) | PermittedEnd::Open => None,
         }
     }
 
-    fn ranges(&self, access: Access) -> &Ranges {
+    fn ranges(&self, access: Access) -> &PermittedRanges {
         match access {
             Access::Read => &self.reads,
             Access::Write => &self.writes,
@@ -128,27 +130,27 @@ impl UserPermissions {
 
 /// The end of a range. An open end sorts after every key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum PermittedEnd {
     /// An exclusive bound.
     Before(Box<[u8]>),
     Open,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Range {
+struct PermittedRange {
     start: Box<[u8]>,
-    end: End,
+    end: PermittedEnd,
 }
 
-impl Range {
-    fn of(key: &[u8], range_end: &[u8]) -> Range {
+impl PermittedRange {
+    fn of(key: &[u8], range_end: &[u8]) -> PermittedRange {
         let end = match range_end {
             // The smallest key greater than `key`.
-            [] => End::Before([key, &[0]].concat().into()),
-            [0] => End::Open,
-            end => End::Before(end.into()),
+            [] => PermittedEnd::Before([key, &[0]].concat().into()),
+            [0] => PermittedEnd::Open,
+            end => PermittedEnd::Before(end.into()),
         };
-        Range {
+        PermittedRange {
             start: key.into(),
             end,
         }
@@ -157,29 +159,28 @@ impl Range {
 
 /// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Ranges(Vec<Range>);
+struct PermittedRanges(Vec<PermittedRange>);
 
-impl Ranges {
-    fn unite(ranges: impl Iterator<Item = Range>) -> Ranges {
-        let mut sorted: Vec<Range> = ranges.collect();
+impl PermittedRanges {
+    fn merge(ranges: impl Iterator<Item = PermittedRange>) -> PermittedRanges {
+        let mut sorted: Vec<PermittedRange> = ranges.collect();
         sorted.sort_unstable();
-        let mut united: Vec<Range> = Vec::with_capacity(sorted.len());
-        for range in sorted {
-            match united.last_mut() {
-                Some(last) if last.reaches(&range.start) => {
-                    if range.end > last.end {
-                        last.end = range.end;
-                    }
-                }
-                _ => united.push(range),
+        sorted.dedup_by(|next, last| {
+            let touches = match &last.end {
+                PermittedEnd::Before(end) => next.start <= *end,
+                PermittedEnd::Open => true,
+            };
+            if touches && next.end > last.end {
+                last.end = next.end.clone();
             }
-        }
-        united.shrink_to_fit();
-        Ranges(united)
+            touches
+        });
+        sorted.shrink_to_fit();
+        PermittedRanges(sorted)
     }
 
     /// The only range that can contain `key`.
-    fn last_starting_by(&self, key: &[u8]) -> Option<&Range> {
+    fn last_starting_by(&self, key: &[u8]) -> Option<&PermittedRange> {
         let after = self.0.partition_point(|range| *range.start <= *key);
         self.0[..after].last()
     }
@@ -190,7 +191,7 @@ impl Ranges {
         let Some(range) = self.last_starting_by(key) else {
             return false;
         };
-        let End::Before(end) = &range.end else {
+        let PermittedEnd::Before(end) = &range.end else {
             return true;
         };
         match range_end {
@@ -201,60 +202,34 @@ impl Ranges {
     }
 }
 
-impl Range {
-    /// Whether the range's end is at or after `key`.
-    fn reaches(&self, key: &[u8]) -> bool {
-        match &self.end {
-            End::Before(end) => *key <= **end,
-            End::Open => true,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
 
-    fn permission(kind: Type, key: &[u8], range_end: &[u8]) -> Permission {
-        Permission {
-            perm_type: kind.into(),
-            key: Bytes::copy_from_slice(key),
-            range_end: Bytes::copy_from_slice(range_end),
+    /// A user with the given permissions, each in the named role.
+    fn user(grants: &[(&str, Type, &'static str, &'static str)]) -> UserPermissions {
+        let mut roles = BTreeMap::<String, Role>::new();
+        for &(name, kind, key, range_end) in grants {
+            let role = roles.entry(name.to_owned()).or_default();
+            role.key_permission.push(Permission {
+                perm_type: kind.into(),
+                key: key.into(),
+                range_end: range_end.into(),
+            });
         }
-    }
-
-    fn role(permissions: &[(Type, &str, &str)]) -> Role {
-        let permissions = permissions.iter();
-        Role {
-            name: Bytes::new(),
-            key_permission: permissions
-                .map(|(kind, key, end)| permission(*kind, key.as_bytes(), end.as_bytes()))
-                .collect(),
-        }
-    }
-
-    fn user(roles: &[(&str, Role)]) -> UserPermissions {
-        let names: Vec<String> = roles.iter().map(|(name, _)| (*name).to_owned()).collect();
-        UserPermissions::unite(&names, |name| {
-            let mut roles = roles.iter();
-            roles.find(|(each, _)| *each == name).map(|(_, role)| role)
-        })
+        let names: Vec<_> = roles.keys().cloned().collect();
+        UserPermissions::merge(&names, |name| roles.get(name))
     }
 
     #[test]
     fn touching_ranges_of_several_roles_are_one() {
         let user = user(&[
-            (
-                "one",
-                role(&[(Type::Read, "a", "b"), (Type::Read, "k", "l")]),
-            ),
-            (
-                "two",
-                role(&[(Type::Readwrite, "b", "c"), (Type::Read, "l", "")]),
-            ),
+            ("one", Type::Read, "a", "b"),
+            ("one", Type::Read, "k", "l"),
+            ("two", Type::Readwrite, "b", "c"),
+            ("two", Type::Read, "l", ""),
         ]);
         let reads =
             |key: &str, end: &str| user.permits(Access::Read, key.as_bytes(), end.as_bytes());
@@ -268,10 +243,7 @@ mod tests {
 
     #[test]
     fn an_open_range_needs_an_open_permission() {
-        let user = user(&[(
-            "one",
-            role(&[(Type::Write, "b", "\0"), (Type::Write, "a", "")]),
-        )]);
+        let user = user(&[("r", Type::Write, "b", "\0"), ("r", Type::Write, "a", "")]);
         let writes = |key: &[u8], end: &[u8]| user.permits(Access::Write, key, end);
         assert!(writes(b"b", b"\0") && writes(b"\xff\xff", b"\0") && writes(b"c", b"\xff"));
         assert!(!writes(b"a", b"\0") && !writes(b"a\0", b"") && writes(b"a", b""));
@@ -279,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn root_may_everything_without_a_stored_role() {
-        let root = UserPermissions::unite(&[ROOT.to_owned()], |_| None);
+    fn root_has_all_permissions_without_a_stored_role() {
+        let root = UserPermissions::merge(&[ROOT.to_owned()], |_| None);
         assert!(root.is_root());
         assert!(root.permits(Access::Read, b"\0", b"\0") && root.permits(Access::Write, b"a", b""));
     }
@@ -309,7 +281,7 @@ mod tests {
             granted in proptest::collection::vec((key(), range_end()), 0..6),
             (asked, end) in (key(), range_end()),
         ) {
-            let ranges = Ranges::unite(granted.iter().map(|(key, end)| Range::of(key, end)));
+            let ranges = PermittedRanges::merge(granted.iter().map(|(key, end)| PermittedRange::of(key, end)));
             // Generate keys up to one byte longer than any bound, so every gap contains one.
             let mut keys: Vec<Vec<u8>> = vec![vec![]];
             for _ in 0..4 {

@@ -25,7 +25,7 @@ use prost::Message as _;
 use thiserror::Error;
 
 use super::permission::{Permissions, ROOT, UserPermissions};
-use crate::proto::authpb::{Permission, Role, User, UserAddOptions};
+use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::AuthUserAddRequest;
 use crate::storage::{Column, Engine, Lookup, MetaRows, StorageError};
 
@@ -93,29 +93,29 @@ impl Accounts {
 ///
 /// Invariant: `permissions` always matches `users` and `roles`.
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct AuthTable {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     permissions: Arc<Permissions>,
 }
 
-impl Table {
+impl AuthTable {
     /// Loads the table from the committed state.
     ///
     /// # Errors
     /// Reports a malformed row as corruption.
-    pub(crate) fn open(state: &impl Lookup) -> Result<Table, StorageError> {
+    pub(crate) fn open(state: &impl Lookup) -> Result<AuthTable, StorageError> {
         let mut permissions = Permissions::default();
         if let Some(value) = state.get(Column::Meta, STATE_ROW)? {
             (permissions.is_enabled, permissions.revision) = decode_state(&value)
                 .ok_or_else(|| corrupt(STATE_ROW, "not whether auth is on and its revision"))?;
         }
-        let mut table = Table {
+        let mut table = AuthTable {
             users: read_named(state, USER_PREFIX)?,
             roles: read_named(state, ROLE_PREFIX)?,
             permissions: Arc::new(permissions),
         };
-        table.unite(|_, _| true);
+        table.update_permissions(|_, _| true);
         Ok(table)
     }
 
@@ -140,7 +140,7 @@ impl Table {
             return Ok(());
         }
         let root = self.users.get(ROOT).ok_or(AuthError::RootUserNotFound)?;
-        if place_of(root, ROOT).is_err() {
+        if find_role(root, ROOT).is_err() {
             return Err(AuthError::RootRoleNotFound);
         }
         Arc::make_mut(&mut self.permissions).is_enabled = true;
@@ -170,9 +170,7 @@ impl Table {
         if self.users.contains_key(&request.name) {
             return Err(AuthError::UserExists);
         }
-        let options = request
-            .options
-            .unwrap_or(UserAddOptions { no_password: false });
+        let options = request.options.unwrap_or_default();
         let password = match options.no_password {
             true => Bytes::new(),
             false => decode_hash(&request.hashed_password)?,
@@ -207,8 +205,7 @@ impl Table {
         name: &str,
         hashed_password: &str,
     ) -> Result<(), AuthError> {
-        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
-        let mut user = user.clone();
+        let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
         user.password = match has_no_password(&user) {
             true => Bytes::new(),
             false => decode_hash(hashed_password)?,
@@ -224,16 +221,14 @@ impl Table {
         name: &str,
         role: &str,
     ) -> Result<(), AuthError> {
-        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
+        let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(AuthError::RoleNotFound);
         }
-        let Err(place) = place_of(user, role) else {
-            return Ok(());
-        };
-        let mut user = user.clone();
-        user.roles.insert(place, role.to_owned());
-        self.put_user(rows, name, user);
+        if let Err(place) = find_role(&user, role) {
+            user.roles.insert(place, role.to_owned());
+            self.put_user(rows, name, user);
+        }
         Ok(())
     }
 
@@ -247,9 +242,8 @@ impl Table {
         if self.permissions.is_enabled && name == ROOT && role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
-        let place = place_of(user, role).map_err(|_| AuthError::RoleNotGranted)?;
-        let mut user = user.clone();
+        let mut user = self.users.get(name).ok_or(AuthError::UserNotFound)?.clone();
+        let place = find_role(&user, role).map_err(|_| AuthError::RoleNotGranted)?;
         user.roles.remove(place);
         self.put_user(rows, name, user);
         Ok(())
@@ -280,13 +274,13 @@ impl Table {
         rows.delete_meta(&row(ROLE_PREFIX, name));
         let mut holders = BTreeSet::new();
         for (holder, user) in &mut self.users {
-            if let Ok(place) = place_of(user, name) {
+            if let Ok(place) = find_role(user, name) {
                 user.roles.remove(place);
                 rows.put_meta(&row(USER_PREFIX, holder), &user.encode_to_vec());
                 holders.insert(holder.clone());
             }
         }
-        self.unite(|holder, _| holders.contains(holder));
+        self.update_permissions(|holder, _| holders.contains(holder));
         self.raise_revision(rows);
         Ok(())
     }
@@ -348,33 +342,29 @@ impl Table {
     fn put_user(&mut self, rows: &mut impl MetaRows, name: &str, user: User) {
         rows.put_meta(&row(USER_PREFIX, name), &user.encode_to_vec());
         self.users.insert(name.to_owned(), user);
-        self.unite(|each, _| each == name);
+        self.update_permissions(|each, _| each == name);
         self.raise_revision(rows);
     }
 
     fn put_role(&mut self, rows: &mut impl MetaRows, name: &str, role: Role) {
         rows.put_meta(&row(ROLE_PREFIX, name), &role.encode_to_vec());
         self.roles.insert(name.to_owned(), role);
-        self.unite(|_, user| place_of(user, name).is_ok());
+        self.update_permissions(|_, user| find_role(user, name).is_ok());
         self.raise_revision(rows);
     }
 
     /// Recomputes the permissions of the chosen users. Users with the same roles share the result.
-    fn unite(&mut self, is_chosen: impl Fn(&str, &User) -> bool) {
+    fn update_permissions(&mut self, is_chosen: impl Fn(&str, &User) -> bool) {
         let mut by_roles: BTreeMap<&[String], Arc<UserPermissions>> = BTreeMap::new();
         let permissions = Arc::make_mut(&mut self.permissions);
-        for (name, user) in self
+        let chosen = self
             .users
             .iter()
-            .filter(|(name, user)| is_chosen(name, user))
-        {
-            let united = by_roles.entry(&user.roles).or_insert_with(|| {
-                let united = UserPermissions::unite(&user.roles, |role| self.roles.get(role));
-                Arc::new(united)
-            });
-            permissions
-                .users
-                .insert(name.as_str().into(), united.clone());
+            .filter(|(name, user)| is_chosen(name, user));
+        for (name, user) in chosen {
+            let merge = || UserPermissions::merge(&user.roles, |role| self.roles.get(role)).into();
+            let merged = by_roles.entry(&user.roles).or_insert_with(merge).clone();
+            permissions.users.insert(name.as_str().into(), merged);
         }
     }
 
@@ -384,12 +374,8 @@ impl Table {
     }
 
     fn put_state(&self, rows: &mut impl MetaRows) {
-        let Permissions {
-            is_enabled,
-            revision,
-            ..
-        } = *self.permissions;
-        rows.put_meta(STATE_ROW, &encode_state(is_enabled, revision));
+        let state = encode_state(self.permissions.is_enabled, self.permissions.revision);
+        rows.put_meta(STATE_ROW, &state);
     }
 }
 
@@ -419,7 +405,7 @@ pub fn has_no_password(user: &User) -> bool {
 }
 
 /// Binary search for `role` in the user's sorted roles.
-fn place_of(user: &User, role: &str) -> Result<usize, usize> {
+fn find_role(user: &User, role: &str) -> Result<usize, usize> {
     user.roles.binary_search_by(|each| each.as_str().cmp(role))
 }
 

@@ -3,16 +3,7 @@
 use super::*;
 use crate::auth::permission::Access;
 use crate::proto::authpb::permission::Type;
-use crate::storage::{Batch, MetaRowsAlone as Rows, Settings};
-
-/// Writes the rows to a new engine and loads a table from it.
-fn reopened(rows: &Rows) -> (tempfile::TempDir, Engine, Table) {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
-    rows.write(&engine);
-    let table = Table::open(&engine).unwrap();
-    (dir, engine, table)
-}
+use crate::storage::MemoryRows;
 
 fn user_add(name: &str) -> AuthUserAddRequest {
     AuthUserAddRequest {
@@ -22,22 +13,31 @@ fn user_add(name: &str) -> AuthUserAddRequest {
     }
 }
 
-fn permission(kind: Type, key: &'static str, range_end: &'static str) -> Permission {
-    Permission {
+/// Grants a permission to the role `ops`.
+fn grant(
+    table: &mut AuthTable,
+    rows: &mut MemoryRows,
+    kind: Type,
+    key: &'static str,
+    range_end: &'static str,
+) -> Result<(), AuthError> {
+    let permission = Permission {
         perm_type: kind.into(),
-        key: Bytes::from_static(key.as_bytes()),
-        range_end: Bytes::from_static(range_end.as_bytes()),
-    }
+        key: key.into(),
+        range_end: range_end.into(),
+    };
+    table.grant_permission(rows, "ops", Some(&permission), false)
 }
 
-fn may(table: &Table, user: &str, access: Access, key: &str) -> bool {
+fn may(table: &AuthTable, user: &str, access: Access, key: &str) -> bool {
     let user = table.permissions().user(user).unwrap();
     user.permits(access, key.as_bytes(), b"")
 }
 
 #[test]
 fn a_new_table_is_off_at_revision_1() {
-    let (_dir, engine, table) = reopened(&Rows::default());
+    let engine = MemoryRows::default().to_engine();
+    let table = AuthTable::open(&*engine).unwrap();
     assert_eq!(**table.permissions(), Permissions::default());
     assert_eq!(table.permissions().revision(), 1);
     assert!(!table.permissions().is_enabled());
@@ -45,8 +45,8 @@ fn a_new_table_is_off_at_revision_1() {
 }
 
 #[test]
-fn root_can_neither_be_missing_nor_be_taken_away() {
-    let (mut table, mut rows) = (Table::default(), Rows::default());
+fn enabled_auth_requires_the_root_user_and_role() {
+    let (mut table, mut rows) = (AuthTable::default(), MemoryRows::default());
     assert_eq!(table.enable(&mut rows), Err(AuthError::RootUserNotFound));
     table.add_user(&mut rows, &user_add(ROOT)).unwrap();
     assert_eq!(table.enable(&mut rows), Err(AuthError::RootRoleNotFound));
@@ -69,12 +69,9 @@ fn root_can_neither_be_missing_nor_be_taken_away() {
 
 #[test]
 fn a_permission_follows_its_role_and_its_range() {
-    let (mut table, mut rows) = (Table::default(), Rows::default());
+    let (mut table, mut rows) = (AuthTable::default(), MemoryRows::default());
     table.add_user(&mut rows, &user_add("ann")).unwrap();
     table.add_role(&mut rows, "ops").unwrap();
-    let grant = |table: &mut Table, rows: &mut Rows, kind, key, end| {
-        table.grant_permission(rows, "ops", Some(&permission(kind, key, end)), false)
-    };
     grant(&mut table, &mut rows, Type::Readwrite, "a", "c").unwrap();
     grant(&mut table, &mut rows, Type::Read, "a", "b").unwrap();
     table.grant_role(&mut rows, "ann", "ops").unwrap();
@@ -88,14 +85,9 @@ fn a_permission_follows_its_role_and_its_range() {
     assert_eq!(grant(&mut table, &mut rows, Type::Read, "", "c"), wrong);
     assert_eq!(grant(&mut table, &mut rows, Type::Read, "c", "c"), wrong);
     assert_eq!(grant(&mut table, &mut rows, Type::Read, "c", "b"), wrong);
-    let missing = Err(AuthError::PermissionNotGranted);
-    assert_eq!(
-        table.revoke_permission(&mut rows, "ops", b"a", b""),
-        missing
-    );
-    table
-        .revoke_permission(&mut rows, "ops", b"a", b"c")
-        .unwrap();
+    let mut revoke = |range_end| table.revoke_permission(&mut rows, "ops", b"a", range_end);
+    assert_eq!(revoke(b""), Err(AuthError::PermissionNotGranted));
+    revoke(b"c").unwrap();
     assert!(!may(&table, "ann", Access::Read, "b") && may(&table, "ann", Access::Read, "a"));
 
     table.delete_role(&mut rows, "ops").unwrap();
@@ -105,51 +97,43 @@ fn a_permission_follows_its_role_and_its_range() {
 
 #[test]
 fn reopens_as_it_was() {
-    let (mut table, mut rows) = (Table::default(), Rows::default());
+    let (mut table, mut rows) = (AuthTable::default(), MemoryRows::default());
     for name in [ROOT, "bob", "Zoë/", "gone"] {
         table.add_user(&mut rows, &user_add(name)).unwrap();
     }
     table.add_role(&mut rows, "ops").unwrap();
-    let granted = permission(Type::Write, "k", "\0");
-    table
-        .grant_permission(&mut rows, "ops", Some(&granted), false)
-        .unwrap();
+    grant(&mut table, &mut rows, Type::Write, "k", "\0").unwrap();
     for (name, role) in [(ROOT, ROOT), ("bob", "ops"), ("Zoë/", "ops")] {
         table.grant_role(&mut rows, name, role).unwrap();
     }
     table.delete_user(&mut rows, "gone").unwrap();
     table.enable(&mut rows).unwrap();
 
-    let (_dir, engine, reopened) = reopened(&rows);
+    let engine = rows.to_engine();
+    let reopened = AuthTable::open(&*engine).unwrap();
     assert_eq!(reopened.permissions(), table.permissions());
     assert_eq!(reopened.permissions().revision(), 11);
-    assert_eq!(
-        (&reopened.users, &reopened.roles),
-        (&table.users, &table.roles)
-    );
+    assert_eq!(reopened.users, table.users);
+    assert_eq!(reopened.roles, table.roles);
     assert_eq!(user_names(&engine).unwrap(), ["Zoë/", "bob", ROOT]);
     assert_eq!(role_names(&engine).unwrap(), ["ops"]);
     assert_eq!(user(&engine, "bob").unwrap().unwrap().roles, ["ops"]);
     assert_eq!(role(&engine, "gone").unwrap(), None);
 
-    let mut copied = Rows::default();
+    let mut copied = MemoryRows::default();
     table.accounts().put(&mut copied);
     assert_eq!(copied.0, rows.0);
 }
 
 #[test]
-fn refuses_rows_it_cannot_have_written() {
+fn malformed_rows_are_refused() {
     for (key, value) in [
         (STATE_ROW.to_vec(), vec![2; 9]),
         (STATE_ROW.to_vec(), vec![1]),
         (row(USER_PREFIX, "ann"), vec![0xff]),
         ([ROLE_PREFIX, &[0xff]].concat(), Vec::new()),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
-        let mut batch = Batch::new();
-        batch.put(Column::Meta, &key, &value);
-        engine.write(batch).unwrap();
-        assert!(Table::open(&engine).is_err(), "{key:?}");
+        let engine = MemoryRows([(key.clone(), value)].into()).to_engine();
+        assert!(AuthTable::open(&*engine).is_err(), "{key:?}");
     }
 }

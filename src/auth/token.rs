@@ -14,29 +14,25 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use rand::distr::{Alphabetic, SampleString as _};
-use thiserror::Error;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::jwt::Jwt;
-use super::{Identity, TokenChange};
+use super::{AuthInfo, IssueError, TokenChange};
 
 /// As in etcd (AUT-24).
 const SECRET_LETTERS: usize = 16;
 
 /// How long to wait for the log entry that a token names. The wait is limited because a client can
 /// make up an index, and a member that lags further cannot serve the user anyway.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kind of token that this member issues.
-#[derive(Debug)]
-pub enum Kind {
-    /// Random secrets that expire after `ttl` without use.
-    Simple {
-        ttl: Duration,
-    },
+pub enum TokenKind {
+    Simple(SimpleTokens),
     Signed(Jwt),
     /// Every login fails and no token is valid. Client certificates still work.
-    Nobody,
+    Disabled,
 }
 
 /// The result of a login.
@@ -48,50 +44,26 @@ pub enum Issued {
     Token(String),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum IssueError {
-    /// The text is etcd's (AUT-25).
-    #[error("auth: token signing attempted with verify-only key")]
-    VerifyOnly,
-    #[error("the token cannot be signed")]
-    NotSigned,
-    /// Tokens are disabled ([`Kind::Nobody`]).
-    #[error("there are no tokens")]
-    NoTokens,
-}
-
 /// This member's token provider.
-#[derive(Debug)]
 pub struct Tokens {
-    source: Source,
-    /// Index of the last entry whose logins are in `source`.
+    kind: TokenKind,
+    /// Index of the last entry whose logins are known here.
     applied_index: watch::Sender<u64>,
-}
-
-#[derive(Debug)]
-enum Source {
-    Simple(Logins),
-    Signed(Jwt),
-    Nobody,
 }
 
 /// etcd's defaults (AUT-24).
 impl Default for Tokens {
     fn default() -> Tokens {
-        const TTL: Duration = Duration::from_secs(300);
-        Tokens::new(Kind::Simple { ttl: TTL })
+        Tokens::new(TokenKind::Simple(SimpleTokens::new(Duration::from_secs(
+            300,
+        ))))
     }
 }
 
 impl Tokens {
-    pub fn new(kind: Kind) -> Tokens {
-        let source = match kind {
-            Kind::Simple { ttl } => Source::Simple(Logins::new(ttl)),
-            Kind::Signed(jwt) => Source::Signed(jwt),
-            Kind::Nobody => Source::Nobody,
-        };
+    pub fn new(kind: TokenKind) -> Tokens {
         Tokens {
-            source,
+            kind,
             applied_index: watch::Sender::new(0),
         }
     }
@@ -102,53 +74,53 @@ impl Tokens {
     /// `revision` returns the current auth revision. It is called after any wait and before the
     /// token is looked up. In the opposite order, a token that a change has just revoked could be
     /// paired with the revision after that change.
-    pub async fn identify(&self, token: &str, revision: impl Fn() -> u64) -> Option<Identity> {
-        match &self.source {
-            Source::Simple(logins) => {
+    pub async fn identify(&self, token: &str, revision: impl Fn() -> u64) -> Option<AuthInfo> {
+        match &self.kind {
+            TokenKind::Simple(logins) => {
                 let look = || {
                     let auth_revision = revision();
                     let user = logins.renew(token, Instant::now())?;
-                    Some(Identity {
+                    Some(AuthInfo {
                         user,
                         auth_revision,
                     })
                 };
                 match look() {
-                    None if self.is_awaited(token).await => look(),
+                    None if self.wait_for_login(token).await.is_some() => look(),
                     identity => identity,
                 }
             }
-            Source::Signed(jwt) => jwt.identify(token),
-            Source::Nobody => None,
+            TokenKind::Signed(jwt) => jwt.identify(token),
+            TokenKind::Disabled => None,
         }
     }
 
     /// Returns the token's user without waiting and without renewing the token. A simple token may
     /// still be found after it has expired.
     pub fn user(&self, token: &str) -> Option<Arc<str>> {
-        match &self.source {
-            Source::Simple(logins) => Some(logins.by_token.read().get(token)?.user.clone()),
-            Source::Signed(jwt) => Some(jwt.identify(token)?.user),
-            Source::Nobody => None,
+        match &self.kind {
+            TokenKind::Simple(logins) => Some(logins.by_token.read().get(token)?.user.clone()),
+            TokenKind::Signed(jwt) => Some(jwt.identify(token)?.user),
+            TokenKind::Disabled => None,
         }
     }
 
     /// Issues a token for a user whose password was verified at `auth_revision`.
     pub fn issue(&self, user: &str, auth_revision: u64) -> Result<Issued, IssueError> {
-        match &self.source {
-            Source::Simple(_) => {
+        match &self.kind {
+            TokenKind::Simple(_) => {
                 let secret = Alphabetic.sample_string(&mut rand::rng(), SECRET_LETTERS);
                 Ok(Issued::Secret(secret))
             }
-            Source::Signed(jwt) => jwt.sign(user, auth_revision).map(Issued::Token),
-            Source::Nobody => Err(IssueError::NoTokens),
+            TokenKind::Signed(jwt) => jwt.sign(user, auth_revision).map(Issued::Token),
+            TokenKind::Disabled => Err(IssueError::NoTokens),
         }
     }
 
     /// Applies the token changes of the entries up to `applied_index`. Called after each commit and
     /// before its replies are sent, so a token is valid by the time the client gets it.
     pub fn follow(&self, changes: &[TokenChange], applied_index: u64) {
-        if let Source::Simple(logins) = &self.source {
+        if let TokenKind::Simple(logins) = &self.kind {
             for change in changes {
                 logins.follow(change, Instant::now());
             }
@@ -159,35 +131,28 @@ impl Tokens {
     /// Drops all simple tokens. Called before clients are served, because replaying the log at
     /// startup may have revived tokens that expired long ago.
     pub fn forget_replayed(&self) {
-        if let Source::Simple(logins) = &self.source {
+        if let TokenKind::Simple(logins) = &self.kind {
             logins.follow(&TokenChange::AllLost, Instant::now());
         }
     }
 
-    /// Waits for the entry that the token names. Returns true only if the entry was applied during
-    /// the wait.
-    async fn is_awaited(&self, token: &str) -> bool {
-        let Some((_, index)) = token.split_once('.') else {
-            return false;
-        };
-        let Ok(index) = index.parse::<u64>() else {
-            return false;
-        };
-        if *self.applied_index.borrow() >= index {
-            return false;
+    /// Waits until the entry that the token names is applied. Returns `None` if the token is
+    /// malformed, or after a timeout.
+    async fn wait_for_login(&self, token: &str) -> Option<()> {
+        let index: u64 = token.split_once('.')?.1.parse().ok()?;
+        if *self.applied_index.borrow() < index {
+            let mut applied = self.applied_index.subscribe();
+            let reached = applied.wait_for(|applied| *applied >= index);
+            timeout(LOGIN_TIMEOUT, reached).await.ok()?.ok()?;
         }
-        let mut applied = self.applied_index.subscribe();
-        let reached = applied.wait_for(|applied| *applied >= index);
-        let outcome = tokio::time::timeout(PATIENCE, reached).await;
-        matches!(outcome, Ok(Ok(_)))
+        Some(())
     }
 }
 
 /// Simple tokens and their users.
 ///
 /// Their number is bounded by the rate of password checks and the TTL.
-#[derive(Debug)]
-struct Logins {
+pub struct SimpleTokens {
     ttl: Duration,
     /// The origin of all expiry times.
     began: Instant,
@@ -196,19 +161,19 @@ struct Logins {
     next_sweep: Mutex<usize>,
 }
 
-#[derive(Debug)]
 struct Login {
     user: Arc<str>,
-    /// Expiry in milliseconds after [`Logins::began`]. Each use extends it.
+    /// Expiry in milliseconds after [`SimpleTokens::began`]. Each use extends it.
     ends_at: AtomicU64,
 }
 
 /// A sweep scans all tokens, which is not worthwhile for fewer than this.
 const MIN_SWEEP: usize = 1024;
 
-impl Logins {
-    fn new(ttl: Duration) -> Logins {
-        Logins {
+impl SimpleTokens {
+    /// A token expires after `ttl` without use.
+    pub fn new(ttl: Duration) -> SimpleTokens {
+        SimpleTokens {
             ttl,
             began: Instant::now(),
             by_token: RwLock::default(),
@@ -256,6 +221,8 @@ impl Logins {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     fn issued(token: &str, user: &str) -> TokenChange {
@@ -265,10 +232,6 @@ mod tests {
         }
     }
 
-    fn simple(ttl: Duration) -> Tokens {
-        Tokens::new(Kind::Simple { ttl })
-    }
-
     async fn user(tokens: &Tokens, token: &str) -> Option<String> {
         let identity = tokens.identify(token, || 1).await?;
         assert_eq!(identity.auth_revision, 1);
@@ -276,20 +239,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tokens_go_with_their_user_or_all_together() {
-        let tokens = simple(Duration::from_secs(300));
-        let logins = [
-            issued("a.1", "ann"),
-            issued("b.2", "bob"),
-            issued("c.3", "ann"),
-        ];
-        tokens.follow(&logins, 3);
+    async fn tokens_are_revoked_for_one_user_or_for_all() {
+        let tokens = Tokens::default();
+        tokens.follow(&[issued("a.1", "ann"), issued("b.2", "bob")], 2);
+        tokens.follow(&[issued("c.3", "ann")], 3);
         assert_eq!(user(&tokens, "a.1").await.as_deref(), Some("ann"));
         assert_eq!(user(&tokens, "a.2").await, None);
-        let lost = TokenChange::UserLost {
-            user: "ann".to_owned(),
-        };
-        tokens.follow(&[lost], 4);
+        tokens.follow(&[TokenChange::UserLost { user: "ann".into() }], 4);
         assert_eq!(user(&tokens, "a.1").await, None);
         assert_eq!(user(&tokens, "c.3").await, None);
         assert_eq!(user(&tokens, "b.2").await.as_deref(), Some("bob"));
@@ -300,7 +256,7 @@ mod tests {
     #[test]
     fn a_token_lasts_as_long_as_it_is_used() {
         let second = Duration::from_secs(1);
-        let logins = Logins::new(10 * second);
+        let logins = SimpleTokens::new(10 * second);
         let start = logins.began;
         logins.follow(&issued("a.1", "ann"), start);
         assert!(logins.renew("a.1", start + 9 * second).is_some());
@@ -310,9 +266,9 @@ mod tests {
     }
 
     #[test]
-    fn ended_tokens_are_removed_now_and_then() {
+    fn expired_tokens_do_not_accumulate() {
         let second = Duration::from_secs(1);
-        let logins = Logins::new(second);
+        let logins = SimpleTokens::new(second);
         for number in 0..10 * MIN_SWEEP {
             let now = logins.began + second * number as u32;
             logins.follow(&issued(&format!("a.{number}"), "ann"), now);
@@ -322,27 +278,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_login_that_is_not_applied_yet_is_waited_for() {
-        let tokens = Arc::new(simple(Duration::from_secs(300)));
-        let revision = Arc::new(AtomicU64::new(1));
-        let waiting = tokio::spawn({
-            let (tokens, revision) = (tokens.clone(), revision.clone());
-            async move {
-                let present = || revision.load(Ordering::Relaxed);
-                tokens.identify("a.7", present).await
-            }
-        });
-        while tokens.applied_index.receiver_count() == 0 {
-            tokio::task::yield_now().await;
-        }
+        let (tokens, revision) = (Tokens::default(), AtomicU64::new(1));
+        let mut waiting = Box::pin(tokens.identify("a.7", || revision.load(Ordering::Relaxed)));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
         tokens.follow(&[], 6);
         // The auth revision changes before the login is applied.
         revision.store(2, Ordering::Relaxed);
         tokens.follow(&[issued("a.7", "ann")], 7);
-        let ann = Identity {
-            user: "ann".into(),
-            auth_revision: 2,
-        };
-        assert_eq!(waiting.await.unwrap(), Some(ann));
+        let found = waiting.await.unwrap();
+        assert_eq!((&*found.user, found.auth_revision), ("ann", 2));
         for made_up in ["a", "a.", "a.7.7", "a.-1", ".7", ""] {
             assert_eq!(user(&tokens, made_up).await, None, "{made_up}");
         }
@@ -350,7 +294,7 @@ mod tests {
 
     #[test]
     fn secrets_are_letters_and_never_the_same() {
-        let tokens = simple(Duration::from_secs(300));
+        let tokens = Tokens::default();
         let Ok(Issued::Secret(secret)) = tokens.issue("ann", 1) else {
             panic!("a simple token goes through the log");
         };

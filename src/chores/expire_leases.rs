@@ -85,7 +85,7 @@ mod tests {
     use crate::consensus;
     use crate::machine::command::Origin;
     use crate::machine::members::{Identity, Start};
-    use crate::machine::{Effects, LeaseChange, Machine};
+    use crate::machine::{Effects, Machine};
     use crate::proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
     use crate::storage::{self, Engine};
 
@@ -133,11 +133,7 @@ mod tests {
         let follower = lessor.clone();
         let on_effects = move |effects: &Effects| {
             for change in &effects.leases {
-                match *change {
-                    LeaseChange::Granted(lease) => follower.granted(lease),
-                    LeaseChange::Revoked { id } => follower.revoked(id),
-                    LeaseChange::Checkpointed { .. } => {}
-                }
+                follower.apply(change, Instant::now());
             }
         };
         let (consensus, threads) = consensus::start(

@@ -14,7 +14,7 @@ use crate::config::{self, Bootstrap, Config, Request, Start};
 use crate::machine::members::Identity;
 use crate::proto::etcdserverpb::Member;
 use crate::snapshot::{self, Founding, SnapshotFile};
-use crate::storage::data_dir::{Content, NewDataDir};
+use crate::storage::data_dir::{DirContent, NewDataDir};
 
 /// Leaves half of all revisions to the restored cluster.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
@@ -87,7 +87,7 @@ impl RestoreOptions {
         // must not hide a member in NAME.etcd.
         if self.data_dir.is_none()
             && !is_called_etcdutl()
-            && Content::of(&config.data_dir)? != Content::Stele
+            && DirContent::of(&config.data_dir)? != DirContent::Stele
         {
             config.data_dir = format!("{}.stele", config.name).into();
         }
@@ -127,7 +127,9 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let Some(path) = &config.initial_snapshot else {
         return Ok(());
     };
-    if !NewDataDir::is_free(&config.data_dir)? && Content::of(&config.data_dir)? != Content::Empty {
+    if !NewDataDir::is_free(&config.data_dir)?
+        && DirContent::of(&config.data_dir)? != DirContent::Empty
+    {
         return Ok(());
     }
     let Start::New(bootstrap) = config.initial.start(&config.name)? else {

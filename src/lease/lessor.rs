@@ -3,8 +3,7 @@
 //! Every member tracks deadlines on its own clock, but only the leader acts on them. A lease gets
 //! its full TTL when it is granted or renewed. It also restarts when the process starts or the
 //! leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot be
-//! renewed, but it stays here until its revocation is applied and [`Lessor::revoked`] is called
-//! (LEA-19).
+//! renewed, but it stays here until its revocation is applied (LEA-19).
 //!
 //! A new leader does not know when leases were last renewed, so restarting them could add hours to
 //! a long lease. The leader therefore replicates the remaining time of long leases periodically.
@@ -21,7 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::table::{GrantedLease, LeaseTime};
+use super::table::{LeaseChange, LeaseTime};
 use crate::metrics;
 
 /// After a restart or a leader change, at most this many leases expire in any second (LEA-31). This
@@ -64,13 +63,13 @@ pub struct Remaining {
 #[derive(Debug)]
 pub struct Lessor {
     election_timeout: Duration,
-    state: Mutex<State>,
+    state: Mutex<Deadlines>,
 }
 
 /// Invariant: `order` holds exactly `(wake, id)` of each lease.
 #[derive(Debug, Default)]
-struct State {
-    leases: HashMap<i64, Lease>,
+struct Deadlines {
+    leases: HashMap<i64, LeaseTimer>,
     order: BTreeSet<(Instant, i64)>,
     /// Keep-alives that are waiting for an expired lease to be revoked.
     waiting: HashMap<i64, Vec<oneshot::Sender<()>>>,
@@ -83,7 +82,7 @@ struct State {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Lease {
+struct LeaseTimer {
     ttl_seconds: i64,
     end: Instant,
     /// When to report the lease as expired: at `end` first, then after each retry interval.
@@ -97,9 +96,9 @@ struct Lease {
     term: u64,
 }
 
-impl Lease {
-    fn new(ttl_seconds: i64, remaining_seconds: i64, now: Instant) -> Lease {
-        let mut lease = Lease {
+impl LeaseTimer {
+    fn new(ttl_seconds: i64, remaining_seconds: i64, now: Instant) -> LeaseTimer {
+        let mut lease = LeaseTimer {
             ttl_seconds,
             end: now,
             wake: now,
@@ -150,7 +149,7 @@ impl Lessor {
     ) -> Lessor {
         let lessor = Lessor {
             election_timeout,
-            state: Mutex::new(State::default()),
+            state: Mutex::new(Deadlines::default()),
         };
         lessor.reset(leases, now);
         lessor
@@ -158,7 +157,8 @@ impl Lessor {
 
     /// Replaces all leases, for example after a snapshot was installed. Wakes waiting keep-alives.
     pub fn reset(&self, leases: impl IntoIterator<Item = LeaseTime>, now: Instant) {
-        let new = |lease: LeaseTime| Lease::new(lease.ttl_seconds, lease.remaining_seconds, now);
+        let new =
+            |lease: LeaseTime| LeaseTimer::new(lease.ttl_seconds, lease.remaining_seconds, now);
         let leases = leases.into_iter().map(|lease| (lease.id, new(lease)));
         let mut state = self.state.lock();
         state.leases = leases.collect();
@@ -178,51 +178,39 @@ impl Lessor {
         (seconds as i64).max(1)
     }
 
-    /// Starts the countdown of a newly granted lease.
-    pub fn granted(&self, lease: GrantedLease) {
-        self.granted_at(lease, Instant::now());
-    }
-
-    /// Like [`Lessor::granted`], at the given time.
-    pub fn granted_at(&self, lease: GrantedLease, now: Instant) {
-        let GrantedLease {
-            id,
-            ttl_seconds,
-            term,
-        } = lease;
-        let lease = Lease {
-            term,
-            ..Lease::new(ttl_seconds, 0, now)
-        };
-        self.state.lock().set(id, lease);
-        metrics::DEBUGGING_LEASE_GRANTED_TOTAL.inc();
-        metrics::DEBUGGING_LEASE_TTL_TOTAL.observe(ttl_seconds as f64);
-    }
-
-    /// Removes a revoked lease and wakes the keep-alives that wait for it.
-    pub fn revoked(&self, id: i64) {
-        self.state.lock().remove(id);
-        metrics::DEBUGGING_LEASE_REVOKED_TOTAL.inc();
-    }
-
-    /// Records an applied checkpoint, which may come from another leader.
-    pub fn checkpointed(&self, id: i64, remaining_seconds: i64, sequence: u64) {
+    /// Follows a change that the machine has applied.
+    pub fn apply(&self, change: &LeaseChange, now: Instant) {
         let mut state = self.state.lock();
-        if let Some(lease) = state.leases.get_mut(&id) {
-            lease.remaining_seconds = remaining_seconds;
-            if lease.proposed <= sequence {
-                lease.proposed = 0;
+        match *change {
+            LeaseChange::Granted(granted) => {
+                let mut lease = LeaseTimer::new(granted.ttl_seconds, 0, now);
+                lease.term = granted.term;
+                state.set(granted.id, lease);
+                metrics::DEBUGGING_LEASE_GRANTED_TOTAL.inc();
+                metrics::DEBUGGING_LEASE_TTL_TOTAL.observe(granted.ttl_seconds as f64);
+            }
+            LeaseChange::Revoked { id } => {
+                state.remove(id);
+                metrics::DEBUGGING_LEASE_REVOKED_TOTAL.inc();
+            }
+            // The checkpoint may come from another leader.
+            LeaseChange::Checkpointed {
+                id,
+                remaining_seconds,
+                sequence,
+            } => {
+                if let Some(lease) = state.leases.get_mut(&id) {
+                    lease.remaining_seconds = remaining_seconds;
+                    if lease.proposed <= sequence {
+                        lease.proposed = 0;
+                    }
+                }
             }
         }
     }
 
     /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader.
-    pub fn renew(&self, id: i64) -> Renewal {
-        self.renew_at(id, Instant::now())
-    }
-
-    /// Like [`Lessor::renew`], at the given time.
-    pub fn renew_at(&self, id: i64, now: Instant) -> Renewal {
+    pub fn renew(&self, id: i64, now: Instant) -> Renewal {
         let mut state = self.state.lock();
         let Some(&(mut lease)) = state.leases.get(&id) else {
             return Renewal::NotFound;
@@ -247,17 +235,14 @@ impl Lessor {
     /// Returns up to `max` checkpoints that are due, and schedules the next one for each lease.
     pub fn due_checkpoints(&self, now: Instant, max: usize) -> Checkpoints {
         let mut state = self.state.lock();
-        let due = state.checkpoints.iter().take_while(|(at, _)| *at <= now);
-        let ids: Vec<i64> = due.take(max).map(|&(_, id)| id).collect();
+        let ids = due(&state.checkpoints, now, max);
         if ids.is_empty() {
             return Checkpoints::default();
         }
         let sequence = state.next_sequence();
         let mut remaining = Vec::with_capacity(ids.len());
         for id in ids {
-            let Some(&(mut lease)) = state.leases.get(&id) else {
-                continue;
-            };
+            let mut lease = state.leases[&id];
             // Round up, so that a checkpoint never shortens a lease.
             let seconds = lease.end.saturating_duration_since(now).as_secs() + 1;
             remaining.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
@@ -291,19 +276,10 @@ impl Lessor {
     }
 
     /// Returns `None` if the lease is unknown or has expired (LEA-25).
-    pub fn remaining(&self, id: i64) -> Option<Remaining> {
-        self.remaining_at(id, Instant::now())
-    }
-
-    /// Like [`Lessor::remaining`], at the given time.
-    pub fn remaining_at(&self, id: i64, now: Instant) -> Option<Remaining> {
+    pub fn remaining(&self, id: i64, now: Instant) -> Option<Remaining> {
         let lease = *self.state.lock().leases.get(&id)?;
-        if lease.end <= now {
-            return None;
-        }
-        let left = lease.end - now;
-        Some(Remaining {
-            ttl_seconds: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
+        (lease.end > now).then(|| Remaining {
+            ttl_seconds: i64::try_from((lease.end - now).as_secs()).unwrap_or(i64::MAX),
             granted_ttl_seconds: lease.ttl_seconds,
         })
     }
@@ -318,10 +294,11 @@ impl Lessor {
     /// [`RETRY_INTERVAL`] until it is revoked.
     pub fn expired(&self, now: Instant, max: usize) -> Vec<i64> {
         let mut state = self.state.lock();
-        let due = state.order.iter().take_while(|(wake, _)| *wake <= now);
-        let ids: Vec<i64> = due.take(max).map(|&(_, id)| id).collect();
+        let ids = due(&state.order, now, max);
         for &id in &ids {
-            state.wake_at(id, now + RETRY_INTERVAL);
+            let mut lease = state.leases[&id];
+            lease.wake = now + RETRY_INTERVAL;
+            state.set(id, lease);
         }
         ids
     }
@@ -355,15 +332,15 @@ impl Lessor {
     }
 }
 
-impl State {
+impl Deadlines {
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
-    fn set(&mut self, id: i64, lease: Lease) {
+    fn set(&mut self, id: i64, lease: LeaseTimer) {
         if let Some(old) = self.leases.insert(id, lease) {
-            self.take_out(id, &old);
+            self.unindex(id, &old);
         }
         self.order.insert((lease.wake, id));
         if let Some(at) = lease.checkpoint_at {
@@ -373,23 +350,15 @@ impl State {
 
     fn remove(&mut self, id: i64) {
         if let Some(lease) = self.leases.remove(&id) {
-            self.take_out(id, &lease);
+            self.unindex(id, &lease);
         }
         self.waiting.remove(&id);
     }
 
-    fn take_out(&mut self, id: i64, lease: &Lease) {
+    fn unindex(&mut self, id: i64, lease: &LeaseTimer) {
         self.order.remove(&(lease.wake, id));
         if let Some(at) = lease.checkpoint_at {
             self.checkpoints.remove(&(at, id));
-        }
-    }
-
-    fn wake_at(&mut self, id: i64, wake: Instant) {
-        if let Some(lease) = self.leases.get_mut(&id) {
-            self.order.remove(&(lease.wake, id));
-            lease.wake = wake;
-            self.order.insert((wake, id));
         }
     }
 
@@ -415,6 +384,16 @@ impl State {
     }
 }
 
+/// The first `max` leases of a sorted index whose time has come.
+fn due<'a>(
+    index: impl IntoIterator<Item = &'a (Instant, i64)>,
+    now: Instant,
+    max: usize,
+) -> Vec<i64> {
+    let due = index.into_iter().take_while(|(at, _)| *at <= now);
+    due.take(max).map(|&(_, id)| id).collect()
+}
+
 /// A TTL is at most 9e9 seconds, so the sum cannot overflow. A negative TTL, which only a damaged
 /// table can contain, expires at once.
 fn end_after(start: Instant, ttl_seconds: i64) -> Instant {
@@ -423,21 +402,32 @@ fn end_after(start: Instant, ttl_seconds: i64) -> Instant {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::LazyLock;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
+    use crate::lease::table::GrantedLease;
 
-    const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-
-    fn seconds(seconds: f64) -> Duration {
-        Duration::from_secs_f64(seconds)
+    /// The tests' clock, which began at least 20 seconds ago.
+    fn at(seconds: f64) -> Instant {
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        *START - Duration::from_secs(20) + Duration::from_secs_f64(seconds)
     }
 
-    fn lessor(leases: impl IntoIterator<Item = (i64, i64)>, now: Instant) -> Lessor {
-        let leases = leases.into_iter().map(|(id, ttl_seconds)| LeaseTime {
+    fn time(id: i64, ttl_seconds: i64, remaining_seconds: i64) -> LeaseTime {
+        LeaseTime {
             id,
             ttl_seconds,
-            remaining_seconds: 0,
-        });
-        Lessor::new(leases, ELECTION_TIMEOUT, now)
+            remaining_seconds,
+        }
+    }
+
+    /// Starts leases, given by id and TTL, at second 0. The election timeout is one second.
+    fn lessor(leases: impl IntoIterator<Item = (i64, i64)>) -> Lessor {
+        let leases = leases.into_iter().map(|(id, ttl)| time(id, ttl, 0));
+        Lessor::new(leases, Duration::from_secs(1), at(0.0))
     }
 
     fn renewed(ttl_seconds: i64) -> Renewal {
@@ -447,228 +437,184 @@ mod tests {
         }
     }
 
-    fn granted(id: i64, ttl_seconds: i64, term: u64) -> GrantedLease {
-        GrantedLease {
-            id,
-            ttl_seconds,
-            term,
+    impl Lessor {
+        fn grant(&self, id: i64, ttl_seconds: i64, term: u64) {
+            let lease = GrantedLease {
+                id,
+                ttl_seconds,
+                term,
+            };
+            self.apply(&LeaseChange::Granted(lease), at(0.0));
+        }
+
+        fn revoke(&self, id: i64) {
+            self.apply(&LeaseChange::Revoked { id }, at(0.0));
+        }
+
+        fn checkpoint(&self, id: i64, remaining_seconds: i64, sequence: u64) {
+            let change = LeaseChange::Checkpointed {
+                id,
+                remaining_seconds,
+                sequence,
+            };
+            self.apply(&change, at(0.0));
+        }
+
+        /// The remaining and the granted seconds.
+        fn ttl(&self, id: i64, seconds: f64) -> Option<(i64, i64)> {
+            let left = self.remaining(id, at(seconds))?;
+            Some((left.ttl_seconds, left.granted_ttl_seconds))
         }
     }
 
     #[test]
     fn min_ttl_is_one_and_a_half_elections_in_whole_seconds() {
-        let now = Instant::now();
-        assert_eq!(lessor([], now).min_ttl_seconds(), 2);
-        let quick = Lessor::new([], Duration::from_millis(100), now);
-        assert_eq!(quick.min_ttl_seconds(), 1);
-        let slow = Lessor::new([], Duration::from_secs(10), now);
-        assert_eq!(slow.min_ttl_seconds(), 15);
+        for (millis, min_ttl) in [(100, 1), (1000, 2), (10_000, 15)] {
+            let lessor = Lessor::new([], Duration::from_millis(millis), at(0.0));
+            assert_eq!(lessor.min_ttl_seconds(), min_ttl);
+        }
     }
 
     #[test]
     fn a_lease_lives_from_renewal_to_renewal() {
-        let start = Instant::now();
-        let lessor = lessor([], start);
-        lessor.granted_at(granted(1, 10, 1), start);
-        let at = |s: f64| start + seconds(s);
-        assert_eq!(
-            lessor.remaining_at(1, at(0.001)),
-            Some(Remaining {
-                ttl_seconds: 9,
-                granted_ttl_seconds: 10
-            })
-        );
-        assert_eq!(lessor.renew_at(1, at(9.9)), renewed(10));
+        let lessor = lessor([]);
+        lessor.grant(1, 10, 1);
+        assert_eq!(lessor.ttl(1, 0.001), Some((9, 10)));
+        assert_eq!(lessor.renew(1, at(9.9)), renewed(10));
         assert!(lessor.expired(at(19.8), 10).is_empty());
-        assert_eq!(lessor.renew_at(2, at(1.0)), Renewal::NotFound);
-        assert_eq!(lessor.remaining_at(2, at(1.0)), None);
+        assert_eq!(lessor.renew(2, at(1.0)), Renewal::NotFound);
+        assert_eq!(lessor.remaining(2, at(1.0)), None);
     }
 
     #[test]
     fn an_expired_lease_cannot_be_revived_and_is_reported_until_revoked() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 10), (2, 11)], start);
-        let at = |s: f64| start + seconds(s);
-        assert_eq!(lessor.renew_at(1, at(10.0)), Renewal::Expired);
-        assert_eq!(lessor.remaining_at(1, at(10.0)), None);
+        let lessor = lessor([(1, 10), (2, 11)]);
+        assert_eq!(lessor.renew(1, at(10.0)), Renewal::Expired);
+        assert_eq!(lessor.remaining(1, at(10.0)), None);
         assert_eq!(lessor.expired(at(11.5), 1), [1]);
         assert_eq!(lessor.expired(at(11.5), 10), [2]);
         assert!(lessor.expired(at(11.6), 10).is_empty(), "being revoked");
-        assert_eq!(lessor.renew_at(1, at(12.0)), Renewal::Expired);
-        assert_eq!(
-            lessor.expired(at(14.5), 10),
-            [1, 2],
-            "the proposal was lost"
-        );
-        lessor.revoked(1);
-        assert_eq!(lessor.renew_at(1, at(14.6)), Renewal::NotFound);
+        assert_eq!(lessor.renew(1, at(12.0)), Renewal::Expired);
+        assert_eq!(lessor.expired(at(14.5), 10), [1, 2], "retried");
+        lessor.revoke(1);
+        assert_eq!(lessor.renew(1, at(14.6)), Renewal::NotFound);
         assert_eq!(lessor.list(), [2]);
     }
 
     #[test]
-    fn lists_the_soonest_end_first() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 30), (2, 20), (3, 10)], start);
+    fn lists_the_earliest_deadline_first() {
+        let lessor = lessor([(1, 30), (2, 20), (3, 10)]);
         assert_eq!(lessor.list(), [3, 2, 1]);
-        assert_eq!(lessor.renew_at(3, start + seconds(9.0)), renewed(10));
-        assert_eq!(lessor.renew_at(2, start + seconds(9.0)), renewed(20));
+        assert_eq!(lessor.renew(3, at(9.0)), renewed(10));
+        assert_eq!(lessor.renew(2, at(9.0)), renewed(20));
         assert_eq!(lessor.list(), [3, 2, 1]);
-        assert_eq!(lessor.renew_at(3, start + seconds(18.0)), renewed(10));
-        lessor.granted_at(granted(4, 1, 1), start);
+        assert_eq!(lessor.renew(3, at(18.0)), renewed(10));
+        lessor.grant(4, 1, 1);
         assert_eq!(lessor.list(), [4, 3, 2, 1]);
     }
 
     #[test]
     fn a_new_leader_gives_the_full_time_again() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 10)], start);
-        assert_eq!(lessor.expired(start + seconds(11.0), 1), [1]);
-        lessor.lead(1, start + seconds(12.0));
+        let lessor = lessor([(1, 10)]);
+        assert_eq!(lessor.expired(at(11.0), 1), [1]);
+        lessor.lead(1, at(12.0));
         // A second call in the same term has no effect.
-        lessor.lead(1, start + seconds(12.4));
-        let remaining = lessor.remaining_at(1, start + seconds(12.5)).unwrap();
-        assert_eq!(remaining.ttl_seconds, 10);
-        assert!(lessor.expired(start + seconds(22.9), 1).is_empty());
-        assert_eq!(lessor.expired(start + seconds(23.0), 1), [1]);
+        lessor.lead(1, at(12.4));
+        assert_eq!(lessor.ttl(1, 12.5), Some((10, 10)));
+        assert!(lessor.expired(at(22.9), 1).is_empty());
+        assert_eq!(lessor.expired(at(23.0), 1), [1]);
     }
 
     /// `lead` is called periodically, so a new leader may grant leases before the first call.
     #[test]
-    fn a_new_leader_adds_nothing_to_what_it_has_granted_itself() {
-        let start = Instant::now();
-        let lessor = lessor([], start);
-        lessor.granted_at(granted(1, 10, 1), start);
-        lessor.granted_at(granted(2, 10, 2), start);
-        lessor.lead(2, start + seconds(0.4));
-        assert!(lessor.expired(start + seconds(9.9), 9).is_empty());
-        assert_eq!(lessor.expired(start + seconds(10.0), 9), [2]);
-        assert_eq!(lessor.expired(start + seconds(11.4), 9), [1]);
+    fn a_new_leader_does_not_extend_its_own_grants() {
+        let lessor = lessor([]);
+        lessor.grant(1, 10, 1);
+        lessor.grant(2, 10, 2);
+        lessor.lead(2, at(0.4));
+        assert!(lessor.expired(at(9.9), 9).is_empty());
+        assert_eq!(lessor.expired(at(10.0), 9), [2]);
+        assert_eq!(lessor.expired(at(11.4), 9), [1]);
     }
 
     #[test]
-    fn a_reset_starts_the_clock_of_other_leases() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 10), (2, 10)], start);
-        let time = |id, ttl_seconds| LeaseTime {
-            id,
-            ttl_seconds,
-            remaining_seconds: 0,
-        };
-        lessor.reset([time(2, 20), time(3, 30)], start + seconds(5.0));
+    fn a_reset_replaces_all_leases() {
+        let lessor = lessor([(1, 10), (2, 10)]);
+        lessor.reset([time(2, 20, 0), time(3, 30, 0)], at(5.0));
         assert_eq!(lessor.list(), [2, 3]);
-        assert_eq!(lessor.renew(1), Renewal::NotFound);
-        assert!(lessor.expired(start + seconds(24.9), 9).is_empty());
-        assert_eq!(lessor.expired(start + seconds(25.0), 9), [2]);
+        assert_eq!(lessor.renew(1, at(5.0)), Renewal::NotFound);
+        assert!(lessor.expired(at(24.9), 9).is_empty());
+        assert_eq!(lessor.expired(at(25.0), 9), [2]);
     }
 
     /// Checkpoints also apply after a snapshot was installed (LEA-32).
     #[test]
-    fn a_reset_goes_by_the_checkpoints_on_record() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 3600)], start);
-        let time = |id, remaining_seconds| LeaseTime {
-            id,
-            ttl_seconds: 3600,
-            remaining_seconds,
-        };
-        lessor.reset([time(1, 900), time(2, 0)], start);
-        let left = |id, at| lessor.remaining_at(id, at).map(|left| left.ttl_seconds);
-        assert_eq!(left(1, start), Some(900));
-        assert_eq!(left(2, start), Some(3600));
+    fn a_reset_uses_the_stored_checkpoints() {
+        let lessor = lessor([(1, 3600)]);
+        lessor.reset([time(1, 3600, 900), time(2, 3600, 0)], at(0.0));
+        assert_eq!(lessor.ttl(1, 0.0), Some((900, 3600)));
+        assert_eq!(lessor.ttl(2, 0.0), Some((3600, 3600)));
         // The next leader uses the checkpoint too, and a renewal must clear it.
-        lessor.lead(2, start);
-        assert_eq!(left(1, start + ELECTION_TIMEOUT), Some(900));
+        lessor.lead(2, at(0.0));
+        assert_eq!(lessor.ttl(1, 1.0), Some((900, 3600)));
         let renewed = Renewal::Renewed {
             ttl_seconds: 3600,
             has_checkpoint: true,
         };
-        assert_eq!(lessor.renew_at(1, start), renewed);
+        assert_eq!(lessor.renew(1, at(0.0)), renewed);
     }
 
     #[test]
-    fn ends_are_spread_after_a_start() {
-        let start = Instant::now();
+    fn deadlines_are_spread_after_a_start() {
         let total = 10_000;
         // Deadlines outside the crowded seconds are not postponed.
         let alone = [(-1, 5), (-2, 500)];
-        let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone), start);
-        assert_eq!(lessor.expired(start + seconds(59.9), 10), [-1]);
+        let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone));
+        assert_eq!(lessor.expired(at(59.9), 10), [-1]);
         let mut reported = 0;
         for second in 0..=14 {
-            let now = start + seconds(60.0 + f64::from(second));
+            let now = at(60.0 + f64::from(second));
             let expired = lessor.expired(now, usize::MAX);
             let fresh = expired.iter().filter(|&&id| id >= 0).count();
             assert!(fresh <= ENDS_PER_SECOND, "{fresh} in second {second}");
-            expired.into_iter().for_each(|id| lessor.revoked(id));
+            expired.into_iter().for_each(|id| lessor.revoke(id));
             reported += fresh;
         }
         assert_eq!(reported, total as usize, "all within 10000/750 seconds");
         assert_eq!(lessor.list(), [-2]);
-        assert!(lessor.expired(start + seconds(499.9), 1).is_empty());
+        assert!(lessor.expired(at(499.9), 1).is_empty());
     }
 
     #[test]
-    fn a_million_leases_cost_a_tick_nothing() {
-        let start = Instant::now();
-        let total = 1_000_000;
-        let lessor = lessor((0..total).map(|id| (id, 3600 + id % 3600)), start);
-        let began = Instant::now();
-        for tick in 0..10_000_u64 {
-            let now = start + Duration::from_millis(tick * 100);
-            assert!(lessor.expired(now, 500).is_empty());
-            assert!(matches!(
-                lessor.renew_at((tick % 1000) as i64, now),
-                Renewal::Renewed { .. }
-            ));
+    fn finding_expired_leases_reads_only_the_front_of_the_index() {
+        let lessor = lessor((1..=1000).map(|id| (id, id)));
+        assert_eq!(lessor.renew(2, at(1.5)), renewed(2));
+        assert_eq!(lessor.list().len(), 1000);
+        let mut visited = 0;
+        let state = lessor.state.lock();
+        let index = state.order.iter().inspect(|_| visited += 1);
+        assert_eq!(due(index, at(3.0), 500), [1, 3]);
+        assert_eq!(visited, 3);
+    }
+
+    #[test]
+    fn a_late_keep_alive_waits_for_the_revocation_or_the_loss_of_leadership() {
+        for end_wait in [Lessor::follow, |lessor: &Lessor| lessor.revoke(1)] {
+            let lessor = lessor([(1, 10), (2, 100_000)]);
+            assert_eq!(lessor.renew(1, at(20.0)), Renewal::Expired);
+            assert!(lessor.revocation(2).now_or_never().is_some(), "live");
+            assert!(lessor.revocation(3).now_or_never().is_some(), "unknown");
+            let mut waiter = pin!(lessor.revocation(1));
+            assert!(waiter.as_mut().now_or_never().is_none());
+            end_wait(&lessor);
+            assert!(waiter.now_or_never().is_some());
         }
-        // Scanning a million leases on each of 10,000 ticks would take a minute.
-        assert!(began.elapsed() < Duration::from_secs(5));
-        assert_eq!(lessor.list().len(), total as usize);
-    }
-
-    #[tokio::test]
-    async fn a_late_keep_alive_waits_for_the_revocation() {
-        let past = Instant::now() - Duration::from_secs(20);
-        let lessor = std::sync::Arc::new(lessor([(1, 10), (2, 100)], past));
-        assert_eq!(lessor.renew(1), Renewal::Expired);
-        // Returns at once for a live lease and for an unknown one.
-        lessor.revocation(2).await;
-        lessor.revocation(3).await;
-        let waiter = tokio::spawn({
-            let lessor = lessor.clone();
-            async move { lessor.revocation(1).await }
-        });
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        assert!(!waiter.is_finished());
-        lessor.revoked(1);
-        tokio::time::timeout(Duration::from_secs(5), waiter)
-            .await
-            .expect("woken by the revocation")
-            .unwrap();
-    }
-
-    #[tokio::test]
-    async fn a_late_keep_alive_does_not_wait_for_a_leader_that_is_gone() {
-        let past = Instant::now() - Duration::from_secs(20);
-        let lessor = std::sync::Arc::new(lessor([(1, 10)], past));
-        let waiter = tokio::spawn({
-            let lessor = lessor.clone();
-            async move { lessor.revocation(1).await }
-        });
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        lessor.follow();
-        tokio::time::timeout(Duration::from_secs(5), waiter)
-            .await
-            .expect("woken by the loss of leadership")
-            .unwrap();
     }
 
     /// Covers LEA-32.
     #[test]
-    fn long_leases_get_checkpoints_and_the_next_leader_goes_by_them() {
-        let start = Instant::now();
-        let first = lessor([(1, 3600), (2, 300), (3, 301)], start);
-        let at = |s: f64| start + seconds(s);
+    fn long_leases_get_checkpoints_and_the_next_leader_uses_them() {
+        let first = lessor([(1, 3600), (2, 300), (3, 301)]);
         assert_eq!(first.due_checkpoints(at(299.0), 10), Checkpoints::default());
         let due = first.due_checkpoints(at(300.5), 10);
         assert_eq!(due.remaining, [(1, 3300), (3, 1)]);
@@ -677,31 +623,25 @@ mod tests {
         assert_eq!(next.remaining, [(1, 3000)]);
         assert!(next.sequence > due.sequence);
 
-        let second = lessor([(1, 3600)], start);
-        second.checkpointed(1, 3000, next.sequence);
+        let second = lessor([(1, 3600)]);
+        second.checkpoint(1, 3000, next.sequence);
         second.lead(2, at(700.0));
-        let remaining = second.remaining_at(1, at(701.0)).unwrap();
-        assert_eq!(
-            (remaining.ttl_seconds, remaining.granted_ttl_seconds),
-            (3000, 3600)
-        );
+        assert_eq!(second.ttl(1, 701.0), Some((3000, 3600)));
     }
 
     #[test]
     fn a_renewal_says_whether_a_checkpoint_has_to_be_cleared() {
-        let start = Instant::now();
-        let lessor = lessor([(1, 3600)], start);
-        let at = |s: f64| start + seconds(s);
-        let has_checkpoint = |s: f64| match lessor.renew_at(1, at(s)) {
+        let lessor = lessor([(1, 3600)]);
+        let has_checkpoint = |s: f64| match lessor.renew(1, at(s)) {
             Renewal::Renewed { has_checkpoint, .. } => has_checkpoint,
             other => panic!("{other:?}"),
         };
         assert!(!has_checkpoint(1.0));
         let due = lessor.due_checkpoints(at(302.0), 10);
-        assert!(has_checkpoint(303.0), "it may be on its way");
-        lessor.checkpointed(1, due.remaining[0].1, due.sequence);
-        assert!(has_checkpoint(304.0), "it is on record");
-        lessor.checkpointed(1, 0, lessor.next_sequence());
+        assert!(has_checkpoint(303.0), "proposed");
+        lessor.checkpoint(1, due.remaining[0].1, due.sequence);
+        assert!(has_checkpoint(304.0), "applied");
+        lessor.checkpoint(1, 0, lessor.next_sequence());
         assert!(!has_checkpoint(305.0));
         // A renewal postpones the next checkpoint.
         assert!(lessor.due_checkpoints(at(604.0), 10).remaining.is_empty());

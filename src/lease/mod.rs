@@ -11,4 +11,4 @@ pub mod lessor;
 pub mod table;
 
 pub use lessor::{Lessor, Remaining, Renewal};
-pub use table::{GrantError, Table};
+pub use table::{GrantError, LeaseTable};

@@ -49,6 +49,21 @@ pub struct Checkpoint {
     pub sequence: u64,
 }
 
+/// A change of the set of leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseChange {
+    Granted(GrantedLease),
+    Revoked {
+        id: i64,
+    },
+    /// The lease's remaining time was recorded. 0 means the full TTL.
+    Checkpointed {
+        id: i64,
+        remaining_seconds: i64,
+        sequence: u64,
+    },
+}
+
 /// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantedLease {
@@ -72,24 +87,24 @@ pub struct LeaseTime {
 ///
 /// Invariants: a key is attached to at most one lease (LEA-8), and that lease exists.
 #[derive(Debug, Default)]
-pub struct Table {
-    leases: HashMap<i64, Lease>,
+pub struct LeaseTable {
+    leases: HashMap<i64, StoredLease>,
 }
 
-#[derive(Debug)]
-struct Lease {
+#[derive(Debug, Default)]
+struct StoredLease {
     ttl_seconds: i64,
     checkpoint: Option<Checkpoint>,
     keys: BTreeSet<Bytes>,
 }
 
-impl Table {
+impl LeaseTable {
     /// Loads the table from the committed state.
     ///
     /// # Errors
     /// Reports a malformed row as corruption.
-    pub(crate) fn open(state: &impl Lookup) -> Result<Table, StorageError> {
-        let mut table = Table::open_without_keys(state)?;
+    pub(crate) fn open(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
+        let mut table = LeaseTable::open_without_keys(state)?;
         for (row, _) in state.scan_prefix(Column::Meta, ATTACH_PREFIX)? {
             let (id, key) = split_row(&row, ATTACH_PREFIX)?;
             let lease = table
@@ -101,23 +116,18 @@ impl Table {
         Ok(table)
     }
 
-    /// Like [`Table::open`], but does not read the attached keys. Only for listing
-    /// the [leases](Table::leases).
-    pub(crate) fn open_without_keys(state: &impl Lookup) -> Result<Table, StorageError> {
-        let mut table = Table::default();
+    /// Like [`LeaseTable::open`], but does not read the attached keys. Only for listing
+    /// the [leases](LeaseTable::leases).
+    pub(crate) fn open_without_keys(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
+        let mut table = LeaseTable::default();
         for (row, value) in state.scan_prefix(Column::Meta, LEASE_PREFIX)? {
             let (id, rest) = split_row(&row, LEASE_PREFIX)?;
             if !rest.is_empty() {
                 return Err(corrupt(&row, "bytes after the lease id"));
             }
-            let Some((ttl_seconds, checkpoint)) = decode(&value) else {
-                return Err(corrupt(&row, "neither a TTL nor one with a checkpoint"));
-            };
-            let lease = Lease {
-                ttl_seconds,
-                checkpoint,
-                keys: BTreeSet::new(),
-            };
+            let lease = StoredLease::decode(&value);
+            let lease =
+                lease.ok_or_else(|| corrupt(&row, "neither a TTL nor one with a checkpoint"))?;
             table.leases.insert(id, lease);
         }
         Ok(table)
@@ -137,12 +147,11 @@ impl Table {
         if self.contains(id) {
             return Err(GrantError::Exists);
         }
-        rows.put_meta(&lease_row(id), &encode(ttl_seconds, None));
-        let lease = Lease {
+        let lease = StoredLease {
             ttl_seconds,
-            checkpoint: None,
-            keys: BTreeSet::new(),
+            ..StoredLease::default()
         };
+        rows.put_meta(&lease_row(id), &lease.encode());
         self.leases.insert(id, lease);
         Ok(())
     }
@@ -157,7 +166,7 @@ impl Table {
             return false;
         }
         lease.checkpoint = Some(made);
-        rows.put_meta(&lease_row(id), &encode(lease.ttl_seconds, Some(made)));
+        rows.put_meta(&lease_row(id), &lease.encode());
         true
     }
 
@@ -226,33 +235,33 @@ impl Table {
     }
 }
 
-/// The value of a lease's row.
-fn encode(ttl_seconds: i64, checkpoint: Option<Checkpoint>) -> Vec<u8> {
-    let mut value = ttl_seconds.to_be_bytes().to_vec();
-    if let Some(checkpoint) = checkpoint {
-        value.extend(checkpoint.remaining_seconds.to_be_bytes());
-        value.extend(checkpoint.term.to_be_bytes());
-        value.extend(checkpoint.sequence.to_be_bytes());
+impl StoredLease {
+    fn encode(&self) -> Vec<u8> {
+        let mut value = self.ttl_seconds.to_be_bytes().to_vec();
+        if let Some(checkpoint) = self.checkpoint {
+            value.extend(checkpoint.remaining_seconds.to_be_bytes());
+            value.extend(checkpoint.term.to_be_bytes());
+            value.extend(checkpoint.sequence.to_be_bytes());
+        }
+        value
     }
-    value
-}
 
-fn decode(value: &[u8]) -> Option<(i64, Option<Checkpoint>)> {
-    let (words, rest) = value.as_chunks::<8>();
-    if !rest.is_empty() {
-        return None;
-    }
-    match *words {
-        [ttl] => Some((i64::from_be_bytes(ttl), None)),
-        [ttl, remaining, term, sequence] => {
-            let checkpoint = Checkpoint {
+    fn decode(value: &[u8]) -> Option<StoredLease> {
+        let (ttl, rest) = value.split_first_chunk()?;
+        let checkpoint = match rest.as_chunks() {
+            ([], []) => None,
+            (&[remaining, term, sequence], []) => Some(Checkpoint {
                 remaining_seconds: i64::from_be_bytes(remaining),
                 term: u64::from_be_bytes(term),
                 sequence: u64::from_be_bytes(sequence),
-            };
-            Some((i64::from_be_bytes(ttl), Some(checkpoint)))
-        }
-        _ => None,
+            }),
+            _ => return None,
+        };
+        Some(StoredLease {
+            ttl_seconds: i64::from_be_bytes(*ttl),
+            checkpoint,
+            keys: BTreeSet::new(),
+        })
     }
 }
 
@@ -261,10 +270,8 @@ fn decode(value: &[u8]) -> Option<(i64, Option<Checkpoint>)> {
 pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {
     let prefix = attach_row(id, b"");
     let rows = engine.scan_prefix(Column::Meta, &prefix)?;
-    let keys = rows.into_iter();
-    Ok(keys
-        .map(|(row, _)| Bytes::from(row).slice(prefix.len()..))
-        .collect())
+    let key = |(row, _)| Bytes::from(row).slice(prefix.len()..);
+    Ok(rows.into_iter().map(key).collect())
 }
 
 /// The first of the [`attached_keys`] at or after `from`.
@@ -305,29 +312,23 @@ fn corrupt(row: &[u8], problem: &str) -> StorageError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{Batch, MetaRowsAlone as Rows, Settings};
-
-    fn key(text: &str) -> Bytes {
-        Bytes::copy_from_slice(text.as_bytes())
-    }
+    use crate::storage::MemoryRows;
 
     #[test]
     fn grant_refuses_a_taken_id_and_an_endless_ttl() {
-        let (mut table, mut rows) = (Table::default(), Rows::default());
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
         assert_eq!(table.grant(&mut rows, 7, 60), Ok(()));
         assert_eq!(table.grant(&mut rows, 7, 60), Err(GrantError::Exists));
         assert_eq!(table.grant(&mut rows, -7, MAX_TTL_SECONDS), Ok(()));
-        assert_eq!(
-            table.grant(&mut rows, 8, MAX_TTL_SECONDS + 1),
-            Err(GrantError::TtlTooLarge)
-        );
+        let too_long = table.grant(&mut rows, 8, MAX_TTL_SECONDS + 1);
+        assert_eq!(too_long, Err(GrantError::TtlTooLarge));
         assert_eq!(rows.0.len(), 2);
         assert!(table.contains(-7) && !table.contains(8) && !table.contains(0));
     }
 
     #[test]
-    fn an_overtaken_checkpoint_is_void() {
-        let (mut table, mut rows) = (Table::default(), Rows::default());
+    fn an_older_checkpoint_is_ignored() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
         table.grant(&mut rows, 1, 600).unwrap();
         let mut checkpoint = |remaining_seconds, term, sequence| {
             let made = Checkpoint {
@@ -349,17 +350,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_hangs_on_its_last_lease_only() {
-        let (mut table, mut rows) = (Table::default(), Rows::default());
+    fn a_key_is_attached_to_its_last_lease_only() {
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
         table.grant(&mut rows, 1, 60).unwrap();
         table.grant(&mut rows, 2, 60).unwrap();
-        table.attach(&mut rows, key("a"), 1, 0);
-        table.attach(&mut rows, key("a"), 2, 1);
-        table.attach(&mut rows, key("b"), 1, 0);
-        table.attach(&mut rows, key("b"), 0, 1);
+        table.attach(&mut rows, Bytes::from("a"), 1, 0);
+        table.attach(&mut rows, Bytes::from("a"), 2, 1);
+        table.attach(&mut rows, Bytes::from("b"), 1, 0);
+        table.attach(&mut rows, Bytes::from("b"), 0, 1);
         assert_eq!(table.revoke(&mut rows, 1), Some(BTreeSet::new()));
         let keys = table.revoke(&mut rows, 2).unwrap();
-        assert_eq!(keys.into_iter().collect::<Vec<_>>(), [key("a")]);
+        assert_eq!(keys.into_iter().collect::<Vec<_>>(), [Bytes::from("a")]);
         // The machine deletes the key after the lease was removed.
         table.detach(&mut rows, b"a", 2);
         assert_eq!(table.revoke(&mut rows, 2), None);
@@ -368,9 +369,7 @@ mod tests {
 
     #[test]
     fn reopens_with_leases_and_attachments() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
-        let (mut table, mut rows) = (Table::default(), Rows::default());
+        let (mut table, mut rows) = (LeaseTable::default(), MemoryRows::default());
         table.grant(&mut rows, 1, 60).unwrap();
         table.grant(&mut rows, -5, 90).unwrap();
         let made = Checkpoint {
@@ -380,51 +379,45 @@ mod tests {
         };
         assert!(table.checkpoint(&mut rows, -5, made));
         for name in ["b", "a", "\u{0}/\u{ff}"] {
-            table.attach(&mut rows, key(name), -5, 0);
+            table.attach(&mut rows, Bytes::from(name), -5, 0);
         }
-        rows.write(&engine);
+        let engine = rows.to_engine();
 
-        let mut reopened = Table::open(&engine).unwrap();
+        let mut reopened = LeaseTable::open(&*engine).unwrap();
         let mut leases: Vec<_> = reopened.leases().collect();
         leases.sort_unstable();
-        let time = |id, ttl_seconds, remaining_seconds| LeaseTime {
-            id,
-            ttl_seconds,
-            remaining_seconds,
-        };
-        assert_eq!(leases, [time(-5, 90, 40), time(1, 60, 0)]);
-        let listed = Table::open_without_keys(&engine).unwrap();
+        let times = leases
+            .iter()
+            .map(|l| (l.id, l.ttl_seconds, l.remaining_seconds));
+        assert_eq!(times.collect::<Vec<_>>(), [(-5, 90, 40), (1, 60, 0)]);
+        let listed = LeaseTable::open_without_keys(&*engine).unwrap();
         assert_eq!(listed.leases().count(), 2);
         assert_eq!(listed.keys(-5), Some(&BTreeSet::new()));
-        let expected = [key("\u{0}/\u{ff}"), key("a"), key("b")];
+        let expected = [
+            Bytes::from("\u{0}/\u{ff}"),
+            Bytes::from("a"),
+            Bytes::from("b"),
+        ];
         assert_eq!(attached_keys(&engine, -5).unwrap(), expected);
         let next = |id, from| next_attached_key(&engine, id, from).unwrap();
         assert_eq!(next(-5, b"a"), Some(b"a".to_vec()));
         assert_eq!((next(-5, b"c"), next(1, b"a")), (None, None));
         assert_eq!(attached_keys(&engine, 1).unwrap(), Vec::<Bytes>::new());
-        let mut rows = Rows::default();
-        for key in &expected {
-            rows.put_meta(&attach_row(-5, key), b"");
-        }
-        rows.put_meta(&lease_row(-5), b"");
+        reopened.revoke(&mut rows, 1).unwrap();
         let keys = reopened.revoke(&mut rows, -5).unwrap();
         assert_eq!(keys.into_iter().collect::<Vec<_>>(), expected);
         assert!(rows.0.is_empty());
     }
 
     #[test]
-    fn refuses_rows_it_cannot_have_written() {
+    fn malformed_rows_are_refused() {
         for (row, value) in [
             (b"lease/short".to_vec(), 1_i64.to_be_bytes().to_vec()),
             (lease_row(1), b"60".to_vec()),
             (attach_row(1, b"orphan"), Vec::new()),
         ] {
-            let dir = tempfile::tempdir().unwrap();
-            let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
-            let mut batch = Batch::new();
-            batch.put(Column::Meta, &row, &value);
-            engine.write(batch).unwrap();
-            assert!(Table::open(&engine).is_err(), "{row:?}");
+            let engine = MemoryRows([(row.clone(), value)].into()).to_engine();
+            assert!(LeaseTable::open(&*engine).is_err(), "{row:?}");
         }
     }
 }

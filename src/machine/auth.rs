@@ -90,7 +90,7 @@ impl Machine {
 
     /// Adopts the users and roles of an installed snapshot (etcd issue 14571). All simple tokens
     /// are dropped, because the skipped commands may have revoked some.
-    pub(super) fn replace_auth(&mut self, auth: table::Table) {
+    pub(super) fn replace_auth(&mut self, auth: table::AuthTable) {
         self.auth = auth;
         self.effects.tokens.push(TokenChange::AllLost);
         self.publish_permissions();

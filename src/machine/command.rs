@@ -6,7 +6,7 @@
 
 use thiserror::Error;
 
-use crate::auth::{AuthError, Denied, Identity};
+use crate::auth::{AuthError, AuthInfo, Denied};
 use crate::lease::table::GrantError;
 use crate::mvcc;
 pub use crate::proto::command::auth_change::Change as AuthChangeKind;
@@ -28,7 +28,7 @@ use crate::proto::space::{Quota, QuotaRemoveRequest};
 pub enum Origin {
     /// The member itself, which needs no permissions.
     Member,
-    User(Identity),
+    User(AuthInfo),
     /// An unauthenticated client. While auth is disabled, that is every client.
     Anybody,
 }

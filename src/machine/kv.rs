@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::{ApplyError, CommandError, Deletion, Machine, header};
-use crate::lease::table::Table as LeaseTable;
+use crate::lease::table::LeaseTable;
 use crate::metrics;
 use crate::mvcc::{Previous, Reads as _, Staged, Writer};
 use crate::proto::etcdserverpb::{

@@ -39,8 +39,9 @@ pub use members::Conf;
 pub use published::Published;
 pub use quotas::put_quota;
 
-use crate::auth::{TokenChange, table::Table as AuthTable};
-use crate::lease::table::{Checkpoint, GrantedLease, LeaseTime, Table as LeaseTable};
+use crate::auth::{TokenChange, table::AuthTable};
+pub use crate::lease::table::LeaseChange;
+use crate::lease::table::{Checkpoint, GrantedLease, LeaseTable, LeaseTime};
 use crate::mvcc::{self, Reads as _, RevisionEvents};
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
@@ -79,21 +80,6 @@ pub struct Reloaded {
     pub revision: i64,
     /// All leases, in arbitrary order.
     pub leases: Vec<LeaseTime>,
-}
-
-/// A change of the set of leases.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaseChange {
-    Granted(GrantedLease),
-    Revoked {
-        id: i64,
-    },
-    /// The lease's remaining time was recorded. 0 means the full TTL.
-    Checkpointed {
-        id: i64,
-        remaining_seconds: i64,
-        sequence: u64,
-    },
 }
 
 /// A local failure that stops this member.

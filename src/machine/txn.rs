@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use super::kv::{self, Attachment};
 use super::{ApplyError, CommandError, Machine, header};
-use crate::lease::table::Table as LeaseTable;
+use crate::lease::table::LeaseTable;
 use crate::metrics;
 use crate::mvcc::{ReadError, Reads, Staged};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

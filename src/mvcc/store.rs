@@ -11,7 +11,7 @@ use super::{EventsPage, EventsRequest, HashKv, RangeResult, ReadError, View, Wri
 use super::{events, hash};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
-use crate::storage::{Batch, Bounds, Column, Engine, Figures, StorageError, keys};
+use crate::storage::{Batch, Bounds, Column, Engine, EngineStats, StorageError, keys};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -99,8 +99,8 @@ impl Store {
     }
 
     /// RocksDB's statistics.
-    pub fn engine_figures(&self) -> Figures {
-        self.shared.engine.figures()
+    pub fn engine_figures(&self) -> EngineStats {
+        self.shared.engine.stats()
     }
 
     /// Answers a range request. The caller must validate its sort order and target

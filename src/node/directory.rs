@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{StartError, settings};
 use crate::config::Config;
 use crate::machine::members::Identity;
-use crate::storage::data_dir::{Content, DataDir, LockedDir};
+use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
 use crate::storage::{Engine, IncompleteState};
 use crate::{consensus, import, mvcc, wal};
 
@@ -14,7 +14,7 @@ pub(super) fn open(
     config: &Config,
     mut dir: LockedDir,
 ) -> Result<(DataDir, Arc<Engine>), StartError> {
-    if dir.content() == Content::Etcd {
+    if dir.content() == DirContent::Etcd {
         import::run(&mut dir, &settings::import(config))?;
     }
     let dir = dir.open(config.wal_dir.as_deref())?;

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 
-use crate::storage::{DataDir, Engine, Held};
+use crate::storage::{DataDir, Engine, HeldFiles};
 
 /// A hold lasts for kubeadm's retries plus one copy on a slow disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -53,8 +53,8 @@ pub(super) fn watch(
         let signs = signs?;
         tokio::try_join!(
             signs.read(),
-            hold_after(&signs.listed, &engine, Held::RaftLog, &wal_dir),
-            hold_after(&signs.opened, &engine, Held::State, &member_dir),
+            hold_after(&signs.listed, &engine, HeldFiles::RaftLog, &wal_dir),
+            hold_after(&signs.opened, &engine, HeldFiles::State, &member_dir),
         )
     };
     async {
@@ -107,7 +107,12 @@ impl Signs {
 }
 
 /// Holds the files in `dir` after each `sign`.
-async fn hold_after(sign: &Notify, engine: &Arc<Engine>, held: Held, dir: &Path) -> io::Result<()> {
+async fn hold_after(
+    sign: &Notify,
+    engine: &Arc<Engine>,
+    held: HeldFiles,
+    dir: &Path,
+) -> io::Result<()> {
     loop {
         sign.notified().await;
         let hold = engine.hold(held).map_err(io::Error::other)?;

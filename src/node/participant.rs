@@ -22,7 +22,7 @@ use crate::consensus::{self, Consensus, Links, PeerInbox, PeerTransport, Peers};
 use crate::lease::Lessor;
 use crate::logging::AuditLog;
 use crate::machine::members::Identity;
-use crate::machine::{Effects, LeaseChange, Published};
+use crate::machine::{Effects, Published};
 use crate::mvcc::Store;
 use crate::rpc;
 use crate::storage::Engine;
@@ -202,15 +202,7 @@ impl Followers {
             self.hub.replaced(reloaded.revision);
         }
         for change in &effects.leases {
-            match *change {
-                LeaseChange::Granted(lease) => self.lessor.granted(lease),
-                LeaseChange::Revoked { id } => self.lessor.revoked(id),
-                LeaseChange::Checkpointed {
-                    id,
-                    remaining_seconds,
-                    sequence,
-                } => self.lessor.checkpointed(id, remaining_seconds, sequence),
-            }
+            self.lessor.apply(change, Instant::now());
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
         if !effects.events.is_empty() {

@@ -109,18 +109,18 @@ pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
 }
 
 /// Reads the keys for signed tokens.
-pub(super) fn tokens(config: &Config) -> Result<token::Kind, JwtError> {
+pub(super) fn tokens(config: &Config) -> Result<token::TokenKind, JwtError> {
     Ok(match &config.auth.token {
-        AuthToken::None => token::Kind::Nobody,
-        AuthToken::Simple => token::Kind::Simple {
-            ttl: config.auth.token_ttl,
-        },
+        AuthToken::None => token::TokenKind::Disabled,
+        AuthToken::Simple => {
+            token::TokenKind::Simple(token::SimpleTokens::new(config.auth.token_ttl))
+        }
         AuthToken::Jwt {
             method,
             public_key,
             private_key,
             ttl,
-        } => token::Kind::Signed(Jwt::open(&JwtSettings {
+        } => token::TokenKind::Signed(Jwt::open(&JwtSettings {
             method: method.clone(),
             public_key: public_key.clone(),
             private_key: private_key.clone(),

@@ -13,7 +13,7 @@ use tonic::Result;
 use super::caller::Caller;
 use super::status::{self, Refusal};
 use super::timing::{CallStep, RequestKind, Timer};
-use crate::auth::{Check, Denied, Identity, Permissions, Tokens, no_leases};
+use crate::auth::{AuthInfo, Check, Denied, Permissions, Tokens, no_leases};
 use crate::consensus::Consensus;
 use crate::machine::Published;
 use crate::machine::command::{Origin, Request};
@@ -77,7 +77,7 @@ impl Authorizer {
         let permissions = Arc::clone(&self.published.permissions());
         let certified = || {
             let name = caller.common_name()?;
-            Some(Identity {
+            Some(AuthInfo {
                 user: name.into(),
                 auth_revision: permissions.revision(),
             })
@@ -161,7 +161,7 @@ pub struct Principal(Option<Box<Recognised>>);
 
 struct Recognised {
     /// `None`: anonymous.
-    identity: Option<Identity>,
+    identity: Option<AuthInfo>,
     permissions: Arc<Permissions>,
     published: Arc<Published>,
 }

@@ -130,7 +130,7 @@ impl LeaseTimes {
         let mut is_applied = false;
         loop {
             let term = self.lead()?;
-            match self.lessor.renew(id) {
+            match self.lessor.renew(id, std::time::Instant::now()) {
                 Renewal::Renewed {
                     ttl_seconds,
                     has_checkpoint,
@@ -141,7 +141,8 @@ impl LeaseTimes {
                         self.consensus.read_barrier().await.map_err(not_leader)?;
                     }
                     self.confirm(term)?;
-                    if self.lessor.remaining(id).is_some() {
+                    let now = std::time::Instant::now();
+                    if self.lessor.remaining(id, now).is_some() {
                         return Ok(ttl_seconds);
                     }
                     // The lease was revoked or expired during the wait. Loop to find out which.
@@ -185,7 +186,7 @@ impl LeaseTimes {
             ttl: -1,
             ..LeaseTimeToLiveResponse::default()
         };
-        if let Some(remaining) = self.lessor.remaining(id) {
+        if let Some(remaining) = self.lessor.remaining(id, std::time::Instant::now()) {
             response.ttl = remaining.ttl_seconds;
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {

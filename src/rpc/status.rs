@@ -7,8 +7,7 @@
 
 use tonic::{Code, Status};
 
-use crate::auth::token::IssueError;
-use crate::auth::{AuthError, Denied, PasswordError};
+use crate::auth::{AuthError, Denied, IssueError, PasswordError};
 use crate::consensus::ProposeError;
 use crate::machine::CommandError;
 use crate::machine::txn::ReadOnlyError;

@@ -18,10 +18,10 @@ use crate::auth::Passwords;
 use crate::consensus::{self, Links, NoSnapshots, PeerTransport, transport};
 use crate::lease::lessor::Renewal;
 use crate::logging::{AuditClass, AuditSettings, Rotation};
+use crate::machine::Machine;
 use crate::machine::command::{self, Origin};
 use crate::machine::members::{Identity, Start};
 use crate::machine::version::Version;
-use crate::machine::{LeaseChange, Machine};
 use crate::proto::client::authpb::{Permission, permission};
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
@@ -141,15 +141,7 @@ impl Fixture {
         let on_effects = Box::new(move |effects: &crate::machine::Effects| {
             publisher.publish(&effects.events);
             for change in &effects.leases {
-                match *change {
-                    LeaseChange::Granted(lease) => follower.granted(lease),
-                    LeaseChange::Revoked { id } => follower.revoked(id),
-                    LeaseChange::Checkpointed {
-                        id,
-                        remaining_seconds,
-                        sequence,
-                    } => follower.checkpointed(id, remaining_seconds, sequence),
-                }
+                follower.apply(change, Instant::now());
             }
         });
         let (consensus, threads) =
@@ -346,7 +338,7 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
     };
     let consensus = &fixture.consensus;
     let propose = || consensus.propose(Origin::Member, checkpoint.clone());
-    let has_checkpoint = || match fixture.lessor.renew(7) {
+    let has_checkpoint = || match fixture.lessor.renew(7, Instant::now()) {
         Renewal::Renewed { has_checkpoint, .. } => has_checkpoint,
         _ => panic!("the lease is gone"),
     };

@@ -19,7 +19,7 @@ use crate::auth::{Access, Check, Permissions, no_leases};
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
-use crate::watch::{Body, CreateRequest, StreamEnd, Filters, Hub, Responses, StreamHandle};
+use crate::watch::{Body, CreateRequest, Filters, Hub, Responses, StreamEnd, StreamHandle};
 
 /// A watch waits this many ticks for a lost permission to return. That is long enough for a script
 /// to replace a role.

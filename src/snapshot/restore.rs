@@ -11,7 +11,7 @@ use super::file::{FileError, SnapshotFile, is_raised_revision, row_error};
 use super::index::{Index, sort_by_user_key};
 use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
-use crate::lease::table::{Checkpoint, Table};
+use crate::lease::table::{Checkpoint, LeaseTable};
 use crate::machine::members::{Identity, Start};
 use crate::machine::{put_alarm, put_quota};
 use crate::mvcc::{Earlier, FoundChange, Loader};
@@ -229,7 +229,7 @@ fn load_leases(
     engine: &Engine,
     attached: Vec<(i64, Bytes)>,
 ) -> Result<(), RestoreError> {
-    let mut table = Table::default();
+    let mut table = LeaseTable::default();
     let mut rows = Batch::new();
     let mut cursor = file.reader.bucket(schema::LEASE);
     while let Some(entry) = cursor.next_entry()? {

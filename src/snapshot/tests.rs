@@ -3,7 +3,7 @@
 use super::*;
 use crate::auth::table::Accounts;
 use crate::bolt::{self, tests::fuzz_cases};
-use crate::lease::table::{LeaseTime, Table};
+use crate::lease::table::{LeaseTable, LeaseTime};
 use crate::machine::Contents;
 use crate::machine::members::{Identity, Start};
 use crate::mvcc::{Change, EventsPage, EventsRequest, RangeResult, ReadError, Store, Writer};
@@ -54,7 +54,7 @@ struct Fixture {
     engine: Arc<Engine>,
     store: Store,
     writer: Writer,
-    leases: Table,
+    leases: LeaseTable,
 }
 
 impl Fixture {
@@ -68,7 +68,7 @@ impl Fixture {
         };
         let engine = Arc::new(Engine::open(dir, &settings).unwrap());
         let (store, writer) = Store::open(Arc::clone(&engine)).unwrap();
-        let leases = Table::open(&*engine).unwrap();
+        let leases = LeaseTable::open(&*engine).unwrap();
         Fixture {
             engine,
             store,

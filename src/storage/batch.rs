@@ -160,35 +160,3 @@ impl Batch {
         batch
     }
 }
-
-/// Rows of `Meta` without an engine, for tests of the tables.
-#[cfg(test)]
-#[derive(Default)]
-pub(crate) struct MetaRowsAlone(pub(crate) std::collections::BTreeMap<Vec<u8>, Vec<u8>>);
-
-#[cfg(test)]
-impl MetaRows for MetaRowsAlone {
-    fn put_meta(&mut self, key: &[u8], value: &[u8]) {
-        self.0.insert(key.to_vec(), value.to_vec());
-    }
-
-    fn delete_meta(&mut self, key: &[u8]) {
-        let existed = self.0.remove(key).is_some();
-        assert!(existed, "deletes a row that is not there: {key:?}");
-    }
-
-    fn delete_meta_range(&mut self, from: &[u8], to: &[u8]) {
-        self.0.retain(|key, _| &key[..] < from || to <= &key[..]);
-    }
-}
-
-#[cfg(test)]
-impl MetaRowsAlone {
-    pub(crate) fn write(&self, engine: &super::Engine) {
-        let mut batch = Batch::new();
-        for (key, value) in &self.0 {
-            batch.put(Column::Meta, key, value);
-        }
-        engine.write(batch).unwrap();
-    }
-}

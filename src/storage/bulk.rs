@@ -6,12 +6,12 @@
 //!
 //! Background threads sort, compress and sync while the caller supplies more rows.
 
-use super::runs::{self, RunReader};
+use super::runs;
 use super::{Column, Engine, StorageError, options};
-use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
+use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
 
@@ -24,7 +24,7 @@ const FILE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 const BUILDERS: usize = 2;
 
 /// Limit on files that are being built or synced. Syncing is slow but needs none of our memory.
-const FILES_UNDER_WAY: usize = 8;
+const MAX_UNFINISHED_FILES: usize = 8;
 
 /// Compared with LZ4's default, this saves 20% of the work and makes files 1% larger.
 const LZ4_ACCELERATION: i32 = 4;
@@ -37,43 +37,43 @@ pub(crate) struct Bulk<'e> {
     engine: &'e Engine,
     /// The columns whose rows arrive sorted by key.
     ordered: &'static [Column],
-    columns: [RowBuffer; Column::ALL.len()],
-    builders: VecDeque<JoinHandle<Result<Built, StorageError>>>,
+    columns: [ColumnLoad; Column::ALL.len()],
+    builders: VecDeque<JoinHandle<Result<(), StorageError>>>,
     /// A semaphore for builders: receive to acquire a permit, and send to release it.
-    turns: Receiver<()>,
-    turns_back: SyncSender<()>,
-    tables: Vec<(Column, PathBuf)>,
-    runs: Vec<(Column, PathBuf)>,
+    permits: Receiver<()>,
+    permit_sender: SyncSender<()>,
     /// A counter for file names.
     files: usize,
 }
 
 /// A permit to keep one file's rows in memory.
-struct Turn(SyncSender<()>);
+struct BuilderPermit(SyncSender<()>);
 
-impl Drop for Turn {
+impl Drop for BuilderPermit {
     fn drop(&mut self) {
         // Sending fails only if the load was abandoned.
         let _ = self.0.send(());
     }
 }
 
-/// A file that a builder has written.
-enum Built {
-    Table(Column, PathBuf),
-    Run(Column, PathBuf),
+/// A column's buffer and its files, including those that are still being written.
+#[derive(Default)]
+struct ColumnLoad {
+    buffer: RowBuffer,
+    tables: Vec<PathBuf>,
+    runs: Vec<PathBuf>,
 }
 
 /// Buffered rows, in insertion order until they are sorted.
 #[derive(Default)]
 struct RowBuffer {
     bytes: Vec<u8>,
-    rows: Vec<RowPlace>,
+    rows: Vec<RowPosition>,
 }
 
 /// A row's position in the buffer. The value follows the key.
 #[derive(Clone, Copy)]
-struct RowPlace {
+struct RowPosition {
     start: usize,
     key_len: u32,
     value_len: u32,
@@ -90,7 +90,7 @@ impl RowBuffer {
         self.bytes.extend_from_slice(key);
         fill(&mut self.bytes);
         let len = |len| u32::try_from(len).expect("a row is smaller than 4 GiB");
-        self.rows.push(RowPlace {
+        self.rows.push(RowPosition {
             start,
             key_len: len(key.len()),
             value_len: len(self.bytes.len() - start - key.len()),
@@ -113,19 +113,17 @@ impl RowBuffer {
 impl<'e> Bulk<'e> {
     /// Keys must be unique within a column, and must ascend in the `ordered` columns.
     pub(crate) fn new(engine: &'e Engine, ordered: &'static [Column]) -> Bulk<'e> {
-        let (turns_back, turns) = mpsc::sync_channel(BUILDERS);
+        let (permit_sender, permits) = mpsc::sync_channel(BUILDERS);
         for _ in 0..BUILDERS {
-            let _ = turns_back.send(());
+            permit_sender.send(()).expect("the receiver exists");
         }
         Bulk {
             engine,
             ordered,
             columns: Default::default(),
             builders: VecDeque::new(),
-            turns,
-            turns_back,
-            tables: Vec::new(),
-            runs: Vec::new(),
+            permits,
+            permit_sender,
             files: 0,
         }
     }
@@ -152,7 +150,7 @@ impl<'e> Bulk<'e> {
         key: &[u8],
         fill: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), StorageError> {
-        let rows = &mut self.columns[column as usize];
+        let rows = &mut self.columns[column as usize].buffer;
         rows.push(key, fill);
         if rows.bytes.len() < FILE_BYTES {
             return Ok(());
@@ -168,13 +166,12 @@ impl<'e> Bulk<'e> {
     pub(crate) fn finish(mut self) -> Result<(), StorageError> {
         for column in Column::ALL {
             // A column that fits in memory is sorted there.
-            let has_runs = !self.ordered.contains(&column) && self.has_runs(column)?;
-            if has_runs {
+            if !self.columns[column as usize].runs.is_empty() {
                 self.begin_run(column)?;
                 self.wait_for_builders(0)?;
                 self.merge(column)?;
             }
-            self.columns[column as usize].sort();
+            self.columns[column as usize].buffer.sort();
             self.begin_table(column)?;
         }
         self.wait_for_builders(0)?;
@@ -184,106 +181,86 @@ impl<'e> Bulk<'e> {
         let can_move = generation.has_hard_links();
         moving.set_move_files(can_move);
         for column in Column::ALL {
-            let tables = self.tables.iter().filter(|(of, _)| *of == column);
-            let paths: Vec<&Path> = tables.map(|(_, path)| path.as_path()).collect();
+            let (db, paths) = (&generation.db, self.columns[column as usize].tables.clone());
             if !paths.is_empty() {
-                let handle = generation.handle(column);
-                generation
-                    .db
-                    .ingest_external_file_cf_opts(handle, &moving, paths)?;
+                db.ingest_external_file_cf_opts(generation.handle(column), &moving, paths)?;
             }
         }
         if !can_move {
-            for (_, path) in &self.tables {
+            for path in self.columns.iter().flat_map(|column| &column.tables) {
                 fs::remove_file(path).map_err(|error| StorageError::files(path, &error))?;
             }
         }
         Ok(())
     }
 
-    fn has_runs(&mut self, column: Column) -> Result<bool, StorageError> {
-        self.wait_for_builders(0)?;
-        Ok(self.runs.iter().any(|(of, _)| *of == column))
-    }
-
     /// Starts writing a column's buffer, which must be sorted, to an SST file.
     fn begin_table(&mut self, column: Column) -> Result<(), StorageError> {
-        let rows = std::mem::take(&mut self.columns[column as usize]);
+        let rows = std::mem::take(&mut self.columns[column as usize].buffer);
         if rows.rows.is_empty() {
             return Ok(());
         }
         let path = self.path(column, "table");
         let mut options = options::column(column, &self.engine.memory)?;
         options.set_compression_options(WINDOW_BITS, -LZ4_ACCELERATION, 0, 0);
-        self.build(move |turn| {
-            build_table(&options, &path, rows, turn)?;
-            Ok(Built::Table(column, path))
+        self.columns[column as usize].tables.push(path.clone());
+        self.build(move |permit| {
+            let mut writer = SstFileWriter::create(&options);
+            writer.open(path)?;
+            for (key, value) in rows.iter() {
+                writer.put(key, value)?;
+            }
+            // The next file can be made while this one is synced.
+            drop((rows, permit));
+            Ok(writer.finish()?)
         })
     }
 
     /// Starts sorting a column's buffer into a run file.
     fn begin_run(&mut self, column: Column) -> Result<(), StorageError> {
-        let mut rows = std::mem::take(&mut self.columns[column as usize]);
+        let mut rows = std::mem::take(&mut self.columns[column as usize].buffer);
         if rows.rows.is_empty() {
             return Ok(());
         }
         let path = self.path(column, "run");
-        self.build(move |_turn| {
+        self.columns[column as usize].runs.push(path.clone());
+        self.build(move |_permit| {
             rows.sort();
             let written = File::create(&path).and_then(|file| runs::write(file, rows.iter()));
-            written.map_err(|error| StorageError::files(&path, &error))?;
-            Ok(Built::Run(column, path))
+            written.map_err(|error| StorageError::files(&path, &error))
         })
     }
 
     /// Merges a column's runs into SST files.
     fn merge(&mut self, column: Column) -> Result<(), StorageError> {
-        let runs = std::mem::take(&mut self.runs);
-        let (of_column, others) = runs.into_iter().partition(|(of, _)| *of == column);
-        self.runs = others;
-        let paths: Vec<(Column, PathBuf)> = of_column;
-        let mut merged = runs::Merge::default();
-        for (_, path) in &paths {
-            let run = RunReader::open(path).map_err(|error| StorageError::files(path, &error))?;
-            merged.add(run);
-        }
-        let path = &paths[0].1;
-        while let Some(run) = merged.first() {
-            let rows = &mut self.columns[column as usize];
-            rows.push(run.key(), |value| value.extend_from_slice(run.value()));
+        let paths = std::mem::take(&mut self.columns[column as usize].runs);
+        runs::merge(&paths, |key, value| {
+            let rows = &mut self.columns[column as usize].buffer;
+            rows.push(key, |row| row.extend_from_slice(value));
             if rows.bytes.len() >= FILE_BYTES {
                 self.begin_table(column)?;
             }
-            merged
-                .step()
-                .map_err(|error| StorageError::files(path, &error))?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Waits for a permit and runs `work` on a new thread.
     fn build(
         &mut self,
-        work: impl FnOnce(Turn) -> Result<Built, StorageError> + Send + 'static,
+        work: impl FnOnce(BuilderPermit) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), StorageError> {
-        self.wait_for_builders(FILES_UNDER_WAY - 1)?;
-        self.turns.recv().expect("we could send one ourselves");
-        let turn = Turn(self.turns_back.clone());
-        self.builders.push_back(thread::spawn(move || work(turn)));
+        self.wait_for_builders(MAX_UNFINISHED_FILES - 1)?;
+        self.permits.recv().expect("`self` has a sender");
+        let permit = BuilderPermit(self.permit_sender.clone());
+        self.builders.push_back(thread::spawn(move || work(permit)));
         Ok(())
     }
 
     /// Waits until at most `left` builders remain.
     fn wait_for_builders(&mut self, left: usize) -> Result<(), StorageError> {
         while self.builders.len() > left {
-            let first = self.builders.pop_front().expect("there are some");
-            match first
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?
-            {
-                Built::Table(column, path) => self.tables.push((column, path)),
-                Built::Run(column, path) => self.runs.push((column, path)),
-            }
+            let outcome = self.builders.pop_front().expect("not empty").join();
+            outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
         Ok(())
     }
@@ -304,20 +281,4 @@ impl Drop for Bulk<'_> {
             let _ = builder.join();
         }
     }
-}
-
-fn build_table(
-    options: &Options,
-    path: &Path,
-    rows: RowBuffer,
-    turn: Turn,
-) -> Result<(), StorageError> {
-    let mut writer = SstFileWriter::create(options);
-    writer.open(path)?;
-    for (key, value) in rows.iter() {
-        writer.put(key, value)?;
-    }
-    // The next file can be made while this one is synced.
-    drop((rows, turn));
-    Ok(writer.finish()?)
 }

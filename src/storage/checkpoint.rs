@@ -12,12 +12,10 @@ use std::path::Path;
 const CURRENT: &str = "CURRENT";
 
 impl Engine {
-    /// Writes a copy of all columns, as of one batch, to `dir`, which must not
-    /// exist but whose parent must. The files are hard links where the file
-    /// system allows, so it costs a flush and little space, and an engine can be
-    /// opened on the copy or [install](Engine::install) it.
+    /// Writes a copy of all columns, as of one batch, to the new directory `dir`. Its parent must
+    /// exist. The files are hard links where possible, so the copy costs a flush and little space.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StorageError> {
-        // RocksDB would flush by itself, but a failure must close the latch.
+        // RocksDB would flush by itself, but a failed flush must stop all further writes.
         self.flush()?;
         let generation = self.generation();
         if generation.has_hard_links() {
@@ -30,7 +28,7 @@ impl Engine {
         })
     }
 
-    /// Opens a copy for reading, and leaves it as it is.
+    /// Opens a copy read-only.
     pub(crate) fn open_checkpoint(&self, dir: &Path) -> Result<Generation, StorageError> {
         Generation::open_read_only(dir, &self.memory)
     }

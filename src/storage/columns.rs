@@ -6,8 +6,8 @@
 /// | column | key | value |
 /// |---|---|---|
 /// | `Current` | user key; the empty key for the store's revision | sub-revision and the encoded `KeyValue` |
-/// | `Log` | revision (main, sub) | what changed there, and what it replaced |
-/// | `Deleted` | by user key, and by revision | where a key that is gone was deleted; what a compaction clears |
+/// | `Log` | revision (main, sub) | the change, and the key's previous state |
+/// | `Deleted` | by user key, and by revision | deletions and superseded values, until they are compacted |
 /// | `Values` | revision (main, sub) | the whole `KeyValue` of a put, if its value is large |
 /// | `Meta` | a name | applied index, compaction, counts, leases, alarms, members |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -5,7 +5,7 @@
 //!                   wal/            the raft log, unless `--wal-dir` is set
 //!                   snap/db         a placeholder with etcd's lock on it
 //!                        state/     RocksDB (see `state_dirs`)
-//!                        outgoing/, incoming/   states in transfer
+//!                        outgoing/, incoming/   snapshots in transfer
 //!            fixtures/              certificates of `--auto-tls`
 //! ```
 //!
@@ -25,8 +25,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::OpenError;
-use files::{at, exists, has_entries, lock, lock_file, refused, write_durably};
+pub(super) use files::{at, refused};
 pub(crate) use files::{create_dir_durably, parent_of, sync_dir};
+use files::{exists, has_entries, lock, lock_file, write_durably};
 pub use replacement::Replacement;
 pub use restoring::NewDataDir;
 
@@ -66,21 +67,21 @@ const NO_FORMAT: &str = "it holds data without the file that names its format";
 
 /// Whose data a directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Content {
+pub enum DirContent {
     Empty,
     Etcd,
     Stele,
 }
 
-impl Content {
+impl DirContent {
     /// Looks at a directory, which may be missing. Changes nothing.
     ///
     /// # Errors
     /// If it holds another program's data, a later format, or a mixture.
-    pub fn of(path: &Path) -> Result<Content, OpenError> {
+    pub fn of(path: &Path) -> Result<DirContent, OpenError> {
         let member = path.join(MEMBER);
         if upgrade::is_due(path)? || replacement::is_half_switched(path)? {
-            return Ok(Content::Stele);
+            return Ok(DirContent::Stele);
         }
         let database = etcd_database(path);
         let database_len = match exists(&database)? {
@@ -94,19 +95,19 @@ impl Content {
                 "member/snap/db was overwritten; to put a backup in place, \
                  move the whole folder member away first",
             )),
-            (Some(_), _) => Ok(Content::Stele),
+            (Some(_), _) => Ok(DirContent::Stele),
             (None, Some(true)) => Err(refused(path, NO_FORMAT)),
-            (None, Some(false)) => Ok(Content::Etcd),
-            (None, None) if has_entries(&member.join(WAL))? => Ok(Content::Etcd),
+            (None, Some(false)) => Ok(DirContent::Etcd),
+            (None, None) if has_entries(&member.join(WAL))? => Ok(DirContent::Etcd),
             (None, None) => match FOREIGN.iter().find(|(name, _)| path.join(name).exists()) {
                 Some((_, problem)) => Err(refused(path, *problem)),
-                None => Ok(Content::Empty),
+                None => Ok(DirContent::Empty),
             },
         }
     }
 }
 
-/// Where etcd has its database in the data directory `path`.
+/// The path of etcd's database in the data directory `path`.
 pub fn etcd_database(path: &Path) -> PathBuf {
     path.join(MEMBER).join(DATABASE)
 }
@@ -115,8 +116,8 @@ pub fn etcd_database(path: &Path) -> PathBuf {
 #[derive(Debug)]
 pub struct LockedDir {
     path: PathBuf,
-    content: Content,
-    /// On the directory itself, because `member/` may be missing or get replaced.
+    content: DirContent,
+    /// Locks the directory itself, because `member/` may be missing or get replaced.
     _lock: File,
 }
 
@@ -126,7 +127,7 @@ impl LockedDir {
         create_dir_durably(path).map_err(at(path))?;
         Ok(LockedDir {
             _lock: lock(path, path)?,
-            content: Content::of(path)?,
+            content: DirContent::of(path)?,
             path: path.to_path_buf(),
         })
     }
@@ -135,7 +136,7 @@ impl LockedDir {
         &self.path
     }
 
-    pub fn content(&self) -> Content {
+    pub fn content(&self) -> DirContent {
         self.content
     }
 
@@ -151,7 +152,7 @@ impl LockedDir {
 
     fn open_state(self) -> Result<DataDir, OpenError> {
         let path = &self.path;
-        if self.content == Content::Etcd {
+        if self.content == DirContent::Etcd {
             let problem = "this is the data directory of an etcd member; \
                  start the server on it to import it";
             return Err(refused(path, problem));
@@ -196,12 +197,12 @@ impl DataDir {
         self.state_dir.clone()
     }
 
-    /// Copies of the state that are being sent to other members.
+    /// The folder for snapshots that are being sent.
     pub fn outgoing_dir(&self) -> PathBuf {
         self.state_dir.with_file_name("outgoing")
     }
 
-    /// A copy of another member's state while it is received.
+    /// The folder for snapshots that are being received.
     pub fn incoming_dir(&self) -> PathBuf {
         self.state_dir.with_file_name("incoming")
     }
@@ -221,7 +222,7 @@ pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
 pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     fs::metadata(path).map_err(at(path))?;
     let root = LockedDir::new(path)?;
-    if root.content != Content::Stele {
+    if root.content != DirContent::Stele {
         return Err(refused(path, "not a data directory"));
     }
     let (state_dir, locked) = match read_format(path)? {

@@ -2,7 +2,7 @@
 
 use super::generation::Generation;
 use super::options::Memory;
-use super::sizes::Sizes;
+use super::sizes::{EngineStats, Sizes};
 use super::state_dirs::{self, StateDirs};
 use super::{Batch, OpenError, Settings, StorageError};
 use arc_swap::{ArcSwap, Guard};
@@ -136,18 +136,24 @@ impl Engine {
         self.present().has_droppable_files()
     }
 
-    /// Replaces the state by the checkpoint in `dir`, which must be durable and on the same
-    /// file system. `dir` is moved. Running reads finish on the old state, whose files are
-    /// removed afterwards. A crash leaves either the old or the new state.
-    ///
-    /// There must be no concurrent writes. Unflushed writes are discarded.
-    pub fn install(&self, dir: &Path) -> Result<(), StorageError> {
-        let next = self.open_next(dir)?;
-        self.switch(next)
+    /// The size of the state, including every batch written so far. Cheap enough for every request.
+    pub fn total_bytes(&self) -> u64 {
+        self.sizes.total_bytes(|| self.generation())
     }
 
-    /// The first half of [`Engine::install`]: moves `dir` to its place and
-    /// opens it. Nothing has changed when this fails.
+    /// Estimates [`Engine::total_bytes`] minus garbage. `Log` rows before the revision
+    /// `readable_from` count as garbage.
+    pub fn live_bytes(&self, readable_from: i64) -> u64 {
+        let garbage = self.sizes.garbage(readable_from, &self.present());
+        self.total_bytes().saturating_sub(garbage)
+    }
+
+    pub fn stats(&self) -> EngineStats {
+        self.present().stats()
+    }
+
+    /// The first half of an install: moves the checkpoint `dir` beside the current state and
+    /// opens it. It must be durable and on the same file system. A failure changes nothing.
     pub(crate) fn open_next(&self, dir: &Path) -> Result<NextState, StorageError> {
         self.check_not_failed()?;
         let path = self
@@ -171,9 +177,11 @@ impl Engine {
             .map_err(|error| self.fail(error.into()))
     }
 
-    /// The second half of [`Engine::install`]: makes `next` the current state, first on
-    /// disk and then for readers. After a failure a restart may find either state, so all
-    /// further writes are refused.
+    /// The second half of an install: makes `next` the current state, first on disk and then
+    /// for readers. Running reads finish on the old state. There must be no concurrent writes,
+    /// and unflushed writes are discarded.
+    ///
+    /// After a failure a restart may find either state, so all further writes are refused.
     pub(crate) fn switch(&self, next: NextState) -> Result<(), StorageError> {
         self.check_not_failed()?;
         let replaced_dir = {
@@ -237,14 +245,14 @@ impl NextState {
 /// them.
 fn retire(generation: Arc<Generation>, dir: PathBuf) {
     /// Readers hold a state for one request, and a delay does no harm.
-    const LOOK_AGAIN: Duration = Duration::from_millis(50);
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let close = move || {
         // New readers cannot reach it.
         while Arc::strong_count(&generation) > 1 {
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
         drop(generation);
-        // Tried again at the next open.
+        // After a failure, the next start removes the files.
         let _ = state_dirs::remove_dir(&dir);
     };
     // Without a thread the files stay until the next open.

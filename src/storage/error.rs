@@ -34,9 +34,7 @@ impl StorageError {
             problem: problem.into(),
         }
     }
-}
 
-impl StorageError {
     pub(super) fn files(path: &Path, error: &io::Error) -> StorageError {
         StorageError::Files {
             path: path.to_path_buf(),

@@ -53,9 +53,8 @@ impl Generation {
     /// Opens the database in `dir`, creating it when the directory is empty.
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let database = options::database(memory)?;
-        Generation::open_with(memory, |columns| {
-            DB::open_cf_descriptors(&database, dir, columns)
-        })
+        let db = DB::open_cf_descriptors(&database, dir, descriptors(memory)?)?;
+        Ok(Generation::new(db))
     }
 
     /// Opens an inactive copy without modifying it.
@@ -65,31 +64,21 @@ impl Generation {
         options::limit_open_files(&mut database, 20);
         let names = DB::list_cf(&database, dir)?;
         let values = Column::Values.name();
-        Generation::open_with(memory, |mut columns| {
-            if !names.iter().any(|name| name == values) {
-                columns.retain(|column| column.name() != values);
-            }
-            DB::open_cf_descriptors_read_only(&database, dir, columns, false)
-        })
+        let mut columns = descriptors(memory)?;
+        if !names.iter().any(|name| name == values) {
+            columns.retain(|column| column.name() != values);
+        }
+        let db = DB::open_cf_descriptors_read_only(&database, dir, columns, false)?;
+        Ok(Generation::new(db))
     }
 
-    fn open_with(
-        memory: &Memory,
-        open: impl FnOnce(Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
-    ) -> Result<Generation, StorageError> {
-        let columns = Column::ALL
-            .into_iter()
-            .map(|column| {
-                let options = options::column(column, memory)?;
-                Ok(ColumnFamilyDescriptor::new(column.name(), options))
-            })
-            .collect::<Result<Vec<_>, rocksdb::Error>>()?;
-        Ok(Generation {
-            db: open(columns)?,
+    fn new(db: DB) -> Generation {
+        Generation {
+            db,
             read_options: ReadOptions::default(),
             droppable: Mutex::default(),
             dropped: Mutex::default(),
-        })
+        }
     }
 
     /// False only for `Values` in a read-only state of format 1, which has no stubs that
@@ -177,13 +166,10 @@ impl Generation {
         compaction.set_exclusive_manual_compaction(false);
         compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         self.set_blob_gc_age_cutoff(1.0)?;
-        for column in Column::ALL {
-            self.db.compact_range_cf_opt(
-                self.handle(column),
-                None::<&[u8]>,
-                None::<&[u8]>,
-                &compaction,
-            );
+        let unbounded = None::<&[u8]>;
+        for handle in Column::ALL.map(|column| self.handle(column)) {
+            self.db
+                .compact_range_cf_opt(handle, unbounded, unbounded, &compaction);
         }
         self.set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)
     }
@@ -193,6 +179,14 @@ impl Generation {
         self.db
             .set_options_cf(self.handle(Column::Values), &[option])
     }
+}
+
+fn descriptors(memory: &Memory) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
+    let describe = |column| {
+        let options = options::column(column, memory)?;
+        Ok(ColumnFamilyDescriptor::new(column.name(), options))
+    };
+    Column::ALL.into_iter().map(describe).collect()
 }
 
 impl RowRange {

@@ -42,10 +42,9 @@ pub fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
 /// The reverse of [`log`], also for a revision inside a value. `None` when the
 /// bytes are not a revision.
 pub fn parse_revision(bytes: &[u8]) -> Option<(i64, u32)> {
-    let bytes: &[u8; REVISION_LEN] = bytes.try_into().ok()?;
-    let (main, sub) = bytes.split_at(8);
-    let main = i64::from_be_bytes(main.try_into().expect("eight of twelve bytes"));
-    let sub = u32::from_be_bytes(sub.try_into().expect("four of twelve bytes"));
+    let (main, sub) = bytes.split_first_chunk()?;
+    let main = i64::from_be_bytes(*main);
+    let sub = u32::from_be_bytes(sub.try_into().ok()?);
     (main >= 0).then_some((main, sub))
 }
 
@@ -57,21 +56,14 @@ pub fn parse_log(key: &[u8]) -> Result<(i64, u32), StorageError> {
 
 /// The `Deleted` row of a user key.
 pub fn deleted_by_key(user_key: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + user_key.len());
-    key.push(BY_KEY);
-    key.extend_from_slice(user_key);
-    key
+    [&[BY_KEY], user_key].concat()
 }
 
 /// The user key in a `Deleted` row's key.
 pub fn parse_deleted_by_key(key: &[u8]) -> Result<&[u8], StorageError> {
     match key.split_first() {
         Some((&BY_KEY, user_key)) if !user_key.is_empty() => Ok(user_key),
-        _ => Err(StorageError::corrupt(
-            Column::Deleted,
-            key,
-            "the key does not name a user key",
-        )),
+        _ => Err(malformed(key, "a user key")),
     }
 }
 
@@ -84,11 +76,8 @@ pub fn deleted_by_revision(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
 
 /// The reverse of `deleted_by_revision`.
 pub fn parse_deleted_by_revision(key: &[u8]) -> Result<(i64, u32), StorageError> {
-    key.strip_prefix(DELETED_BY_REVISION)
-        .and_then(parse_revision)
-        .ok_or_else(|| {
-            StorageError::corrupt(Column::Deleted, key, "the key does not name a deletion")
-        })
+    let revision = key.strip_prefix(&[BY_REVISION]).and_then(parse_revision);
+    revision.ok_or_else(|| malformed(key, "a deletion"))
 }
 
 /// The `Deleted` row of a change that has superseded a large value.
@@ -100,19 +89,18 @@ pub fn superseded_value(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
 
 /// The reverse of [`superseded_value`].
 pub fn parse_superseded_value(key: &[u8]) -> Result<(i64, u32), StorageError> {
-    key.strip_prefix(SUPERSEDED_VALUES)
-        .and_then(parse_revision)
-        .ok_or_else(|| {
-            StorageError::corrupt(Column::Deleted, key, "the key does not name a change")
-        })
+    let revision = key.strip_prefix(&[SUPERSEDED]).and_then(parse_revision);
+    revision.ok_or_else(|| malformed(key, "a change"))
+}
+
+fn malformed(key: &[u8], expected: &str) -> StorageError {
+    let problem = format!("the key does not name {expected}");
+    StorageError::corrupt(Column::Deleted, key, problem)
 }
 
 /// The smallest key greater than `key`.
 pub fn successor(key: &[u8]) -> Vec<u8> {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next
+    [key, &[0]].concat()
 }
 
 /// The end of the range of all keys that begin with `prefix`; `None` when no

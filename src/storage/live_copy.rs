@@ -2,8 +2,8 @@
 //!
 //! A copy fails if a listed file disappears, so deletions can be suspended while it
 //! runs ([`Engine::hold`]). The copy then has every file that existed when it began, but
-//! its manifest may name later ones. [`IncompleteState`] takes such a state back to the
-//! last point at which it is whole, and the raft log brings it forward again.
+//! its manifest may name later ones. [`IncompleteState`] rolls such a state back to the
+//! last point at which it is complete, and the raft log replays the rest.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::data_dir::create_dir_durably;
+use super::data_dir::{create_dir_durably, refused};
 use super::manifest::{self, Verdict};
 use super::state_dirs::{StateDirs, remove_dir};
 use super::{Engine, Generation, OpenError, Settings, StorageError};
 
 /// The files that a [`Hold`] keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Held {
+pub enum HeldFiles {
     RaftLog,
     State,
 }
@@ -28,13 +28,13 @@ pub enum Held {
 /// Keeps obsolete files on the disk. Dropping it may block while they are deleted.
 pub struct Hold {
     engine: Arc<Engine>,
-    /// Set for [`Held::State`].
+    /// Set for [`HeldFiles::State`].
     generation: Option<Arc<Generation>>,
 }
 
 impl Engine {
-    pub fn hold(self: &Arc<Self>, held: Held) -> Result<Hold, StorageError> {
-        let generation = (held == Held::State).then(|| self.generation());
+    pub fn hold(self: &Arc<Self>, held: HeldFiles) -> Result<Hold, StorageError> {
+        let generation = (held == HeldFiles::State).then(|| self.generation());
         match &generation {
             Some(generation) => generation.db.disable_file_deletions()?,
             None => _ = self.log_holds.fetch_add(1, Ordering::Relaxed),
@@ -85,7 +85,7 @@ impl IncompleteState {
         };
         let manifest = fs::read(dir.join(&manifest_name))?;
         match manifest::check(&manifest, &file_sizes(dir)?) {
-            // RocksDB judges a manifest with unknown fields.
+            // If the manifest has unknown fields, leave the check to RocksDB.
             None | Some(Verdict::Complete) => Ok(None),
             Some(Verdict::Lacks { file, usable_bytes }) => Ok(Some(IncompleteState {
                 dir: dir.to_path_buf(),
@@ -96,10 +96,8 @@ impl IncompleteState {
         }
     }
 
-    /// Takes the state back if `is_enough` accepts the earlier one, which it gets read-only.
-    ///
-    /// # Errors
-    /// Otherwise, and then nothing has changed.
+    /// Rolls the state back if `is_enough` accepts a read-only view of the earlier state.
+    /// Otherwise fails and changes nothing.
     pub fn roll_back(
         &self,
         is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
@@ -129,13 +127,8 @@ impl IncompleteState {
     }
 
     pub fn refusal(&self, way_out: &str) -> OpenError {
-        OpenError::Refused {
-            path: self.dir.clone(),
-            problem: format!(
-                "the file {} is missing or too short; {way_out}",
-                self.lacking
-            ),
-        }
+        let problem = format!("the file {} is missing or too short", self.lacking);
+        refused(&self.dir, format!("{problem}; {way_out}"))
     }
 
     /// Makes a folder with links to the state's files and another manifest.
@@ -165,14 +158,11 @@ fn file_sizes(dir: &Path) -> io::Result<HashMap<String, u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::tests::open;
     use crate::storage::{Batch, Column, Lookup as _};
 
     /// Long enough for the edits to span the blocks of the manifest.
     const KEY: [u8; 5000] = [1; 5000];
-
-    fn open(dir: &Path) -> Arc<Engine> {
-        Arc::new(Engine::open(dir, &Settings::default()).unwrap())
-    }
 
     fn flush(engine: &Engine, value: u8) {
         let mut batch = Batch::new();
@@ -197,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_file_takes_all_columns_back_by_one_flush() {
+    fn a_short_file_rolls_all_columns_back_by_one_flush() {
         for extension in [".sst", ".blob"] {
             let root = tempfile::tempdir().unwrap();
             let dir = root.path().join("state");
@@ -227,13 +217,7 @@ mod tests {
         flush(&open(&dir), 1);
         drop(open(&dir));
         shorten_newest(&dir, ".sst");
-        assert!(
-            IncompleteState::find(&dir)
-                .unwrap()
-                .unwrap()
-                .usable
-                .is_none()
-        );
+        assert_eq!(IncompleteState::find(&dir).unwrap().unwrap().usable, None);
     }
 
     #[test]
@@ -241,7 +225,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         flush(&engine, 1);
-        let hold = engine.hold(Held::State).unwrap();
+        let hold = engine.hold(HeldFiles::State).unwrap();
         let listed = file_sizes(dir.path()).unwrap();
         let are_present = || listed.keys().all(|name| dir.path().join(name).exists());
         flush(&engine, 2);

@@ -2,7 +2,7 @@
 //!
 //! The manifest is a log of edits that add and remove files. Each prefix that ends
 //! outside an atomic group describes a state that a crash could have left. RocksDB's own
-//! `best_efforts_recovery` cannot replace this: it takes each column back separately,
+//! `best_efforts_recovery` cannot replace this: it rolls each column back separately,
 //! and silently empties one whose files are missing.
 //!
 //! The formats are described in RocksDB's `db/log_format.h` and `db/version_edit.h`.
@@ -31,12 +31,12 @@ pub(super) enum Verdict {
 /// `sizes` has the length of each file in the directory. Returns `None` if the manifest
 /// contains an unknown field.
 pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Verdict> {
-    let mut files = Files::default();
+    let mut files = LackingFiles::default();
     let (mut usable_bytes, mut lacking) = (None, None);
     let (mut offset, mut edit) = (0, Vec::new());
     while let Some(end) = read_record(manifest, offset, &mut edit) {
         offset = end;
-        if files.apply(Fields(&edit), sizes)? {
+        if files.apply(EditReader(&edit), sizes)? {
             lacking = files.lacking();
             if lacking.is_none() {
                 usable_bytes = Some(end);
@@ -79,17 +79,17 @@ fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Opti
 
 /// The files of a state that are missing or short, by their numbers.
 #[derive(Default)]
-struct Files {
+struct LackingFiles {
     lacking_tables: HashSet<u64>,
-    /// Each with the number of its values that are still in use.
+    /// Maps a blob file to the number of its values that are still in use.
     lacking_blobs: HashMap<u64, u64>,
     /// For each table that refers to blob files, the oldest of them.
     oldest_blobs: HashMap<u64, u64>,
 }
 
-impl Files {
+impl LackingFiles {
     /// Applies an edit, and returns whether the manifest could end after it.
-    fn apply(&mut self, mut edit: Fields<'_>, sizes: &HashMap<String, u64>) -> Option<bool> {
+    fn apply(&mut self, mut edit: EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<bool> {
         // A manifest begins with a list of all files, in edits without a next file number.
         let (mut is_change, mut left_in_group) = (false, 0);
         while !edit.0.is_empty() {
@@ -129,14 +129,14 @@ impl Files {
         Some(is_change && left_in_group == 0)
     }
 
-    fn add_table(&mut self, edit: &mut Fields<'_>, sizes: &HashMap<String, u64>) -> Option<()> {
+    fn add_table(&mut self, edit: &mut EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<()> {
         const END: u64 = 1;
         const OLDEST_BLOB: u64 = 4;
         let [_level, number, bytes] = edit.numbers()?;
         let _key_range = (edit.bytes()?, edit.bytes()?);
         let _sequence_range = edit.numbers::<2>()?;
         if let Some(blob) = edit.extensions(END)?.get(&OLDEST_BLOB) {
-            self.oldest_blobs.insert(number, Fields(blob).number()?);
+            self.oldest_blobs.insert(number, EditReader(blob).number()?);
         }
         if sizes.get(&table_name(number)) < Some(&bytes) {
             self.lacking_tables.insert(number);
@@ -144,7 +144,7 @@ impl Files {
         Some(())
     }
 
-    /// The name of a lacking file that the state needs.
+    /// The name of a missing or short file that the state needs.
     fn lacking(&self) -> Option<String> {
         if let Some(table) = self.lacking_tables.iter().next() {
             return Some(table_name(*table));
@@ -180,9 +180,9 @@ mod tag {
 }
 
 /// The unread rest of an edit.
-struct Fields<'e>(&'e [u8]);
+struct EditReader<'e>(&'e [u8]);
 
-impl<'e> Fields<'e> {
+impl<'e> EditReader<'e> {
     fn number(&mut self) -> Option<u64> {
         decode_varint(&mut self.0).ok()
     }

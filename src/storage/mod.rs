@@ -32,8 +32,6 @@ mod tests;
 mod work;
 mod write_behind;
 
-#[cfg(test)]
-pub(crate) use batch::MetaRowsAlone;
 pub use batch::{Batch, MetaRows};
 pub(crate) use bulk::Bulk;
 pub use columns::Column;
@@ -42,12 +40,15 @@ pub use engine::Engine;
 pub(crate) use engine::NextState;
 pub use error::{OpenError, StorageError};
 pub(crate) use generation::Generation;
-pub use live_copy::{Held, Hold, IncompleteState};
+pub use live_copy::{HeldFiles, Hold, IncompleteState};
 pub use options::Settings;
 pub(crate) use read::{Bounds, Columns, Lookup, Rows, Snapshot, Value};
-pub use sizes::Figures;
+pub use sizes::EngineStats;
 pub(crate) use sorter::{RowHead, Sorted, Sorter};
 pub(crate) use state_dirs::remove_dir;
-#[cfg(test)]
-pub(crate) use work::rows_touched;
 pub(crate) use write_behind::WriteBehind;
+#[cfg(test)]
+pub(crate) use {
+    tests::{MemoryRows, copy_dir},
+    work::rows_touched,
+};

@@ -15,7 +15,7 @@ pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 /// key cache, and some tens of MB for table readers and compaction buffers.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Blocks, indexes, filters and, charged to the same budget, memtables.
+    /// The budget for blocks, indexes, filters and memtables.
     pub block_cache_bytes: usize,
     /// The limit for the memtables of all columns, which are flushed together when they
     /// approach it. At most half of the block cache is used.
@@ -36,8 +36,8 @@ impl Default for Settings {
         Settings {
             block_cache_bytes: 128 << 20,
             memtable_bytes: 64 << 20,
-            // One flush beside one compaction at least; more than four would
-            // take cores from the clients of a small machine.
+            // Two threads let a flush run during a compaction. More than four would take cores
+            // from the clients of a small machine.
             background_jobs: thread::available_parallelism()
                 .map_or(2, |cores| cores.get().clamp(2, 4)),
             large_value_bytes: 1 << 10,
@@ -121,8 +121,7 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     Ok(options)
 }
 
-/// Has RocksDB close the least recently used table and blob files beyond `files`. It
-/// raises a limit below 20 to that.
+/// Makes RocksDB keep at most `files` table and blob files open. Its minimum is 20.
 pub(super) fn limit_open_files(options: &mut Options, files: u64) {
     options.set_max_open_files(i32::try_from(files).unwrap_or(i32::MAX));
     // Each shard of the file cache rounds its share up, so the default of 64 shards

@@ -80,11 +80,8 @@ impl Rows<'_> {
     /// until it moves.
     pub(crate) fn row(&self) -> Result<Option<Row<'_>>, StorageError> {
         match self.iterator.item() {
-            Some(row) => Ok(Some(row)),
-            None => {
-                self.iterator.status()?;
-                Ok(None)
-            }
+            None => Ok(self.iterator.status().map(|()| None)?),
+            row => Ok(row),
         }
     }
 }
@@ -197,58 +194,44 @@ impl<'a> Columns<'a> {
 
 /// Copies single rows and small sets of rows out of an engine, a generation or a snapshot.
 pub(crate) trait Lookup {
-    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
+    fn with_columns<T>(&self, read: impl FnOnce(Columns<'_>) -> T) -> T;
 
-    /// All rows whose key begins with `prefix`, in key order. For sets that
-    /// are small by nature: alarms, members, the keys of one lease.
-    fn scan_prefix(&self, column: Column, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError>;
+    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.with_columns(|columns| Ok(columns.get(column, key)?.map(|value| value.to_vec())))
+    }
+
+    /// All rows whose key begins with `prefix`, in key order. Use it only for small sets.
+    fn scan_prefix(&self, column: Column, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError> {
+        self.with_columns(|columns| {
+            let bounds = keys::prefix_end(prefix).map(Bounds::until);
+            let mut rows = columns.rows(column, bounds.unwrap_or_default());
+            let mut found = Vec::new();
+            rows.seek(prefix);
+            while let Some((key, value)) = rows.row()? {
+                found.push((key.to_vec(), value.to_vec()));
+                rows.step();
+            }
+            Ok(found)
+        })
+    }
 }
 
 impl Lookup for Generation {
-    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(self.get_pinned(column, key)?.map(|value| value.to_vec()))
-    }
-
-    fn scan_prefix(&self, column: Column, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError> {
-        collect(self.rows(column, with_prefix(prefix)), prefix)
+    fn with_columns<T>(&self, read: impl FnOnce(Columns<'_>) -> T) -> T {
+        read(self.columns())
     }
 }
 
 impl Lookup for Snapshot {
-    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(Snapshot::get(self, column, key)?.map(|value| value.to_vec()))
-    }
-
-    fn scan_prefix(&self, column: Column, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError> {
-        collect(self.rows(column, with_prefix(prefix)), prefix)
+    fn with_columns<T>(&self, read: impl FnOnce(Columns<'_>) -> T) -> T {
+        read(self.columns())
     }
 }
 
 impl Lookup for Engine {
-    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Lookup::get(&**self.present(), column, key)
+    fn with_columns<T>(&self, read: impl FnOnce(Columns<'_>) -> T) -> T {
+        read(self.present().columns())
     }
-
-    fn scan_prefix(&self, column: Column, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError> {
-        self.present().scan_prefix(column, prefix)
-    }
-}
-
-fn with_prefix(prefix: &[u8]) -> Bounds {
-    Bounds {
-        end: keys::prefix_end(prefix),
-        is_bulk: false,
-    }
-}
-
-fn collect(mut rows: Rows<'_>, prefix: &[u8]) -> Result<Vec<KeyAndValue>, StorageError> {
-    let mut found = Vec::new();
-    rows.seek(prefix);
-    while let Some((key, value)) = rows.row()? {
-        found.push((key.to_vec(), value.to_vec()));
-        rows.step();
-    }
-    Ok(found)
 }
 
 impl Generation {

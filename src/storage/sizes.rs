@@ -3,10 +3,11 @@
 //! The size includes data in files and memtables. It excludes memory that RocksDB has only
 //! reserved, which would make an empty store larger than a megabyte.
 
-use super::{Column, Engine, Generation};
+use super::{Column, Generation};
 use parking_lot::Mutex;
 use rocksdb::properties;
 use std::ffi::CStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
 
 /// RocksDB's own statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct EngineStats {
     /// Size of the SST files, which exclude large values.
     pub table_bytes: u64,
     /// Size of the blob files, which contain the large values.
@@ -34,35 +35,15 @@ pub struct Figures {
     pub snapshots: u64,
 }
 
-impl Engine {
-    /// The size of the state, including every batch written so far. Cheap enough for every request.
-    pub fn total_bytes(&self) -> u64 {
-        if self.sizes.take_turn() {
-            let generation = self.present();
-            let buffered = self.sizes.buffered_bytes.load(Ordering::Relaxed);
-            // RocksDB may have flushed some of it by itself.
-            let buffered = buffered.min(generation.memtable_bytes());
-            let total = generation.file_bytes() + buffered;
-            self.sizes.total.store(total, Ordering::Relaxed);
-        }
-        self.sizes.total.load(Ordering::Relaxed) + self.sizes.written_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Estimates [`Engine::total_bytes`] minus garbage. `Log` rows before the revision
-    /// `readable_from` count as garbage.
-    pub fn live_bytes(&self, readable_from: i64) -> u64 {
-        let garbage = self.sizes.garbage(readable_from, &self.present());
-        self.total_bytes().saturating_sub(garbage)
-    }
-
-    pub fn figures(&self) -> Figures {
-        let generation = self.present();
-        let database = |property: &CStr| generation.of_database(property);
-        Figures {
-            table_bytes: generation.sum(properties::TOTAL_SST_FILES_SIZE),
-            value_bytes: generation.sum(TOTAL_BLOB_FILE_SIZE),
-            memtable_bytes: generation.memtable_bytes(),
-            compaction_backlog_bytes: generation.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+impl Generation {
+    pub(super) fn stats(&self) -> EngineStats {
+        // A database-wide property can be read through any column.
+        let database = |property: &CStr| self.property(Column::Current, property);
+        EngineStats {
+            table_bytes: self.sum(properties::TOTAL_SST_FILES_SIZE),
+            value_bytes: self.sum(TOTAL_BLOB_FILE_SIZE),
+            memtable_bytes: self.memtable_bytes(),
+            compaction_backlog_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             running_compactions: database(properties::NUM_RUNNING_COMPACTIONS),
             running_flushes: database(properties::NUM_RUNNING_FLUSHES),
             stopped_writes: database(WRITE_STOPPED),
@@ -70,9 +51,7 @@ impl Engine {
             snapshots: database(properties::NUM_SNAPSHOTS),
         }
     }
-}
 
-impl Generation {
     fn memtable_bytes(&self) -> u64 {
         self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)
     }
@@ -84,28 +63,16 @@ impl Generation {
     /// The size on disk of the `Log` rows before `revision`. A file that spans it counts in
     /// proportion to its revisions.
     fn log_bytes_before(&self, revision: i64) -> u64 {
-        let Ok(files) = self.db.live_files() else {
-            return 0;
-        };
-        let files = files
-            .iter()
-            .filter(|file| file.column_family_name == Column::Log.name());
+        let mut files = self.db.live_files().unwrap_or_default();
+        files.retain(|file| file.column_family_name == Column::Log.name());
         let before = |file: &rocksdb::LiveFile| {
-            let (first, last) = (
-                main(file.start_key.as_deref()),
-                main(file.end_key.as_deref()),
-            );
+            let [first, last] = [&file.start_key, &file.end_key].map(|key| main(key.as_deref()));
             let revisions = (last - first + 1).max(1);
             let gone = (revision - first).clamp(0, revisions);
             let part = file.size as u128 * gone as u128 / revisions as u128;
             u64::try_from(part).unwrap_or(u64::MAX)
         };
-        files.map(before).sum()
-    }
-
-    /// A database-wide property, which can be read through any column.
-    fn of_database(&self, property: &CStr) -> u64 {
-        self.property(Column::Current, property)
+        files.iter().map(before).sum()
     }
 
     /// A property summed over the columns.
@@ -139,11 +106,11 @@ pub(super) struct Sizes {
     buffered_bytes: AtomicU64,
     /// When the next measurement is due, in milliseconds after `opened_at`.
     due_ms: AtomicU64,
-    garbage: Mutex<Option<Garbage>>,
+    garbage: Mutex<Option<GarbageEstimate>>,
 }
 
 /// A cached garbage estimate for one value of `readable_from`.
-struct Garbage {
+struct GarbageEstimate {
     bytes: u64,
     readable_from: i64,
     measured_at: Instant,
@@ -161,6 +128,18 @@ impl Sizes {
             due_ms: AtomicU64::new(0),
             garbage: Mutex::default(),
         }
+    }
+
+    /// Calls `generation` only if a measurement is due.
+    pub(super) fn total_bytes(&self, generation: impl FnOnce() -> Arc<Generation>) -> u64 {
+        if self.claim_measurement() {
+            let generation = generation();
+            // RocksDB may have flushed some of the buffered bytes by itself.
+            let buffered = self.buffered_bytes().min(generation.memtable_bytes());
+            let total = generation.file_bytes() + buffered;
+            self.total.store(total, Ordering::Relaxed);
+        }
+        self.total.load(Ordering::Relaxed) + self.written_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn count_written(&self, bytes: u64) {
@@ -183,7 +162,7 @@ impl Sizes {
     }
 
     /// Returns true to exactly one caller each time a measurement is due.
-    fn take_turn(&self) -> bool {
+    fn claim_measurement(&self) -> bool {
         let now_ms = self.opened_at.elapsed().as_millis() as u64;
         let due_ms = self.due_ms.load(Ordering::Relaxed);
         let next_ms = now_ms + Sizes::MAX_AGE.as_millis() as u64;
@@ -204,7 +183,7 @@ impl Sizes {
         *self.garbage.lock() = None;
     }
 
-    fn garbage(&self, readable_from: i64, generation: &Generation) -> u64 {
+    pub(super) fn garbage(&self, readable_from: i64, generation: &Generation) -> u64 {
         let mut last = self.garbage.lock();
         if let Some(garbage) = &*last
             && garbage.readable_from == readable_from
@@ -213,7 +192,7 @@ impl Sizes {
             return garbage.bytes;
         }
         let bytes = generation.sum(BLOB_GARBAGE_SIZE) + generation.log_bytes_before(readable_from);
-        *last = Some(Garbage {
+        *last = Some(GarbageEstimate {
             bytes,
             readable_from,
             measured_at: Instant::now(),

@@ -1,23 +1,19 @@
 //! Which directory holds the state.
 //!
-//! RocksDB finds its files by path for as long as it is open, and readers keep
-//! a replaced state open for a while, so no directory is ever moved from under
-//! it: each state that is installed gets one of its own, and a marker says
-//! which one counts.
+//! RocksDB finds its files by path, and readers keep a replaced state open for a while. So an
+//! open state is never moved: each installed snapshot gets its own directory.
 //!
 //! ```text
-//! member/snap/state/          the first
-//!             state-<n>/      the one that took the place of number n - 1
-//!             state.current   the name of the directory that counts; while there
-//!                             is no such file it is the first
+//! member/snap/state/          the first state
+//!             state-<n>/      the n-th state
+//!             state.current   the marker: names the current directory, unless it is the first
 //! ```
 //!
-//! Promised: the marker is replaced by a rename, after all that it names is
-//! durable. A crash before it leaves the old state, a crash after it the new
-//! one, and the other directories are removed at the next open.
+//! The marker is replaced by a rename, after the new state is durable. A crash before the rename
+//! leaves the old state, and a later crash the new one. The next start removes the others.
 
 use super::OpenError;
-use super::data_dir::{create_dir_durably, parent_of, sync_dir};
+use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
 use fail::fail_point;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -34,23 +30,17 @@ pub(super) struct StateDirs {
 }
 
 impl StateDirs {
-    /// Finds the directory that counts, creates it if it is to be the first,
-    /// and removes the others.
+    /// Finds the current directory, or creates the first one, and removes the others.
     pub(super) fn open(first: &Path) -> Result<StateDirs, OpenError> {
         let dirs = StateDirs::find(first)?;
-        let io_error = |source| OpenError::Io {
-            path: first.to_path_buf(),
-            source,
-        };
         if dirs.current == FIRST {
-            create_dir_durably(first).map_err(io_error)?;
+            create_dir_durably(first).map_err(at(first))?;
         }
-        dirs.remove_others().map_err(io_error)?;
+        dirs.remove_others().map_err(at(first))?;
         Ok(dirs)
     }
 
-    /// Finds the directory that counts, which may be missing if it is the first.
-    /// Changes nothing.
+    /// Finds the current directory, which may be missing if it is the first. Changes nothing.
     pub(super) fn find(first: &Path) -> Result<StateDirs, OpenError> {
         let mut dirs = StateDirs {
             first: first.to_path_buf(),
@@ -59,13 +49,7 @@ impl StateDirs {
         let marker = dirs.marker();
         let name = match fs::read_to_string(&marker) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(dirs),
-            Err(source) => {
-                return Err(OpenError::Io {
-                    path: marker,
-                    source,
-                });
-            }
-            Ok(text) => text.trim_end().to_owned(),
+            text => text.map_err(at(&marker))?.trim_end().to_owned(),
         };
         let problem = match dirs.number_of(&name) {
             Some(number) if dirs.path(number).is_dir() => {
@@ -75,10 +59,7 @@ impl StateDirs {
             Some(_) => format!("names the directory {name}, which is missing"),
             None => "is not one that stele writes".to_owned(),
         };
-        Err(OpenError::Refused {
-            path: marker,
-            problem,
-        })
+        Err(refused(&marker, problem))
     }
 
     pub(super) fn current(&self) -> PathBuf {
@@ -90,8 +71,7 @@ impl StateDirs {
         self.path(self.current + 1)
     }
 
-    /// Moves `dir`, whose files are durable, to where the next state must
-    /// be. A failed attempt may have left files there.
+    /// Moves the durable `dir` to [`StateDirs::next`], replacing the files of any failed attempt.
     pub(super) fn move_to_next(&self, dir: &Path) -> io::Result<PathBuf> {
         let next = self.next();
         remove_dir(&next)?;
@@ -101,7 +81,7 @@ impl StateDirs {
         Ok(next)
     }
 
-    /// Makes the next directory the one that counts. Its files must be durable.
+    /// Makes the next directory the current one. Its files must be durable.
     pub(super) fn switch(&mut self) -> io::Result<()> {
         let next = self.next();
         let name = next.file_name().expect("a directory of ours has a name");
@@ -123,16 +103,12 @@ impl StateDirs {
         Ok(())
     }
 
-    /// Removes every state but the current one. A failure leaves the files
-    /// to a later open: within one process the last reader of a replaced
-    /// state may just be closing it.
+    /// Removes every state but the current one. That can fail while a reader in this process is
+    /// closing a replaced state; the next start then removes it.
     fn remove_others(&self) -> io::Result<()> {
         for entry in fs::read_dir(parent_of(&self.first))? {
             let entry = entry?;
-            let number = entry
-                .file_name()
-                .to_str()
-                .and_then(|name| self.number_of(name));
+            let number = self.number_of(&entry.file_name().to_string_lossy());
             if number.is_some_and(|number| number != self.current) {
                 let _ = remove_dir(&entry.path());
             }
@@ -157,7 +133,7 @@ impl StateDirs {
             "" => Some(FIRST),
             rest => {
                 let number = rest.strip_prefix('-')?.parse().ok()?;
-                // One name for each number.
+                // Refuse other spellings of the number, such as `state-02`.
                 (number > FIRST && rest == format!("-{number}")).then_some(number)
             }
         }
@@ -182,15 +158,7 @@ pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn names(dir: &Path) -> Vec<String> {
-        let entries = fs::read_dir(dir).unwrap();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
-        names.sort();
-        names
-    }
+    use crate::storage::tests::names;
 
     fn fill(dir: &Path, text: &str) {
         fs::create_dir_all(dir).unwrap();
@@ -198,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_marker_decides_and_the_rest_goes() {
+    fn only_the_directory_that_the_marker_names_is_kept() {
         let root = tempfile::tempdir().unwrap();
         let first = root.path().join("state");
         let mut dirs = StateDirs::open(&first).unwrap();
@@ -206,24 +174,18 @@ mod tests {
         for round in 2..5_u64 {
             let incoming = root.path().join("incoming").join("it");
             fill(&incoming, &round.to_string());
-            // What a failed attempt has left.
             fill(&dirs.next(), "left over");
             let next = dirs.move_to_next(&incoming).unwrap();
             assert_eq!(StateDirs::open(&first).unwrap().current(), dirs.current());
             assert!(!next.exists(), "not switched to, so removed");
             fill(&next, &round.to_string());
             dirs.switch().unwrap();
-            let dirs_now = StateDirs::open(&first).unwrap();
-            assert_eq!(
-                dirs_now.current(),
-                root.path().join(format!("state-{round}"))
-            );
-            let text = fs::read_to_string(dirs_now.current().join("file")).unwrap();
+            let name = format!("state-{round}");
+            let current = StateDirs::open(&first).unwrap().current();
+            assert_eq!(current, root.path().join(&name));
+            let text = fs::read_to_string(current.join("file")).unwrap();
             assert_eq!(text, round.to_string());
-            assert_eq!(
-                names(root.path()),
-                ["incoming", &format!("state-{round}"), "state.current"]
-            );
+            assert_eq!(names(root.path()), ["incoming", &name, "state.current"]);
         }
     }
 
@@ -241,27 +203,19 @@ mod tests {
             let error = StateDirs::open(&first).err().expect("must be refused");
             assert!(error.to_string().contains(problem), "{error}");
         }
-        assert!(!first.exists(), "no empty state in place of a lost one");
+        assert!(!first.exists(), "an empty state was created");
     }
 
     #[test]
     fn names_that_only_look_alike_are_left_alone() {
         let root = tempfile::tempdir().unwrap();
-        for name in ["state-", "state-01", "state-x", "statement", "mystate-2"] {
+        let similar = ["mystate-2", "state-", "state-01", "state-x", "statement"];
+        for name in similar {
             fill(&root.path().join(name), "");
         }
         fill(&root.path().join("state-3"), "");
         StateDirs::open(&root.path().join("state")).unwrap();
-        assert_eq!(
-            names(root.path()),
-            [
-                "mystate-2",
-                "state",
-                "state-",
-                "state-01",
-                "state-x",
-                "statement"
-            ]
-        );
+        fs::remove_dir(root.path().join("state")).unwrap();
+        assert_eq!(names(root.path()), similar);
     }
 }

@@ -1,13 +1,70 @@
-//! Tests of the engine against a real RocksDB.
+//! Tests of the engine against a real RocksDB, and fixtures for the modules that use it.
 
-use super::options::Memory;
-use super::{Batch, Bounds, Column, Engine, Generation, Lookup as _, Settings, StorageError, keys};
-use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use tempfile::TempDir;
 
-fn open(dir: &TempDir) -> Engine {
-    Engine::open(dir.path(), &Settings::default()).unwrap()
+use super::options::Memory;
+use super::*;
+
+/// An engine in a temporary directory.
+pub(crate) struct TempEngine {
+    engine: Arc<Engine>,
+    dir: TempDir,
+}
+
+impl TempEngine {
+    fn new() -> TempEngine {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        TempEngine { engine, dir }
+    }
+}
+
+impl Deref for TempEngine {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        &self.engine
+    }
+}
+
+/// Rows of `Meta` without an engine, for tests of the tables.
+#[derive(Default)]
+pub(crate) struct MemoryRows(pub(crate) BTreeMap<Vec<u8>, Vec<u8>>);
+
+impl MetaRows for MemoryRows {
+    fn put_meta(&mut self, key: &[u8], value: &[u8]) {
+        self.0.insert(key.to_vec(), value.to_vec());
+    }
+
+    fn delete_meta(&mut self, key: &[u8]) {
+        let existed = self.0.remove(key).is_some();
+        assert!(existed, "deletes a row that is not there: {key:?}");
+    }
+
+    fn delete_meta_range(&mut self, from: &[u8], to: &[u8]) {
+        self.0.retain(|key, _| &key[..] < from || to <= &key[..]);
+    }
+}
+
+impl MemoryRows {
+    pub(crate) fn to_engine(&self) -> TempEngine {
+        let engine = TempEngine::new();
+        for (key, value) in &self.0 {
+            put(&engine, Column::Meta, key, value);
+        }
+        engine
+    }
+}
+
+pub(super) fn open(dir: &Path) -> Arc<Engine> {
+    Arc::new(Engine::open(dir, &Settings::default()).unwrap())
 }
 
 fn put(engine: &Engine, column: Column, key: &[u8], value: &[u8]) {
@@ -16,10 +73,17 @@ fn put(engine: &Engine, column: Column, key: &[u8], value: &[u8]) {
     engine.write(batch).unwrap();
 }
 
+fn get(engine: &Engine, column: Column, key: &[u8]) -> Vec<u8> {
+    engine.get(column, key).unwrap().expect("the row exists")
+}
+
+fn install(engine: &Engine, dir: &Path) -> Result<(), StorageError> {
+    engine.switch(engine.open_next(dir)?)
+}
+
 #[test]
 fn a_batch_is_applied_in_order_over_all_columns() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let engine = TempEngine::new();
     let mut batch = Batch::new();
     assert!(batch.is_empty());
     batch.put(Column::Log, b"a", b"1");
@@ -35,20 +99,19 @@ fn a_batch_is_applied_in_order_over_all_columns() {
     batch.put(Column::Values, b"w", b"");
     assert_eq!(batch.byte_size(), 28);
     engine.write(batch).unwrap();
-    assert_eq!(engine.get(Column::Log, b"a").unwrap().unwrap(), b"1");
-    assert_eq!(engine.get(Column::Current, b"a").unwrap().unwrap(), b"xyz");
+    assert_eq!(get(&engine, Column::Log, b"a"), b"1");
+    assert_eq!(get(&engine, Column::Current, b"a"), b"xyz");
     assert_eq!(engine.get(Column::Current, b"b").unwrap(), None);
-    assert_eq!(engine.get(Column::Values, b"v").unwrap().unwrap(), b"large");
-    assert_eq!(engine.get(Column::Values, b"w").unwrap().unwrap(), b"");
+    assert_eq!(get(&engine, Column::Values, b"v"), b"large");
+    assert_eq!(get(&engine, Column::Values, b"w"), b"");
     let rows = engine.scan_prefix(Column::Meta, b"").unwrap();
     assert_eq!(rows, [(b"m2".to_vec(), vec![]), (b"n".to_vec(), vec![])]);
     assert_eq!(engine.scan_prefix(Column::Meta, b"m").unwrap().len(), 1);
 }
 
 #[test]
-fn a_kill_takes_what_was_not_flushed_from_all_columns() {
-    let (dir, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let engine = open(&dir);
+fn a_kill_loses_the_unflushed_writes_of_all_columns() {
+    let (engine, left) = (TempEngine::new(), tempfile::tempdir().unwrap());
     for column in Column::ALL {
         put(&engine, column, b"before", b"");
     }
@@ -57,7 +120,7 @@ fn a_kill_takes_what_was_not_flushed_from_all_columns() {
         put(&engine, column, b"after", b"");
     }
     engine.copy_files(left.path()).unwrap();
-    let survivor = open(&left);
+    let survivor = open(left.path());
     for column in Column::ALL {
         let rows = survivor.scan_prefix(column, b"").unwrap();
         assert_eq!(rows, [(b"before".to_vec(), vec![])]);
@@ -66,54 +129,49 @@ fn a_kill_takes_what_was_not_flushed_from_all_columns() {
 
 #[test]
 fn a_checkpoint_holds_everything_written() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let engine = TempEngine::new();
     put(&engine, Column::Current, b"key", b"value");
-    let copy = dir.path().join("copy");
+    let copy = engine.dir.path().join("copy");
     engine.checkpoint(&copy).unwrap();
     put(&engine, Column::Current, b"key", b"later");
-    let copy = Engine::open(&copy, &Settings::default()).unwrap();
-    assert_eq!(
-        copy.get(Column::Current, b"key").unwrap().unwrap(),
-        b"value"
-    );
+    let copy = open(&copy);
+    assert_eq!(get(&copy, Column::Current, b"key"), b"value");
 }
 
 /// Copies a directory as a crash would leave it. Starts over if RocksDB removes a file meanwhile,
 /// because the copy would be inconsistent.
-fn copy_tree(from: &Path, to: &Path) {
-    while let Err(error) = try_copy_tree(from, to) {
-        assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
-        std::fs::remove_dir_all(to).unwrap();
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    while let Err(error) = try_copy_dir(from, to) {
+        assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
+        fs::remove_dir_all(to).unwrap();
     }
 }
 
-fn try_copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
+fn try_copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
         let entry = entry?;
         let to = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            try_copy_tree(&entry.path(), &to)?;
+            try_copy_dir(&entry.path(), &to)?;
         } else {
-            std::fs::copy(entry.path(), to)?;
+            fs::copy(entry.path(), to)?;
         }
     }
     Ok(())
 }
 
 /// An engine with rows in each column, and another engine's checkpoint in `incoming`.
-fn with_incoming(root: &Path) -> Engine {
-    let other = tempfile::tempdir().unwrap();
-    let other = open(&other);
-    let engine = Engine::open(&root.join("state"), &Settings::default()).unwrap();
+fn with_incoming(root: &Path) -> Arc<Engine> {
+    let other = TempEngine::new();
+    let engine = open(&root.join("state"));
     for column in Column::ALL {
         put(&other, column, b"key", b"new");
         put(&engine, column, b"key", b"old");
         put(&engine, column, b"gone", b"old");
     }
     engine.flush().unwrap();
-    std::fs::create_dir(root.join("incoming")).unwrap();
+    fs::create_dir(root.join("incoming")).unwrap();
     other.checkpoint(&root.join("incoming/1")).unwrap();
     engine
 }
@@ -122,17 +180,17 @@ fn is_new(engine: &Engine) -> bool {
     let values = Column::ALL.map(|column| engine.get(column, b"key").unwrap().unwrap());
     let is_new = values[0] == b"new";
     for (column, value) in Column::ALL.into_iter().zip(values) {
-        assert_eq!(value == b"new", is_new, "a mixture");
+        assert_eq!(value == b"new", is_new, "{column:?}");
         let is_gone = engine.get(column, b"gone").unwrap().is_none();
-        assert_eq!(is_gone, is_new, "a mixture");
+        assert_eq!(is_gone, is_new, "{column:?}");
     }
     is_new
 }
 
-fn state_dirs(root: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(root).unwrap();
-    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<String> = names.filter(|name| name != "incoming").collect();
+/// The sorted names in a directory.
+pub(super) fn names(dir: &Path) -> Vec<String> {
+    let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
+    let mut names: Vec<_> = fs::read_dir(dir).unwrap().map(name).collect();
     names.sort();
     names
 }
@@ -146,12 +204,10 @@ fn an_installed_state_takes_the_place_of_the_old_one() {
     let snapshot = before.snapshot();
     let mut rows = before.rows(Column::Log, Bounds::default());
     rows.seek(b"");
-    engine.install(&root.path().join("incoming/1")).unwrap();
+    install(&engine, &root.path().join("incoming/1")).unwrap();
     assert!(is_new(&engine));
-    assert_eq!(
-        (engine.sizes.buffered_bytes(), engine.unflushed_bytes()),
-        (0, 0)
-    );
+    assert_eq!(engine.sizes.buffered_bytes(), 0);
+    assert_eq!(engine.unflushed_bytes(), 0);
     // Existing readers still see the old state.
     assert_eq!(rows.row().unwrap().unwrap(), (&b"gone"[..], &b"old"[..]));
     rows.step();
@@ -171,17 +227,16 @@ fn an_installed_state_takes_the_place_of_the_old_one() {
         }
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    assert_eq!(state_dirs(root.path()), ["state-2", "state.current"]);
+    assert_eq!(names(root.path()), ["incoming", "state-2", "state.current"]);
     drop(engine);
-    let engine = Engine::open(&root.path().join("state"), &Settings::default()).unwrap();
+    let engine = open(&root.path().join("state"));
     assert!(is_new(&engine));
     assert!(engine.get(Column::Current, b"later").unwrap().is_some());
     // Install a second snapshot.
-    let other = tempfile::tempdir().unwrap();
-    let other = open(&other);
+    let other = TempEngine::new();
     put(&other, Column::Log, b"third", b"");
     other.checkpoint(&root.path().join("incoming/2")).unwrap();
-    engine.install(&root.path().join("incoming/2")).unwrap();
+    install(&engine, &root.path().join("incoming/2")).unwrap();
     assert!(engine.get(Column::Log, b"third").unwrap().is_some());
     assert!(root.path().join("state-3").exists());
 }
@@ -195,14 +250,14 @@ fn a_crash_at_any_step_of_an_install_leaves_one_of_the_two_states() {
     let mut crash = |expected_new: bool| {
         steps += 1;
         let copy = copies.join(steps.to_string());
-        copy_tree(&state, &copy);
-        let engine = Engine::open(&copy.join("state"), &Settings::default()).unwrap();
+        copy_dir(&state, &copy);
+        let engine = open(&copy.join("state"));
         assert_eq!(is_new(&engine), expected_new, "step {steps}");
         let expected: &[&str] = match expected_new {
-            true => &["state-2", "state.current"],
-            false => &["state"],
+            true => &["incoming", "state-2", "state.current"],
+            false => &["incoming", "state"],
         };
-        assert_eq!(state_dirs(&copy), expected, "step {steps}");
+        assert_eq!(names(&copy), expected, "step {steps}");
         // The recovered state accepts writes.
         put(&engine, Column::Current, b"later", b"");
         engine.flush().unwrap();
@@ -215,55 +270,48 @@ fn a_crash_at_any_step_of_an_install_leaves_one_of_the_two_states() {
     engine.write_next(&next, own).unwrap();
     crash(false);
     // The marker has no effect while it has its temporary name.
-    std::fs::write(state.join("state.current.new"), "state-2\n").unwrap();
+    fs::write(state.join("state.current.new"), "state-2\n").unwrap();
     let copy = copies.join("aside");
-    copy_tree(&state, &copy);
-    let reopened = Engine::open(&copy.join("state"), &Settings::default()).unwrap();
+    copy_dir(&state, &copy);
+    let reopened = open(&copy.join("state"));
     assert!(!is_new(&reopened));
     engine.switch(next).unwrap();
     crash(true);
     put(&engine, Column::Current, b"later", b"");
     engine.flush().unwrap();
     crash(true);
-    assert_eq!(
-        engine.get(Column::Meta, b"identity").unwrap().unwrap(),
-        b"mine"
-    );
+    assert_eq!(get(&engine, Column::Meta, b"identity"), b"mine");
 }
 
 #[test]
-fn what_is_no_state_is_not_installed() {
+fn an_invalid_checkpoint_is_not_installed() {
     let root = tempfile::tempdir().unwrap();
     let engine = with_incoming(root.path());
     let dir = root.path().join("incoming/1");
-    std::fs::write(dir.join("CURRENT"), "MANIFEST-nonsense\n").unwrap();
-    engine.install(&dir).unwrap_err();
+    fs::write(dir.join("CURRENT"), "MANIFEST-nonsense\n").unwrap();
+    install(&engine, &dir).unwrap_err();
     assert!(!is_new(&engine));
-    engine
-        .install(&root.path().join("incoming/missing"))
-        .unwrap_err();
+    install(&engine, &root.path().join("incoming/missing")).unwrap_err();
     // The old state is intact.
     put(&engine, Column::Current, b"later", b"");
     engine.flush().unwrap();
     drop(engine);
-    let engine = Engine::open(&root.path().join("state"), &Settings::default()).unwrap();
+    let engine = open(&root.path().join("state"));
     assert!(!is_new(&engine));
-    assert_eq!(state_dirs(root.path()), ["state"]);
+    assert_eq!(names(root.path()), ["incoming", "state"]);
 }
 
 #[test]
-fn a_snapshot_outlives_changes_and_its_makers_handle() {
+fn a_snapshot_outlives_changes_and_its_engine() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = std::sync::Arc::new(open(&dir));
+    let engine = open(dir.path());
     put(&engine, Column::Current, b"key", b"old");
     let snapshot = engine.generation().snapshot();
     put(&engine, Column::Current, b"key", b"new");
     engine.compact_all();
     drop(engine);
-    assert_eq!(
-        &*snapshot.get(Column::Current, b"key").unwrap().unwrap(),
-        b"old"
-    );
+    let value = snapshot.get(Column::Current, b"key").unwrap().unwrap();
+    assert_eq!(&*value, b"old");
 }
 
 const MIB: u64 = 1 << 20;
@@ -271,20 +319,15 @@ const MIB: u64 = 1 << 20;
 /// An empty store must not use up the tiny quotas of etcd's own tests.
 #[test]
 fn sizes_follow_what_is_written_and_removed() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let engine = TempEngine::new();
     assert_eq!(engine.total_bytes(), 0);
     let value = incompressible(1 << 20);
     for n in 0..8u8 {
         put(&engine, Column::Log, &keys::log(i64::from(n), 0), &value);
-        assert!(
-            engine.total_bytes() >= (u64::from(n) + 1) * MIB,
-            "known at once"
-        );
+        assert!(engine.total_bytes() >= (u64::from(n) + 1) * MIB);
     }
     engine.flush().unwrap();
-    let total_bytes = engine.total_bytes();
-    assert!((8 * MIB..9 * MIB).contains(&total_bytes), "{total_bytes}");
+    assert_eq!(engine.total_bytes() / MIB, 8);
     assert!(engine.live_bytes(0) <= engine.total_bytes());
     engine.compact_all();
 
@@ -292,38 +335,27 @@ fn sizes_follow_what_is_written_and_removed() {
     let generation = engine.generation();
     generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(6, u32::MAX));
     engine.flush().unwrap();
-    assert!(engine.total_bytes() >= 8 * MIB, "a file was torn");
+    assert!(engine.total_bytes() >= 8 * MIB);
     engine.compact_all();
-    let total_bytes = engine.total_bytes();
-    assert!((MIB..2 * MIB).contains(&total_bytes), "{total_bytes}");
+    assert_eq!(engine.total_bytes() / MIB, 1);
     assert!(engine.get(Column::Log, &keys::log(7, 0)).unwrap().is_some());
 
     generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(7, u32::MAX));
     assert!(engine.total_bytes() >= MIB, "not before a flush");
     engine.flush().unwrap();
-    assert!(
-        engine.total_bytes() < MIB,
-        "{} bytes are left",
-        engine.total_bytes()
-    );
+    assert_eq!(engine.total_bytes() / MIB, 0);
 }
 
 fn incompressible(len: usize) -> Vec<u8> {
-    let mut state = 1u64;
-    let mut next = || {
-        state = state
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        (state >> 56) as u8
-    };
-    (0..len).map(|_| next()).collect()
+    let mut bytes = vec![0; len];
+    rand::fill(&mut bytes[..]);
+    bytes
 }
 
 /// Defragmentation must also reclaim space in the blob files.
 #[test]
 fn overwritten_large_values_are_counted_and_their_space_comes_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let engine = TempEngine::new();
     let value = incompressible(1 << 20);
     for round in 0..3u8 {
         for key in 0..8u8 {
@@ -332,20 +364,18 @@ fn overwritten_large_values_are_counted_and_their_space_comes_back() {
         }
         engine.flush().unwrap();
     }
-    let total_bytes = engine.total_bytes();
-    assert!((24 * MIB..25 * MIB).contains(&total_bytes), "{total_bytes}");
+    assert_eq!(engine.total_bytes() / MIB, 24);
     engine.compact_all();
     let (total_bytes, live_bytes) = (engine.total_bytes(), engine.live_bytes(0));
     assert!((8 * MIB..9 * MIB).contains(&total_bytes), "{total_bytes}");
     assert!((8 * MIB..9 * MIB).contains(&live_bytes), "{live_bytes}");
-    let read = engine.get(Column::Values, &[7]).unwrap().unwrap();
+    let read = get(&engine, Column::Values, &[7]);
     assert!(read[0] == 2 && read[1..] == value);
 }
 
 #[test]
-fn a_closed_engine_compacts_no_more() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+fn a_closed_engine_stops_compacting() {
+    let engine = TempEngine::new();
     let value = incompressible(1 << 20);
     for key in 0..64u8 {
         put(&engine, Column::Log, &[key], &value);
@@ -363,20 +393,16 @@ fn a_closed_engine_compacts_no_more() {
 
 #[test]
 fn after_a_failed_write_none_is_accepted() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(&dir);
+    let engine = TempEngine::new();
     put(&engine, Column::Current, b"key", b"value");
     // Without its directory the engine cannot create the next file.
-    std::fs::remove_dir_all(dir.path()).unwrap();
+    fs::remove_dir_all(engine.dir.path()).unwrap();
     let failure = engine.flush().unwrap_err();
     let mut batch = Batch::new();
     batch.put(Column::Current, b"key", b"lost");
     assert_eq!(engine.write(batch), Err(failure.clone()));
     assert_eq!(engine.flush(), Err(failure));
-    assert!(
-        engine.get(Column::Current, b"key").unwrap().is_some(),
-        "reads go on"
-    );
+    assert_eq!(get(&engine, Column::Current, b"key"), b"value");
 }
 
 #[test]
@@ -390,7 +416,7 @@ fn errors_name_the_row() {
 
 /// The whole filter of such a file would not fit in one shard of the block cache.
 #[test]
-fn a_look_for_a_key_reads_little_of_a_file_of_very_many() {
+fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
     const KEYS: u32 = 500_000;
     let dir = tempfile::tempdir().unwrap();
     let settings = Settings {
@@ -416,10 +442,7 @@ fn a_look_for_a_key_reads_little_of_a_file_of_very_many() {
     }
     let read_bytes = seen.metric(PerfMetric::BlockReadByte);
     set_perf_stats(PerfStatsLevel::Disable);
-    assert!(
-        read_bytes < 100 * (64 << 10),
-        "{read_bytes} bytes for 100 keys"
-    );
+    assert!(read_bytes < 100 * (64 << 10), "{read_bytes}");
 }
 
 #[test]
@@ -440,7 +463,7 @@ fn table_and_blob_files_stay_within_the_share_of_descriptors() {
         assert_eq!(generation.get(Column::Values, &[key]), Ok(Some(vec![key])));
     }
     let path = dir.path().canonicalize().unwrap();
-    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let descriptors = fs::read_dir("/proc/self/fd").unwrap().flatten();
     let files = descriptors.flat_map(|entry| entry.path().read_link());
     let open: Vec<_> = files.filter(|file| file.starts_with(&path)).collect();
     assert!((1..=20).contains(&open.len()), "{open:?}");

@@ -232,7 +232,7 @@ async fn renew(
             return Ok(Answer::Unknown);
         }
         lessor.lead(status.term, clock.instant());
-        match lessor.renew_at(id, clock.instant()) {
+        match lessor.renew(id, clock.instant()) {
             Renewal::Renewed { ttl_seconds, .. } => {
                 if fault == Some(Fault::RenewUnconfirmed) {
                     return Ok(Answer::Renewed(ttl_seconds));
@@ -242,7 +242,7 @@ async fn renew(
                 if !now.is_leader || now.term != status.term {
                     return Ok(Answer::Unknown);
                 }
-                if lessor.remaining_at(id, clock.instant()).is_some() {
+                if lessor.remaining(id, clock.instant()).is_some() {
                     return Ok(Answer::Renewed(ttl_seconds));
                 }
                 is_applied = true;

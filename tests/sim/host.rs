@@ -19,13 +19,13 @@ use stele::consensus::{
 };
 use stele::lease::Lessor;
 use stele::machine::members::{self, Identity};
-use stele::machine::{Conf, Effects, LeaseChange, Machine, Published};
+use stele::machine::{Conf, Effects, Machine, Published};
 use stele::mvcc::Store;
 use stele::proto::etcdserverpb::Member;
 use stele::rpc::Authorizer;
 use stele::storage::{self, Engine, StorageError};
 use stele::wal::Wal;
-use stele::watch::{self, Hub, CatchUpScheduler};
+use stele::watch::{self, CatchUpScheduler, Hub};
 
 use super::Fault;
 use super::clock::{Clock, MILLISECOND};
@@ -305,17 +305,7 @@ impl Followers {
             self.hub.replaced(reloaded.revision);
         }
         for change in &effects.leases {
-            match *change {
-                LeaseChange::Granted(lease) => {
-                    self.lessor.granted_at(lease, clock.instant());
-                }
-                LeaseChange::Revoked { id } => self.lessor.revoked(id),
-                LeaseChange::Checkpointed {
-                    id,
-                    remaining_seconds,
-                    sequence,
-                } => self.lessor.checkpointed(id, remaining_seconds, sequence),
-            }
+            self.lessor.apply(change, clock.instant());
         }
         self.tokens.follow(&effects.tokens, effects.applied_index);
         if !effects.events.is_empty() {

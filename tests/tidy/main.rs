@@ -38,7 +38,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "auth::AuthError",
             "auth::Check",
             "auth::Denied",
-            "auth::Identity",
+            "auth::AuthInfo",
             "auth::Permissions",
             "auth::TokenChange",
             "auth::table",

@@ -9,7 +9,7 @@ use crate::machine::Contents;
 use crate::mvcc::{FoundChange, ReadError, Store};
 use crate::proto::space::Quota;
 use crate::snapshot::{self, SnapshotFile};
-use crate::storage::data_dir::{Content, etcd_database};
+use crate::storage::data_dir::{DirContent, etcd_database};
 use crate::storage::{DataDir, Engine, Settings, look_into};
 
 pub(super) enum Subject {
@@ -33,7 +33,7 @@ impl Subject {
     pub(super) fn open(path: &Path) -> Result<Subject, Failure> {
         check_exists(path)?;
         let of_etcd = etcd_database(path);
-        if !path.is_dir() || Content::of(path)? == Content::Etcd {
+        if !path.is_dir() || DirContent::of(path)? == DirContent::Etcd {
             let file = if path.is_dir() { &of_etcd } else { path };
             return Ok(Subject::File(SnapshotFile::open(file, false)?));
         }
@@ -121,7 +121,7 @@ impl Subject {
         let checked = store.check();
         let mut problems: Vec<String> = checked.problems.iter().map(ToString::to_string).collect();
         // Finds keys that are attached to a missing lease.
-        if let Err(problem) = crate::lease::table::Table::open(&**engine) {
+        if let Err(problem) = crate::lease::table::LeaseTable::open(&**engine) {
             problems.push(problem.to_string());
         }
         match Contents::read(&store.changes()?) {

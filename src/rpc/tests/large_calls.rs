@@ -161,11 +161,12 @@ async fn unread_range_streams_reserve_only_their_chunks() {
 async fn a_long_list_of_leases_holds_memory() {
     let fixture = Fixture::alone();
     for id in -9999..0 {
-        fixture.lessor.granted(crate::lease::table::GrantedLease {
+        let grant = crate::machine::LeaseChange::Granted(crate::lease::table::GrantedLease {
             id,
             ttl_seconds: 60,
             term: 1,
         });
+        fixture.lessor.apply(&grant, Instant::now());
     }
     let listed = fixture.lease().lease_leases(LeaseLeasesRequest {}).await;
     let memory = &fixture.services.api.kv.reader.memory;

@@ -14,10 +14,10 @@ use crate::storage::OpenError;
 
 /// How long to wait for a lock. The previous process may still be exiting, or its forked
 /// child may not have called exec yet.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const IN_USE: &str = "in use by another process";
 
-pub(super) fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
+pub(in crate::storage) fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
     OpenError::Refused {
         path: path.to_path_buf(),
         problem: problem.into(),
@@ -25,20 +25,19 @@ pub(super) fn refused(path: &Path, problem: impl Into<String>) -> OpenError {
 }
 
 /// Adds the path to an I/O error.
-pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
+pub(in crate::storage) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
     |source| OpenError::Io {
         path: path.to_path_buf(),
         source,
     }
 }
 
-/// Unlike [`Path::exists`], this does not mistake another user's data for none.
+/// Unlike [`Path::exists`], this fails if permission is denied, so data is never overlooked.
 pub(super) fn exists(path: &Path) -> Result<bool, OpenError> {
     path.try_exists().map_err(at(path))
 }
 
-/// The names in a directory, without the one that marks the root of a volume. A missing
-/// directory has none.
+/// The names in a directory, except `lost+found`. A missing directory has none.
 pub(super) fn names_in(dir: &Path) -> Result<Vec<String>, OpenError> {
     let mut names = Vec::new();
     if exists(dir)? {
@@ -71,7 +70,7 @@ fn wait_for_lock(data_dir: &Path, path: &Path, file: File) -> Result<File, OpenE
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_PATIENCE => {
+            Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => {
                 thread::sleep(Duration::from_millis(10));
             }
             Err(TryLockError::WouldBlock) => return Err(refused(data_dir, IN_USE)),

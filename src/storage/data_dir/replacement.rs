@@ -1,4 +1,4 @@
-//! Replaces etcd's files by those of an import, safely against a crash at any point.
+//! Replaces etcd's files with the imported ones. A crash at any point is safe.
 //!
 //! 1. The new member is built in `importing/`. Its last file, `SWITCH`, describes the
 //!    remaining steps.
@@ -19,7 +19,7 @@ use super::files::{
     at, check_movable, exists, lock_file, move_entries, names_in, refused, remove_durably,
     rename_durably, write_durably,
 };
-use super::{Content, LockedDir, MEMBER, SNAP, STATE, WAL, create_layout, etcd_database};
+use super::{DirContent, LockedDir, MEMBER, SNAP, STATE, WAL, create_layout, etcd_database};
 use crate::storage::OpenError;
 
 const IMPORTING: &str = "importing";
@@ -99,14 +99,14 @@ impl<'d> Replacement<'d> {
         &self.new_wal_dir
     }
 
-    /// Creates the new member's folder, in place of the one of an interrupted import.
+    /// Creates the new member's folder, and first removes the files of an interrupted import.
     pub fn prepare(&self) -> Result<(), OpenError> {
         self.remove_new_files()?;
         let new = self.dir.path.join(IMPORTING);
         create_layout(&new).map_err(at(&new))
     }
 
-    /// Decides for the new files, which must be durable and closed.
+    /// Switches to the new files, which must be durable and closed.
     /// [`LockedDir::open`] does the remaining steps.
     pub fn commit(self, keeps_files: bool) -> Result<(), OpenError> {
         let path = self.dir.path.clone();
@@ -123,7 +123,7 @@ impl<'d> Replacement<'d> {
         let text = serde_json::to_string(&switch).expect("strings and booleans are valid JSON");
         write_durably(&path.join(IMPORTING).join(SWITCH), &text).map_err(at(&path))?;
         // Set first: the rename may take effect and still report an error.
-        self.dir.content = Content::Stele;
+        self.dir.content = DirContent::Stele;
         rename_durably(&path.join(MEMBER), &path.join(switch.kept)).map_err(at(&path))?;
         switch_member(&path)
     }
@@ -138,7 +138,7 @@ impl<'d> Replacement<'d> {
 
 impl Drop for Replacement<'_> {
     fn drop(&mut self) {
-        if self.dir.content == Content::Etcd
+        if self.dir.content == DirContent::Etcd
             && let Err(error) = self.remove_new_files()
         {
             warn!(%error, "cannot remove the files of the failed import");
@@ -209,7 +209,7 @@ fn read_switch(dir: &Path) -> Result<Option<Switch>, OpenError> {
     serde_json::from_slice(&text).map_err(|error| at(&file)(error.into()))
 }
 
-/// The part of `path` below `dir`, however the two are spelled.
+/// The part of `path` below `dir`, after resolving links and relative paths.
 fn relative_to(dir: &Path, path: &Path) -> Result<Option<PathBuf>, OpenError> {
     let dir = dir.canonicalize().map_err(at(dir))?;
     let path = std::path::absolute(path).map_err(at(path))?;

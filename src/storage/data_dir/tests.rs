@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::thread;
 use std::time::Duration;
 
-fn problem(path: &Path) -> String {
-    open_data_dir(path)
-        .expect_err("must be refused")
-        .to_string()
+#[track_caller]
+fn assert_refused(path: &Path, problem: &str) {
+    let error = open_data_dir(path).unwrap_err().to_string();
+    assert!(error.contains(problem), "{error}");
 }
 
 #[test]
@@ -16,75 +16,59 @@ fn a_missing_directory_is_created_private() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("a/b");
     let dir = open_data_dir(&path).unwrap();
-    assert_eq!(
-        fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777,
-        0o700
-    );
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
     assert!(dir.wal_dir(None).is_dir());
     drop(dir);
     open_data_dir(&path).expect("opens again");
 }
 
 #[test]
-fn a_second_user_is_refused_until_the_first_is_gone() {
+fn a_locked_directory_is_refused_unless_it_is_released_soon() {
     let root = tempfile::tempdir().unwrap();
     let first = open_data_dir(root.path()).unwrap();
-    assert!(problem(root.path()).contains("in use by another process"));
-    drop(first);
-    open_data_dir(root.path()).unwrap();
-}
-
-#[test]
-fn a_process_that_is_exiting_is_waited_for() {
-    let root = tempfile::tempdir().unwrap();
-    let first = open_data_dir(root.path()).unwrap();
+    assert_refused(root.path(), "in use by another process");
     let ending = thread::spawn(move || {
         thread::sleep(Duration::from_millis(50));
         drop(first);
     });
-    open_data_dir(root.path()).expect("it had a moment");
+    open_data_dir(root.path()).unwrap();
     ending.join().unwrap();
 }
 
 #[test]
 fn foreign_directories_are_refused_and_left_alone() {
-    let etcd = tempfile::tempdir().unwrap();
-    fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
-    fs::write(etcd_database(etcd.path()), [0; 4096]).unwrap();
-    assert!(problem(etcd.path()).contains("data directory of an etcd member"));
-    assert!(!etcd.path().join("member/FORMAT").exists());
-
-    let other = tempfile::tempdir().unwrap();
-    fs::write(other.path().join("PG_VERSION"), "17").unwrap();
-    assert!(problem(other.path()).contains("PostgreSQL"));
-
-    let lost = tempfile::tempdir().unwrap();
-    fs::create_dir(lost.path().join("state")).unwrap();
-    assert!(problem(lost.path()).contains("without the file that names its format"));
-
-    let newer = tempfile::tempdir().unwrap();
     let next = FORMAT_VERSION + 1;
-    fs::write(
-        newer.path().join(FORMAT),
+    let (newer, too_new) = (
         format!("{FORMAT_PREFIX}{next}\n"),
-    )
-    .unwrap();
-    assert!(problem(newer.path()).contains(&format!("written in format {next}")));
-
+        format!("written in format {next}"),
+    );
+    for (file, content, problem) in [
+        ("member/snap/db", &[0; 4096][..], "of an etcd member"),
+        ("PG_VERSION", b"17", "PostgreSQL"),
+        ("state/file", b"", "without the file that names its format"),
+        (FORMAT, newer.as_bytes(), &too_new),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join(file);
+        fs::create_dir_all(parent_of(&file)).unwrap();
+        fs::write(file, content).unwrap();
+        assert_refused(root.path(), problem);
+        assert!(!root.path().join("member/FORMAT").exists());
+    }
     let file = tempfile::NamedTempFile::new().unwrap();
     open_data_dir(file.path()).expect_err("a file is no directory");
 }
 
 #[test]
-fn a_new_one_counts_when_it_is_finished() {
+fn a_restored_directory_opens_only_after_it_is_finished() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("new");
     let new = NewDataDir::begin(&path).unwrap();
-    assert!(problem(&path).contains("in use by another process"));
+    assert_refused(&path, "in use by another process");
     let second = NewDataDir::begin(&path).expect_err("one at a time");
     assert!(second.to_string().contains("in use by another process"));
     drop(new);
-    assert!(!path.exists(), "all of it goes");
+    assert!(!path.exists());
 
     fs::create_dir_all(path.join(replacement::KEPT)).unwrap();
     let new = NewDataDir::begin(&path).unwrap();
@@ -97,7 +81,7 @@ fn a_new_one_counts_when_it_is_finished() {
     drop(dir);
     let refused = NewDataDir::begin(&path).expect_err("it is not empty");
     assert!(refused.to_string().contains("not empty"));
-    assert!(path.join("member/FORMAT").exists(), "and stays as it was");
+    assert!(path.join("member/FORMAT").exists());
 }
 
 #[test]
@@ -105,7 +89,7 @@ fn an_interrupted_restore_can_be_repeated() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("new");
     fs::create_dir_all(path.join("restoring/snap/state")).unwrap();
-    assert!(problem(&path).contains("restore it again"));
+    assert_refused(&path, "restore it again");
     let new = NewDataDir::begin(&path).unwrap();
     assert!(!new.state_dir().exists());
     drop(new);
@@ -160,9 +144,9 @@ fn a_backup_that_was_copied_over_a_member_is_refused() {
     let root = tempfile::tempdir().unwrap();
     drop(open_data_dir(root.path()).unwrap());
     fs::write(etcd_database(root.path()), [0; 4096]).unwrap();
-    assert!(problem(root.path()).contains("was overwritten"));
+    assert_refused(root.path(), "was overwritten");
     fs::write(root.path().join(FORMAT), format!("{FORMAT_PREFIX}2\n")).unwrap();
-    assert!(problem(root.path()).contains("two members"));
+    assert_refused(root.path(), "two members");
 }
 
 #[test]
@@ -175,15 +159,11 @@ fn an_upgrade_waits_for_the_earlier_release_and_leaves_a_named_log_in_place() {
     }
     let running = File::create(path.join(upgrade::LOCK)).unwrap();
     running.lock().unwrap();
-    assert!(problem(path).contains("in use by another process"));
+    assert_refused(path, "in use by another process");
     drop(running);
     let elsewhere = LockedDir::new(path).unwrap().open(Some(&path.join("new")));
-    assert!(
-        elsewhere
-            .unwrap_err()
-            .to_string()
-            .contains("--wal-dir is empty")
-    );
+    let error = elsewhere.unwrap_err().to_string();
+    assert!(error.contains("--wal-dir is empty"), "{error}");
     LockedDir::new(path).unwrap().open(Some(&log)).unwrap();
     for name in ["raft", "member/snap/state-2", "statement"] {
         assert!(path.join(name).join("content").exists(), "{name}");
@@ -208,13 +188,9 @@ fn the_imported_log_ends_up_in_the_wal_dir() {
         fs::create_dir_all(files.new_wal_dir().join("new.wal")).unwrap();
         files.commit(false).unwrap();
         drop(dir);
-        if !is_link {
-            LockedDir::new(&path)
-                .unwrap()
-                .open(Some(&wrong))
-                .unwrap_err();
-        }
-        LockedDir::new(&path).unwrap().open(Some(&wal_dir)).unwrap();
+        let open = |wal_dir| LockedDir::new(&path).unwrap().open(Some(wal_dir));
+        assert!(is_link || open(&wrong).is_err());
+        open(&wal_dir).unwrap();
         assert!(wal_dir.join("new.wal").exists());
     }
 }
