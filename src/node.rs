@@ -44,7 +44,7 @@ use tracing::{error, info, warn};
 
 use crate::auth::JwtError;
 use crate::config::{Config, ConfigError, SelfMades};
-use crate::consensus::transfer::OutgoingStates;
+use crate::consensus::transfer::OutgoingSnapshots;
 use crate::consensus::{self, Consensus, Peers, ProposeError};
 use crate::http::listener::{BindError, PortServices};
 use crate::http::tls::{SelfMadeError, TlsError};
@@ -83,7 +83,7 @@ pub enum StartError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
-    Consensus(#[from] consensus::StartError),
+    Consensus(#[from] consensus::ConsensusStartError),
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
     /// The keys of `--auth-token` cannot be used.
@@ -120,7 +120,7 @@ pub struct Node {
     consensus: Consensus,
     threads: consensus::Threads,
     peers: Peers,
-    outgoing: OutgoingStates,
+    outgoing: OutgoingSnapshots,
     published: Arc<Published>,
     member_id: u64,
     hub: Arc<Hub>,
@@ -191,7 +191,7 @@ impl Node {
         let (grpc, peer_service) = rpc::services(handles);
         let routes = member
             .peers
-            .routes(peer_service.clone(), Some(member.incoming.clone()));
+            .routes(peer_service.clone(), member.incoming.clone());
         let for_peers =
             PortServices::new(routes.into_axum_router(), http::peer_router(probes.clone()));
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());

@@ -8,7 +8,7 @@ use crate::wal::WalError;
 
 /// Why consensus could not start.
 #[derive(Debug, Error)]
-pub enum StartError {
+pub enum ConsensusStartError {
     #[error(transparent)]
     Log(#[from] WalError),
     #[error(transparent)]

@@ -48,7 +48,7 @@ mod threads;
 pub mod transfer;
 pub mod transport;
 
-pub use error::{ProposeError, StartError};
+pub use error::{ConsensusStartError, ProposeError};
 pub use proposer::{Batch, Consensus, timeout_at};
 pub use queues::inbox::{Events, Full, PeerInbox, inbox};
 pub use replica::Progress;
@@ -56,10 +56,7 @@ pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};
 pub use shared::GroupStatus;
 pub use snapshot::{SnapshotInstaller, SnapshotSource};
 #[cfg(test)]
-pub(crate) use tests::NoSnapshots;
+pub(crate) use tests::fixture::NoSnapshots;
 pub use threads::assembly::Links;
 pub use threads::{Threads, start};
-pub use transport::{
-    Peer, PeerCalls, PeerLink, PeerTransport, Peers, SnapshotOutbox, SnapshotReceiver,
-    SnapshotReplies, Transport, members_of,
-};
+pub use transport::{Peer, PeerCalls, PeerTransport, Peers, Transport, members_of};

@@ -1,7 +1,6 @@
 //! The traits through which raft obtains and installs snapshots.
 //!
-//! Raft's message only identifies a snapshot. The rest of `transfer` moves the data, and delivers
-//! the message afterwards.
+//! Raft's message only identifies a snapshot. `transfer` moves the data, and then the message.
 
 use raft::eraftpb::{Snapshot, SnapshotMetadata};
 

@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use super::error::StartError;
+use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::inbox::{DriveEvent, Persisted};
 use super::replica::{LogWrite, Progress};
@@ -28,7 +28,7 @@ impl Stepped {
         settings: &ConsensusSettings,
         parts: MemberParts,
         configure: impl FnOnce(&mut raft::Config),
-    ) -> Result<(Consensus, Stepped), StartError> {
+    ) -> Result<(Consensus, Stepped), ConsensusStartError> {
         let mut config = settings.raft_config(parts.machine.applied().0);
         configure(&mut config);
         let mut member = assemble(settings, config, parts)?;

@@ -1,415 +1,186 @@
 //! A single member with a real machine, store and log: stops, crashes, trimming, limits and
 //! failures.
 
+pub(super) mod fixture;
 mod group;
 
-use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{Entry, Message, MessageType};
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use super::queues::inbox::DriveEvent;
 use super::stepped::{MemberParts, Stepped, open_log};
 use super::*;
-use crate::machine::command::Origin;
-use crate::machine::members::{Identity, Start};
-use crate::machine::{CommandError, Effects, LeaseChange, Machine};
-use crate::mvcc::Store;
+use crate::machine::members::Start;
+use crate::machine::{CommandError, LeaseChange, Machine};
 use crate::proto::command::Publish;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
-    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
 };
-use crate::storage::{Engine, StorageError};
 use crate::wal::{Wal, WalError, WalSettings};
+use fixture::*;
 
-const MEMBER: u64 = 0x8e9e_05c5_2164_694d;
+const MEMBER: u64 = 1;
 
 /// Failpoints are global, so only one test at a time may set them.
 #[cfg(feature = "failpoints")]
 static FAILPOINTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-struct Member {
-    consensus: Consensus,
-    threads: Threads,
-    store: Store,
-    effects: Arc<Mutex<Vec<Seen>>>,
+fn try_open(dir: &Arc<TempDir>, id: u64) -> Result<Member, ConsensusStartError> {
+    Member::start(dir, settings(dir.path(), id), |_, _| Links::none())
 }
 
-/// The effects of one commit.
-struct Seen {
-    thread: String,
-    revision: i64,
-    events: usize,
-    leases: Vec<LeaseChange>,
+/// Starts a single member. Its first read barrier must wait until it has applied its log.
+async fn open(dir: Arc<TempDir>) -> Member {
+    let member = try_open(&dir, MEMBER).unwrap();
+    member.consensus.read_barrier().await.unwrap();
+    member
 }
 
-fn settings(dir: &Path) -> ConsensusSettings {
-    ConsensusSettings {
-        raft_dir: dir.join("raft"),
-        member_id: MEMBER,
-        heartbeat: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        max_request_bytes: 1_572_864,
-        slow_apply: Duration::from_secs(1),
-        unsafe_no_fsync: false,
-        pre_vote: true,
-        initial_election_tick_advance: true,
-        is_forced_new: false,
-        entries_per_flush: ENTRIES_PER_FLUSH,
-        catch_up_entries: None,
-    }
-}
-
-/// Founds a cluster in an empty store. The first member is this one.
-fn bootstrap(engine: &Engine, members: &[u64]) {
-    if Identity::load(engine).unwrap().is_some() {
-        return;
-    }
-    let identity = Identity {
-        cluster_id: 7,
-        member_id: members[0],
-    };
-    let mut members: Vec<_> = members.iter().map(|id| member_of(*id)).collect();
-    members.sort_by_key(|member| member.id);
-    identity
-        .bootstrap(engine, &members, Start::NewCluster)
-        .unwrap();
-}
-
-fn member_of(id: u64) -> crate::proto::etcdserverpb::Member {
-    crate::proto::etcdserverpb::Member {
-        id,
-        peer_ur_ls: vec![format!("http://member{id}:2380")],
-        ..Default::default()
-    }
-}
-
-fn try_open(settings: ConsensusSettings) -> Result<Member, StartError> {
-    let dir = settings.raft_dir.parent().unwrap().join("state");
-    let engine = Engine::open(&dir, &crate::storage::Settings::default()).unwrap();
-    let engine = Arc::new(engine);
-    bootstrap(&engine, &[settings.member_id]);
-    let (machine, store) = Machine::open(engine.clone()).unwrap();
-    let effects = Arc::new(Mutex::new(Vec::new()));
-    let seen = effects.clone();
-    let on_effects = move |effects: &Effects| {
-        seen.lock().unwrap().push(Seen {
-            thread: std::thread::current().name().unwrap().to_owned(),
-            revision: effects.revision,
-            events: effects.events.len(),
-            leases: effects.leases.clone(),
-        });
-    };
-    let (consensus, threads) = start(
-        settings,
-        machine,
-        engine,
-        inbox().1,
-        Links::none(),
-        Box::new(on_effects),
-    )?;
-    Ok(Member {
-        consensus,
-        threads,
-        store,
-        effects,
-    })
-}
-
-fn open(dir: &Path) -> Member {
-    try_open(settings(dir)).unwrap()
+async fn new_member() -> Member {
+    open(bootstrap(MEMBER, 1, Start::NewCluster).into()).await
 }
 
 impl Member {
     /// Waits until a flush has trimmed the log up to `index`.
     async fn trimmed(&self, index: u64) {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while self.threads.log.base().0 < index {
-            assert!(Instant::now() < deadline, "never trimmed");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    async fn stop(self) {
-        tokio::task::spawn_blocking(move || self.threads.stop())
-            .await
-            .unwrap();
+        until("a trim", || self.threads().log.base().0 >= index).await;
     }
 
     fn events_seen(&self) -> usize {
-        let effects = self.effects.lock().unwrap();
-        effects.iter().map(|seen| seen.events).sum()
-    }
-
-    fn count(&self, prefix: &str) -> i64 {
-        let mut end = prefix.as_bytes().to_vec();
-        *end.last_mut().unwrap() += 1;
-        let request = RangeRequest {
-            key: Bytes::copy_from_slice(prefix.as_bytes()),
-            range_end: end.into(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        self.store.range(&request).unwrap().count
+        self.commits.lock().iter().map(|commit| commit.events).sum()
     }
 }
 
-fn put(key: impl Into<String>, value: impl Into<Bytes>) -> PutRequest {
-    PutRequest {
-        key: key.into().into(),
-        value: value.into(),
-        ..PutRequest::default()
-    }
-}
-
-async fn put_many(consensus: &Consensus, prefix: &str, count: usize, concurrency: usize) {
-    let mut clients = JoinSet::new();
-    for client in 0..concurrency {
-        let (consensus, prefix) = (consensus.clone(), prefix.to_owned());
-        clients.spawn(async move {
-            for i in (client..count).step_by(concurrency) {
-                let request = put(format!("{prefix}{i:06}"), format!("value {i}"));
-                consensus.propose(Origin::Anybody, request).await.unwrap();
-            }
-        });
-    }
-    clients.join_all().await;
-}
-
-/// Copies a running member's files, which is how a kill would leave them.
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_dir(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
+fn compaction(revision: i64) -> CompactionRequest {
+    CompactionRequest {
+        revision,
+        physical: false,
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_leads_in_term_two() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    member.consensus.read_barrier().await.unwrap();
+    let member = new_member().await;
     let status = member.consensus.status();
     assert_eq!((status.leader, status.term), (MEMBER, 2));
     assert!(status.is_leader);
-    assert_eq!(
-        status.applied_index, 2,
-        "the first state, and the first entry"
-    );
-    member.stop().await;
+    assert_eq!(status.applied_index, 2, "bootstrap and the leader's entry");
 
-    let member = open(dir.path());
-    member.consensus.read_barrier().await.unwrap();
+    let member = open(member.stop()).await;
     assert_eq!(member.consensus.status().term, 3);
-    member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_puts_are_all_there_after_a_stop() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    put_many(&member.consensus, "k/", 1000, 1000).await;
-    assert_eq!(member.count("k/"), 1000);
+    let member = new_member().await;
+    member.put_many("k/", 1000, 1000).await;
+    assert_eq!(member.values("k/").len(), 1000);
     assert_eq!(member.store.revision(), 1001);
-    assert_eq!(
-        member.events_seen(),
-        1000,
-        "watchers are told once of each revision"
-    );
+    assert_eq!(member.events_seen(), 1000);
     let applied = member.consensus.status().applied_index;
-    member.stop().await;
 
-    let member = open(dir.path());
-    member.consensus.read_barrier().await.unwrap();
-    assert_eq!(member.count("k/"), 1000);
+    let member = open(member.stop()).await;
+    assert_eq!(member.values("k/").len(), 1000);
     assert_eq!(member.store.revision(), 1001);
     assert_eq!(member.consensus.status().applied_index, applied + 1);
-    assert_eq!(
-        member.events_seen(),
-        0,
-        "nothing is applied again after a stop"
-    );
-    member.stop().await;
+    assert_eq!(member.events_seen(), 0, "entries were applied again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_puts_are_all_there_after_a_crash() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
+    let member = new_member().await;
     member.trimmed(2).await;
-    put_many(&member.consensus, "k/", 1000, 64).await;
-    let crashed = tempfile::tempdir().unwrap();
-    copy_dir(dir.path(), crashed.path());
-    member.stop().await;
-
-    let member = open(crashed.path());
-    // A barrier must not be passed before the log has been applied again.
-    member.consensus.read_barrier().await.unwrap();
-    assert_eq!(member.count("k/"), 1000);
+    member.put_many("k/", 1000, 64).await;
+    let member = open(member.crash()).await;
+    assert_eq!(member.values("k/").len(), 1000);
     assert_eq!(member.store.revision(), 1001);
-    let reply = member
-        .consensus
-        .propose(Origin::Anybody, put("k/more", "v"))
-        .await
-        .unwrap();
+    let reply = member.propose(put("k/more", "v")).await.unwrap();
     assert_eq!(reply.header.unwrap().revision, 1002);
-    member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_trimmed_and_a_crash_replays_little() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    // Enough for one flush.
-    let value = Bytes::from(vec![b'v'; 1 << 20]);
+    let member = new_member().await;
+    // The store is flushed after 32 MB.
+    let value = "v".repeat(1 << 20);
     for i in 0..40 {
-        let request = put(format!("big/{i:03}"), value.clone());
-        member
-            .consensus
-            .propose(Origin::Anybody, request)
-            .await
-            .unwrap();
+        member.put(&format!("big/{i:03}"), &value).await;
     }
     member.trimmed(32).await;
     // No segment may disappear during the copy.
-    member.threads.log.purge().unwrap();
-    let crashed = tempfile::tempdir().unwrap();
-    copy_dir(dir.path(), crashed.path());
-    member.stop().await;
-
-    let member = open(crashed.path());
-    member.consensus.read_barrier().await.unwrap();
-    assert_eq!(member.count("big/"), 40);
+    member.threads().log.purge().unwrap();
+    let member = open(member.crash()).await;
+    assert_eq!(member.values("big/").len(), 40);
     let replayed = member.events_seen();
     assert!(replayed < 40, "{replayed} applied again");
-    member.stop().await;
 }
 
-/// As after an upgrade that one member has missed.
+/// This happens to a member that has missed an upgrade.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_of_a_later_release_stops_the_member() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    member
-        .consensus
-        .propose(Origin::Anybody, put("k", "v"))
-        .await
-        .unwrap();
+    let member = new_member().await;
+    member.propose(put("k", "v")).await.unwrap();
     let status = member.consensus.status();
-    member.stop().await;
+    let dir = member.stop();
 
     let mut entry = Entry::default();
     (entry.index, entry.term) = (status.applied_index + 1, status.term);
     // A header, and a field that no command has.
     entry.data = Bytes::from_static(&[0xa2, 0x06, 0x02, 0x08, 0x07, 0xfa, 0x7f, 0x00]);
     let wal = WalSettings::on_disk(&dir.path().join("raft"));
-    let log = Wal::open(&wal, MEMBER, status.applied_index, 0)
-        .unwrap()
-        .unwrap();
-    log.write(None, &[entry], None).unwrap();
-    drop(log);
+    let log = Wal::open(&wal, MEMBER, status.applied_index, 0).unwrap();
+    log.unwrap().write(None, &[entry], None).unwrap();
 
-    let member = open(dir.path());
+    let member = try_open(&dir, MEMBER).unwrap();
     member.consensus.failed().await;
-    assert_eq!(member.count("k"), 1);
-    let refused = member
-        .consensus
-        .propose(Origin::Anybody, put("later", ""))
-        .await;
+    assert_eq!(member.values("k").len(), 1);
+    let refused = member.propose(put("later", "")).await;
     assert_eq!(refused.unwrap_err(), ProposeError::Stopped);
-    member.stop().await;
 }
 
 /// RocksDB would flush a memtable that slows reads only at the next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_in_writing_is_used_to_flush() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
+    let member = new_member().await;
     let tables = || {
-        let files = std::fs::read_dir(dir.path().join("state")).unwrap();
-        let paths = files.map(|file| file.unwrap().path());
-        paths
-            .filter(|path| path.extension().is_some_and(|end| end == "sst"))
-            .count()
+        let files = std::fs::read_dir(member.dir.path().join("state")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with(".sst")).count()
     };
     member.trimmed(2).await;
     let tables_before = tables();
-    let value = Bytes::from(vec![b'v'; 600 << 10]);
     for key in ["k/1", "k/2", "k/1", "k/2"] {
-        let request = put(key, value.clone());
-        member
-            .consensus
-            .propose(Origin::Anybody, request)
-            .await
-            .unwrap();
+        member.put(key, &"v".repeat(600 << 10)).await;
     }
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while tables() <= tables_before {
-        assert!(Instant::now() < deadline, "never flushed");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    member.stop().await;
+    until("a flush", || tables() > tables_before).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_are_typed_and_refusals_change_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    let consensus = &member.consensus;
+    let member = new_member().await;
+    let rejected = |error| Some(ProposeError::Rejected(error));
     let grant = LeaseGrantRequest { ttl: 60, id: 7 };
-    assert_eq!(
-        consensus.propose(Origin::Anybody, grant).await.unwrap().ttl,
-        60
-    );
-    assert_eq!(
-        consensus.propose(Origin::Anybody, grant).await.unwrap_err(),
-        ProposeError::Rejected(CommandError::LeaseExists)
-    );
+    assert_eq!(member.propose(grant).await.unwrap().ttl, 60);
+    let error = member.propose(grant).await.err();
+    assert_eq!(error, rejected(CommandError::LeaseExists));
     let mut with_lease = put("k", "v");
     with_lease.lease = 8;
-    assert_eq!(
-        consensus
-            .propose(Origin::Anybody, with_lease)
-            .await
-            .unwrap_err(),
-        ProposeError::Rejected(CommandError::LeaseNotFound)
-    );
-    let compaction = CompactionRequest {
-        revision: 99,
-        physical: false,
-    };
-    assert_eq!(
-        consensus
-            .propose(Origin::Anybody, compaction)
-            .await
-            .unwrap_err(),
-        ProposeError::Rejected(CommandError::FutureRevision)
-    );
+    let error = member.propose(with_lease).await.err();
+    assert_eq!(error, rejected(CommandError::LeaseNotFound));
+    let error = member.propose(compaction(99)).await.err();
+    assert_eq!(error, rejected(CommandError::FutureRevision));
     let revoke = LeaseRevokeRequest { id: 7 };
-    consensus.propose_first(revoke).await.unwrap();
-    consensus
-        .propose(Origin::Anybody, Publish::default())
-        .await
-        .unwrap();
+    member.consensus.propose_first(revoke).await.unwrap();
+    member.propose(Publish::default()).await.unwrap();
     assert_eq!(member.store.revision(), 1);
-    let changes: Vec<LeaseChange> = {
-        let effects = member.effects.lock().unwrap();
-        effects
-            .iter()
-            .flat_map(|seen| seen.leases.clone())
-            .collect()
-    };
+    let commits = std::mem::take(&mut *member.commits.lock());
+    let changes: Vec<_> = commits.into_iter().flat_map(|each| each.leases).collect();
     let [
         LeaseChange::Granted(granted),
         LeaseChange::Revoked { id: 7 },
@@ -418,79 +189,42 @@ async fn replies_are_typed_and_refusals_change_nothing() {
         panic!("{changes:?}");
     };
     assert_eq!((granted.id, granted.ttl_seconds), (7, 60));
-    member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_lone_clients_data_is_applied_by_the_drive_loop() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    let consensus = &member.consensus;
-    // The first entry leaves work in the background.
-    put_many(consensus, "first/", 10, 1).await;
-    let from = member.effects.lock().unwrap().len();
-    put_many(consensus, "k/", 10, 1).await;
-    consensus
-        .propose(Origin::Anybody, Publish::default())
-        .await
-        .unwrap();
-    let compaction = CompactionRequest {
-        revision: 5,
-        physical: false,
-    };
-    consensus
-        .propose(Origin::Anybody, compaction)
-        .await
-        .unwrap();
-    let threads: Vec<String> = {
-        let effects = member.effects.lock().unwrap();
-        let seen = effects[from..].iter();
-        seen.map(|seen| seen.thread.clone()).collect()
-    };
-    let mut expected = vec!["stele-drive"; 10];
-    expected.extend(["stele-apply"; 2]);
-    assert_eq!(threads, expected);
+async fn the_drive_loop_applies_only_the_writes_of_a_single_client() {
+    let member = new_member().await;
+    // Wait for the background work that follows the first entry.
+    member.put_many("first/", 10, 1).await;
+    let from = member.commits.lock().len();
+    member.put_many("k/", 10, 1).await;
+    member.propose(Publish::default()).await.unwrap();
+    member.propose(compaction(5)).await.unwrap();
+    member.put_many("many/", 500, 2).await;
 
+    let commits = member.commits.lock();
+    let threads: Vec<_> = commits[from..].iter().map(|each| &each.thread).collect();
+    assert_eq!(threads[..10], ["stele-drive"; 10]);
+    assert_eq!(threads[10..12], ["stele-apply"; 2]);
     // The two threads apply in order.
-    put_many(consensus, "many/", 500, 2).await;
-    let revisions: Vec<i64> = {
-        let effects = member.effects.lock().unwrap();
-        effects.iter().map(|seen| seen.revision).collect()
-    };
-    assert!(revisions.is_sorted());
-    assert_eq!(revisions.last(), Some(&member.store.revision()));
-    assert_eq!(member.count("many/"), 500);
-    member.stop().await;
+    assert!(commits.is_sorted_by_key(|commit| commit.revision));
+    assert_eq!(commits.last().unwrap().revision, member.store.revision());
+    assert_eq!(member.values("many/").len(), 500);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limit_is_on_the_encoded_command() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
+    let member = new_member().await;
     let max = 1_572_864;
     // LIM-1: the command adds some dozens of bytes to the request.
-    let fits = put("abc", vec![0; max - 64]);
-    member
-        .consensus
-        .propose(Origin::Anybody, fits)
-        .await
-        .unwrap();
-    let too_large = put("abc", vec![0; max]);
-    assert_eq!(
-        member
-            .consensus
-            .propose(Origin::Anybody, too_large)
-            .await
-            .unwrap_err(),
-        ProposeError::TooLarge
-    );
-    member.stop().await;
+    member.put("abc", &"v".repeat(max - 64)).await;
+    let refused = member.propose(put("abc", vec![0; max])).await;
+    assert_eq!(refused.unwrap_err(), ProposeError::TooLarge);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_depth_of_a_transaction_gets_into_the_log_that_cannot_be_read() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
+async fn a_transaction_that_is_too_deep_to_decode_is_refused() {
+    let member = new_member().await;
     let mut txn = TxnRequest::default();
     let mut refused = 0;
     for _ in 0..100 {
@@ -500,7 +234,7 @@ async fn no_depth_of_a_transaction_gets_into_the_log_that_cannot_be_read() {
             }],
             ..TxnRequest::default()
         };
-        match member.consensus.propose(Origin::Anybody, txn.clone()).await {
+        match member.propose(txn.clone()).await {
             Ok(_) => assert_eq!(refused, 0),
             Err(error) => {
                 assert_eq!(error, ProposeError::TooLarge);
@@ -510,41 +244,30 @@ async fn no_depth_of_a_transaction_gets_into_the_log_that_cannot_be_read() {
     }
     assert!(refused > 0 && refused < 100, "{refused}");
     assert!(!member.consensus.has_failed());
-    member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_stop_nothing_is_accepted() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    let consensus = member.consensus.clone();
-    consensus
-        .propose(Origin::Anybody, put("k", "v"))
-        .await
-        .unwrap();
-    member.stop().await;
-    let late = consensus.propose(Origin::Anybody, put("k", "v")).await;
+    let member = new_member().await;
+    let client = member.client.clone();
+    client.put("k", "v").await;
+    member.stop();
+    let late = client.propose(put("k", "v")).await;
     assert_eq!(late.unwrap_err(), ProposeError::Stopped);
-    consensus.stopped().await;
-    assert!(!consensus.has_failed());
+    client.consensus.stopped().await;
+    assert!(!client.consensus.has_failed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_answers_what_is_under_way() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    member.consensus.read_barrier().await.unwrap();
+async fn a_stop_answers_all_pending_proposals() {
+    let member = new_member().await;
     let mut proposals = JoinSet::new();
     for i in 0..500 {
-        let consensus = member.consensus.clone();
-        proposals.spawn(async move {
-            consensus
-                .propose(Origin::Anybody, put(format!("k/{i}"), "v"))
-                .await
-        });
+        let client = member.client.clone();
+        proposals.spawn(async move { client.propose(put(format!("k/{i}"), "v")).await });
     }
     tokio::time::sleep(Duration::from_millis(1)).await;
-    member.stop().await;
+    let dir = member.stop();
     let mut acknowledged = 0;
     while let Some(outcome) = proposals.join_next().await {
         match outcome.unwrap() {
@@ -552,129 +275,69 @@ async fn a_stop_answers_what_is_under_way() {
             Err(error) => assert_eq!(error, ProposeError::Stopped),
         }
     }
-    let member = open(dir.path());
-    member.consensus.read_barrier().await.unwrap();
-    assert!(member.count("k/") >= acknowledged);
-    member.stop().await;
+    assert!(open(dir).await.values("k/").len() >= acknowledged);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_or_missing_log_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = open(dir.path());
-    put_many(&member.consensus, "k/", 10, 1).await;
-    member.stop().await;
-
-    let mut other = settings(dir.path());
-    other.member_id = 5;
-    let error = try_open(other).err().expect("another member's log");
-    assert!(
-        matches!(error, StartError::Log(WalError::OtherMember { .. })),
-        "{error}"
-    );
-
+    let member = new_member().await;
+    member.put_many("k/", 10, 1).await;
+    let dir = member.stop();
+    let refusal = |id| match try_open(&dir, id).err() {
+        Some(ConsensusStartError::Log(error)) => error,
+        other => panic!("{other:?}"),
+    };
+    assert!(matches!(refusal(5), WalError::OtherMember { .. }));
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
-    let error = try_open(settings(dir.path())).err().expect("no log");
-    assert!(
-        matches!(error, StartError::Log(WalError::NoLog(_))),
-        "{error}"
-    );
+    assert!(matches!(refusal(MEMBER), WalError::NoLog(_)));
 }
 
 #[cfg(feature = "failpoints")]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_lets_nothing_more_through() {
+async fn after_a_failure_no_write_is_accepted() {
     let _only_one = FAILPOINTS.lock().await;
     for point in ["raft_before_save", "raft_after_save", "apply_before_commit"] {
-        let dir = tempfile::tempdir().unwrap();
-        let member = open(dir.path());
+        let member = new_member().await;
         let consensus = member.consensus.clone();
-        consensus
-            .propose(Origin::Anybody, put("k/before", "v"))
-            .await
-            .unwrap();
+        member.propose(put("k/before", "v")).await.unwrap();
         // Failpoints are global, so only this member's threads may fail.
-        let drive = member.threads.drive.as_ref().unwrap().thread().id();
-        let apply = member.threads.apply.as_ref().unwrap().thread().id();
+        let drive = member.threads().drive.as_ref().unwrap().thread().id();
+        let apply = member.threads().apply.as_ref().unwrap().thread().id();
         let fails = move || {
             let current = std::thread::current().id();
             assert!(current != drive && current != apply, "injected");
         };
         fail::cfg_callback(point, fails).unwrap();
-        let outcome = consensus.propose(Origin::Anybody, put("k/at", "v")).await;
+        let outcome = member.propose(put("k/at", "v")).await;
         fail::remove(point);
         assert_eq!(outcome.unwrap_err(), ProposeError::Stopped, "{point}");
         consensus.failed().await;
         assert!(consensus.has_failed());
-        let later = consensus
-            .propose(Origin::Anybody, put("k/after", "v"))
-            .await;
+        let later = member.propose(put("k/after", "v")).await;
         assert_eq!(later.unwrap_err(), ProposeError::Stopped, "{point}");
-        member.stop().await;
 
-        let member = open(dir.path());
-        member.consensus.read_barrier().await.unwrap();
+        let member = open(member.stop()).await;
         // The unacknowledged put may or may not have survived.
-        let found = member.count("k/");
+        let found = member.values("k/").len();
         assert!(found == 1 || found == 2, "{point}: {found}");
-        member.stop().await;
     }
 }
 
-impl Links {
-    /// For a member whose peers, if any, are played by the test.
-    pub(crate) fn none() -> Links {
-        Links {
-            transport: Box::new(Nowhere),
-            source: Box::new(NoSnapshots),
-            installer: Box::new(NoSnapshots),
-        }
-    }
-}
-
-pub(crate) struct NoSnapshots;
-
-impl SnapshotSource for NoSnapshots {
-    fn offer(&self, _: u64, _: &SnapshotMetadata, _: u64) -> Option<Snapshot> {
-        None
-    }
-}
-
-impl SnapshotInstaller for NoSnapshots {
-    fn install(&mut self, _: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        panic!("unexpected snapshot {:?}", snapshot.get_metadata());
-    }
-}
-
-/// Drops all messages.
-struct Nowhere;
-
-impl Transport for Nowhere {
-    fn send(&mut self, _messages: Vec<Message>) {}
-
-    fn set_peers(&mut self, _peers: &[Peer]) {}
-}
-
-/// A follower of member 2 whose threads the test plays.
+/// A follower of member 2. The test runs its loops step by step.
 struct SteppedFollower {
     stepped: Stepped,
     inbox: PeerInbox,
     log: Arc<Wal>,
-    _dir: tempfile::TempDir,
+    _dir: TempDir,
 }
 
 impl SteppedFollower {
     fn start() -> SteppedFollower {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(
-            &dir.path().join("state"),
-            &crate::storage::Settings::default(),
-        );
-        let engine = Arc::new(engine.unwrap());
-        bootstrap(&engine, &[MEMBER, 2]);
+        let dir = bootstrap(MEMBER, 2, Start::NewCluster);
+        let engine = open_engine(dir.path());
         let settings = ConsensusSettings {
             catch_up_entries: Some(0),
-            ..settings(dir.path())
+            ..settings(dir.path(), MEMBER)
         };
         let wal = WalSettings {
             unsafe_no_fsync: true,
@@ -701,15 +364,10 @@ impl SteppedFollower {
 
     /// Receives an entry, with a commit index that covers the previous one.
     fn follow(&mut self, index: u64, data: Bytes) {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgAppend);
-        (message.from, message.to, message.term) = (2, MEMBER, 5);
-        (message.index, message.commit) = (index - 1, index - 1);
-        message.log_term = if index == 2 { 1 } else { 5 };
-        let mut entry = Entry::default();
-        (entry.index, entry.term, entry.data) = (index, 5, data);
-        message.set_entries(vec![entry].into());
-        self.inbox.step(message).unwrap();
+        let mut append = message(MessageType::MsgAppend, 2, MEMBER, index - 1);
+        append.commit = index - 1;
+        append.log_term = if index == 2 { 1 } else { 2 };
+        self.inbox.step(with_entry(append, data)).unwrap();
         self.stepped.drive();
     }
 
@@ -722,8 +380,8 @@ impl SteppedFollower {
     }
 }
 
-/// When the log's disk stands still its queue fills up. The drive loop must not
-/// wait for room in it: the log writer may be waiting for room in the loop's inbox.
+/// When the log's disk stalls, its queue fills up. The drive loop must not wait for room in it,
+/// because the log writer may be waiting for room in the loop's inbox.
 #[test]
 fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
     let mut follower = SteppedFollower::start();
@@ -746,7 +404,7 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
 }
 
 #[test]
-fn a_follower_queues_only_so_many_bytes_for_applying() {
+fn the_apply_queue_is_bounded_in_bytes() {
     const ENTRIES: usize = 24;
     let value = vec![0; threads::apply_queue::CAPACITY_BYTES / ENTRIES];
     let command = crate::machine::Command {

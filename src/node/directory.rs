@@ -20,7 +20,7 @@ pub(super) fn open(
     let dir = dir.open(config.wal_dir.as_deref())?;
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
         let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
-        let first = wal::first_index(&wal_dir).map_err(consensus::StartError::from)?;
+        let first = wal::first_index(&wal_dir).map_err(consensus::ConsensusStartError::from)?;
         state.roll_back(|earlier| {
             let (applied, _) = mvcc::applied_in(earlier)?;
             let is_in_log = first.is_some_and(|first| first <= applied);

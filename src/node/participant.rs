@@ -17,7 +17,7 @@ use super::{StartError, settings};
 use crate::auth::{Passwords, Tokens};
 use crate::chores::check_hash;
 use crate::config::Config;
-use crate::consensus::transfer::{self, IncomingStates, OutgoingStates};
+use crate::consensus::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
 use crate::consensus::{self, Consensus, Links, PeerInbox, PeerTransport, Peers};
 use crate::lease::Lessor;
 use crate::logging::AuditLog;
@@ -42,8 +42,8 @@ pub(super) struct Participant {
     pub(super) consensus: Consensus,
     pub(super) threads: consensus::Threads,
     pub(super) peers: Peers,
-    pub(super) outgoing: OutgoingStates,
-    pub(super) incoming: Arc<IncomingStates>,
+    pub(super) outgoing: OutgoingSnapshots,
+    pub(super) incoming: Arc<IncomingSnapshots>,
 }
 
 impl Participant {
@@ -85,7 +85,7 @@ impl Participant {
         let transport = PeerTransport::new(
             settings::transport(config, identity),
             inbox,
-            Some(Box::new(outgoing.clone())),
+            Box::new(outgoing.clone()),
             peer_runtime.clone(),
         );
         let peers = transport.peers();
@@ -174,7 +174,7 @@ async fn open_transfer(
     identity: Identity,
     engine: Arc<Engine>,
     inbox: PeerInbox,
-) -> Result<(OutgoingStates, IncomingStates), StartError> {
+) -> Result<(OutgoingSnapshots, IncomingSnapshots), StartError> {
     let settings = settings::transfer(data_dir, identity);
     let runtime = Handle::current();
     let opening = move || transfer::open(settings, engine, inbox, runtime);

@@ -114,7 +114,8 @@ impl Fixture {
             tls: None,
             local_address: None,
         };
-        let transport = PeerTransport::new(transport, inbox, None, Handle::current());
+        let transport =
+            PeerTransport::new(transport, inbox, Box::new(NoSnapshots), Handle::current());
         let peers = transport.peers();
         let settings = consensus::ConsensusSettings {
             raft_dir: dir.path().join("raft"),

@@ -41,7 +41,7 @@ mod recovery;
 mod scan;
 mod segment;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod writer;
 
 pub use disk::{Directory, DiskDirectory, SegmentFile};

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::record::{Encoder, frame_sizes};
 use super::*;
 
-const OWNER: Metadata = Metadata {
+pub(crate) const OWNER: Metadata = Metadata {
     member_id: 1,
     cluster_id: 7,
     is_stele: true,
@@ -28,7 +28,7 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
     indexes.map(entry).collect()
 }
 
-fn state(term: u64, vote: u64, commit: u64) -> HardState {
+pub(crate) fn state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState {
         term,
         vote,

@@ -11,7 +11,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use super::error::StartError;
+use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
 use crate::machine::members::FIRST_APPLIED;
 use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
@@ -24,7 +24,7 @@ pub(super) fn open(
     owner: Metadata,
     applied: (u64, u64),
     history_entries: u64,
-) -> Result<Wal, StartError> {
+) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
     let log = match Wal::open(settings, owner.member_id, applied.0, history_entries)? {
         Some(log) => log,
@@ -64,11 +64,11 @@ fn create(settings: &WalSettings, owner: Metadata, applied: (u64, u64)) -> Resul
 }
 
 /// Empties a log that lacks the last applied entry.
-fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), StartError> {
+fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), ConsensusStartError> {
     let (index, term) = applied;
     let mut hard_state = log.hard_state();
     if index <= hard_state.commit {
-        return Err(StartError::OtherHistory { index });
+        return Err(ConsensusStartError::OtherHistory { index });
     }
     tracing::warn!(
         applied = index,
@@ -83,7 +83,7 @@ fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), StartError> {
     Ok(log.write(Some(applied), &[], Some(hard_state))?)
 }
 
-/// What raft starts from.
+/// The state with which raft starts.
 pub(super) fn recovered(log: &Wal, applied_index: u64) -> Recovered {
     let mut hard_state = log.hard_state();
     // A commit index is written only with later entries, so the store may know a newer one.

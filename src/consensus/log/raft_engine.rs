@@ -55,7 +55,7 @@ impl<'a> OldFiles<'a> {
         Ok(OldFiles { dir, names })
     }
 
-    /// Writes the same log in today's format. `None` if nothing was ever written.
+    /// Rewrites the log in the current format. Returns `None` if it was never written to.
     pub(super) fn convert(
         &self,
         settings: &WalSettings,
@@ -79,13 +79,13 @@ impl<'a> OldFiles<'a> {
             return Err(self.missing(applied + 1));
         }
         let last = old.entries.last_key_value().map_or(0, |(index, _)| *index);
-        let entries = (old.base.0 + 1..=last.max(old.hard_state.commit))
-            .map(|index| {
-                old.entries
-                    .remove(&index)
-                    .ok_or_else(|| self.missing(index))
-            })
-            .collect::<Result<Vec<_>, _>>()?;
+        let indexes = old.base.0 + 1..=last.max(old.hard_state.commit);
+        let take = |index| {
+            old.entries
+                .remove(&index)
+                .ok_or_else(|| self.missing(index))
+        };
+        let entries: Vec<_> = indexes.map(take).collect::<Result<_, _>>()?;
         let log = Wal::create(settings, metadata, old.base, &old.hard_state, &entries)?;
         tracing::info!(
             entries = entries.len(),
@@ -161,7 +161,7 @@ fn number(name: &str, suffix: &str) -> Option<u32> {
 }
 
 /// An operation in a batch.
-enum Item {
+enum BatchItem {
     Entry(Entry),
     Clear,
     /// Drops the entries before this index.
@@ -182,23 +182,25 @@ struct OldLog {
 }
 
 impl OldLog {
-    fn apply(&mut self, items: Vec<Item>) {
+    fn apply(&mut self, items: Vec<BatchItem>) {
         // A crash may have interrupted a copy, so it does not replace later entries.
-        let is_copy = items.iter().any(|item| matches!(item, Item::PartialCopy));
+        let is_copy = items
+            .iter()
+            .any(|item| matches!(item, BatchItem::PartialCopy));
         for item in items {
             match item {
-                Item::Entry(entry) => {
+                BatchItem::Entry(entry) => {
                     if !is_copy && self.entries.range(entry.index..).next().is_some() {
                         self.entries.split_off(&entry.index);
                     }
                     self.entries.insert(entry.index, entry);
                 }
-                Item::Clear => *self = OldLog::default(),
-                Item::Compact(index) => self.entries = self.entries.split_off(&index),
-                Item::HardState(hard_state) => self.hard_state = hard_state,
-                Item::Owner(owner) => self.owner = Some(owner),
-                Item::Base(base) => self.base = base,
-                Item::PartialCopy => {}
+                BatchItem::Clear => *self = OldLog::default(),
+                BatchItem::Compact(index) => self.entries = self.entries.split_off(&index),
+                BatchItem::HardState(hard_state) => self.hard_state = hard_state,
+                BatchItem::Owner(owner) => self.owner = Some(owner),
+                BatchItem::Base(base) => self.base = base,
+                BatchItem::PartialCopy => {}
             }
         }
     }
@@ -227,7 +229,7 @@ fn checksum_difference(block: &[u8]) -> Option<u32> {
 }
 
 /// The items and the length of the batch that `bytes` begin with.
-fn read_batch(bytes: &Bytes, number: u32) -> Option<(Vec<Item>, usize)> {
+fn read_batch(bytes: &Bytes, number: u32) -> Option<(Vec<BatchItem>, usize)> {
     let (items, length) = batch_header(bytes)?;
     let entries = bytes.slice(BATCH_HEADER_BYTES..items);
     if file_number(bytes)? != number || checksum_difference(&entries).unwrap_or(0) != 0 {
@@ -236,7 +238,7 @@ fn read_batch(bytes: &Bytes, number: u32) -> Option<(Vec<Item>, usize)> {
     Some((read_items(&mut &bytes[items..length], &entries)?, length))
 }
 
-fn read_items(input: &mut &[u8], entries: &Bytes) -> Option<Vec<Item>> {
+fn read_items(input: &mut &[u8], entries: &Bytes) -> Option<Vec<BatchItem>> {
     const ENTRIES: u64 = 1;
     const COMMAND: u64 = 2;
     const KEY_VALUE: u64 = 3;
@@ -253,22 +255,24 @@ fn read_items(input: &mut &[u8], entries: &Bytes) -> Option<Vec<Item>> {
                 for _ in 0..count {
                     let end = varint(input)? as usize;
                     let entry = entries.slice_ref(entries.get(entry_start..end)?);
-                    items.push(Item::Entry(
+                    items.push(BatchItem::Entry(
                         Entry::parse_from_carllerche_bytes(&entry).ok()?,
                     ));
                     entry_start = end;
                 }
             }
-            (COMMAND, CLEAR) => items.push(Item::Clear),
-            (COMMAND, COMPACT) => items.push(Item::Compact(varint(input)?)),
+            (COMMAND, CLEAR) => items.push(BatchItem::Clear),
+            (COMMAND, COMPACT) => items.push(BatchItem::Compact(varint(input)?)),
             (KEY_VALUE, PUT) => items.push(match (string(input)?, string(input)?) {
-                (b"hard-state", value) => Item::HardState(parse(value)?),
-                (b"conf-state", value) => Item::Owner(*parse::<ConfState>(value)?.voters.first()?),
+                (b"hard-state", value) => BatchItem::HardState(parse(value)?),
+                (b"conf-state", value) => {
+                    BatchItem::Owner(*parse::<ConfState>(value)?.voters.first()?)
+                }
                 (b"truncated", value) => {
                     let base: SnapshotMetadata = parse(value)?;
-                    Item::Base((base.index, base.term))
+                    BatchItem::Base((base.index, base.term))
                 }
-                (b"__\x01", _) => Item::PartialCopy,
+                (b"__\x01", _) => BatchItem::PartialCopy,
                 // `installing`: the store shows whether a snapshot was installed.
                 _ => continue,
             }),

@@ -10,13 +10,9 @@ use tempfile::TempDir;
 use super::*;
 use crate::consensus::NoSnapshots;
 use crate::consensus::replica::LogView;
+use crate::wal::tests::{OWNER, state};
 
-const OWNER: Metadata = Metadata {
-    member_id: 1,
-    cluster_id: 7,
-    is_stele: true,
-};
-
+/// Entries like those in `tests/data/raft-engine`.
 fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
     let entry = |index| Entry {
         index,
@@ -27,16 +23,7 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
     indexes.map(entry).collect()
 }
 
-fn state(term: u64, vote: u64, commit: u64) -> HardState {
-    HardState {
-        term,
-        vote,
-        commit,
-        ..HardState::default()
-    }
-}
-
-fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, StartError> {
+fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, ConsensusStartError> {
     open(&WalSettings::on_disk(dir.path()), OWNER, applied, 0)
 }
 
@@ -50,7 +37,7 @@ fn ten_entries() -> (TempDir, Wal) {
 }
 
 #[test]
-fn the_log_restarts_only_after_a_store_that_it_does_not_lead_to() {
+fn the_log_restarts_only_if_it_lacks_the_last_applied_entry() {
     for (applied, last_index, hard_state) in [
         ((5, 2), 10, state(3, 9, 5)),
         ((5, 3), 5, state(3, 9, 5)),
@@ -63,10 +50,8 @@ fn the_log_restarts_only_after_a_store_that_it_does_not_lead_to() {
             last_index,
         };
         for _ in 0..2 {
-            assert_eq!(
-                recovered(&open_at(&dir, applied).unwrap(), applied.0),
-                expected
-            );
+            let log = open_at(&dir, applied).unwrap();
+            assert_eq!(recovered(&log, applied.0), expected);
         }
     }
 }
@@ -74,22 +59,18 @@ fn the_log_restarts_only_after_a_store_that_it_does_not_lead_to() {
 #[test]
 fn a_store_that_contradicts_a_committed_entry_is_refused() {
     let (dir, _) = ten_entries();
+    let error = open_at(&dir, (4, 3)).err().unwrap();
     assert!(matches!(
-        open_at(&dir, (4, 3)),
-        Err(StartError::OtherHistory { index: 4 })
+        error,
+        ConsensusStartError::OtherHistory { index: 4 }
     ));
 }
 
 #[test]
 fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
     let (_dir, log) = ten_entries();
-    let start = recovered(&log, 1);
-    let mut view = LogView::new(
-        Arc::new(log),
-        start,
-        Default::default(),
-        Box::new(NoSnapshots),
-    );
+    let (start, log) = (recovered(&log, 1), Arc::new(log));
+    let mut view = LogView::new(log, start, Default::default(), Box::new(NoSnapshots));
     view.append(&entries(6..9, 3));
     view.truncate((2, 2));
     assert_eq!((view.first_index(), view.last_index()), (Ok(3), Ok(8)));
@@ -137,10 +118,8 @@ fn an_interrupted_conversion_is_repeated_or_finished() {
     let assert_converted = || {
         let log = open_at(&dir, OLD_BASE).unwrap();
         let expected = [entries(301..330, 3), entries(330..336, 4)].concat();
-        assert_eq!(
-            log.read(301, log.last_index() + 1, u64::MAX).unwrap(),
-            expected
-        );
+        let converted = log.read(301, log.last_index() + 1, u64::MAX);
+        assert_eq!(converted.unwrap(), expected);
         assert_eq!(log.hard_state(), state(4, 2, 334));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     };

@@ -85,8 +85,7 @@ impl<L: StoredLog> LogView<L> {
         self.applied.1 = conf;
     }
 
-    /// Takes entries that are about to be written. A new leader's may replace
-    /// some of the last ones.
+    /// Appends entries that are about to be written. A new leader's entries may replace the tail.
     pub(in crate::consensus) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(

@@ -11,7 +11,7 @@ pub(super) struct PendingConf {
     pub(super) index: u64,
     /// The write that persists a commit index which covers the change.
     pub(super) write: u64,
-    /// The members after it, once the machine has decided.
+    /// The resulting members, once the machine has applied the change.
     pub(super) decided: Option<Conf>,
 }
 
@@ -34,15 +34,6 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         self.node.transfer_leader(to);
         true
-    }
-
-    /// Starts a transfer to the most up-to-date voter. Returns false if there is none, or
-    /// if this member does not lead.
-    pub fn hand_over(&mut self) -> bool {
-        match self.best_successor() {
-            Some(to) if self.is_leader() => self.transfer_leadership(to),
-            _ => false,
-        }
     }
 
     /// Whether there is no other member.
@@ -86,10 +77,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.node.raft.bcast_append();
                 self.node.raft.send_timeout_now(successor);
             }
-            // Raft panics if its leader is not a member. Keep the messages, and step down.
-            self.urgent.append(&mut self.node.raft.msgs);
-            let term = self.node.raft.term;
-            self.node.raft.become_follower(term, 0);
+            // Raft panics if its leader is not a member.
+            self.step_down();
         }
         match self.node.apply_conf_change(&change) {
             Ok(now) => {
@@ -152,13 +141,20 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let stalled = self.tick - since;
         if stalled == self.election_ticks {
             tracing::warn!("the log has not been written for an election timeout, handing over");
-            self.hand_over();
+            if let Some(to) = self.best_successor() {
+                self.transfer_leadership(to);
+            }
         } else if stalled >= 2 * self.election_ticks {
             tracing::warn!("the log is still not written, stepping down");
-            let term = self.node.raft.term;
-            self.urgent.append(&mut self.node.raft.msgs);
-            self.node.raft.become_follower(term, 0);
+            self.step_down();
         }
+    }
+
+    /// Becomes a follower, but still sends the leader's queued messages at once.
+    fn step_down(&mut self) {
+        self.urgent.append(&mut self.node.raft.msgs);
+        let term = self.node.raft.term;
+        self.node.raft.become_follower(term, 0);
     }
 }
 
@@ -172,30 +168,20 @@ pub fn conf_state(conf: &Conf) -> ConfState {
 
 /// The first change that leads from raft's members to `conf`.
 fn difference(now: &ConfState, conf: &Conf) -> Option<ConfChange> {
-    let step = |kind, member_id| {
-        let mut change = ConfChange {
-            node_id: member_id,
-            ..ConfChange::default()
-        };
-        change.set_change_type(kind);
-        change
-    };
-    let added = |kind, wanted: &[u64], present: &[u64]| {
-        let id = wanted.iter().find(|id| !present.contains(id));
-        id.map(|id| step(kind, *id))
-    };
-    let removed = || {
+    let added =
+        |wanted: &[u64], present: &[u64]| wanted.iter().copied().find(|id| !present.contains(id));
+    let (change_type, node_id) = if let Some(id) = added(&conf.voters, &now.voters) {
+        (ConfChangeType::AddNode, id)
+    } else if let Some(id) = added(&conf.learners, &now.learners) {
+        (ConfChangeType::AddLearnerNode, id)
+    } else {
         let mut present = now.voters.iter().chain(&now.learners);
         let id = present.find(|id| !conf.voters.contains(id) && !conf.learners.contains(id));
-        id.map(|id| step(ConfChangeType::RemoveNode, *id))
+        (ConfChangeType::RemoveNode, *id?)
     };
-    added(ConfChangeType::AddNode, &conf.voters, &now.voters)
-        .or_else(|| {
-            added(
-                ConfChangeType::AddLearnerNode,
-                &conf.learners,
-                &now.learners,
-            )
-        })
-        .or_else(removed)
+    Some(ConfChange {
+        change_type,
+        node_id,
+        ..ConfChange::default()
+    })
 }

@@ -6,7 +6,7 @@
 //!
 //! The group's safety depends on these rules for the caller:
 //!
-//! - The `messages` of an [`Output`] may be sent at once. Those in a [`LogWrite`] may be
+//! - The `messages` of an [`ReadyOutput`] may be sent at once. Those in a [`LogWrite`] may be
 //!   sent only when it is durable.
 //! - Writes become durable in order, and are reported with [`Replica::persisted`].
 //! - `apply` goes to the machine in order. [`Replica::tick`] reports the applied index, and
@@ -20,8 +20,7 @@
 //! - Messages that raft would drop only because of their timing are held for a while:
 //!   proposals during a leadership transfer, reads before the leader's first commit, and a
 //!   second membership change.
-//! - A failed candidate retries within one election timeout, at another time than the
-//!   others.
+//! - A failed candidate retries within one election timeout. Its delay differs from its peers'.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it
 //!   could lead the same term again after a crash, and replace entries that they have.
@@ -51,7 +50,7 @@ pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
 use members::PendingConf;
 pub use members::conf_state;
-pub use output::{Committed, Output, Role};
+pub use output::{ApplyWork, ReadyOutput, Role};
 use reads::ReadRounds;
 use transfers::Transfers;
 pub use writes::LogWrite;
@@ -81,7 +80,7 @@ pub struct ReplicaStart<L> {
     pub run: u64,
     /// Ticks after which a read index request is repeated.
     pub read_retry_ticks: u64,
-    /// The first election comes early.
+    /// Shortens the wait for the first election.
     pub advance_election: bool,
     /// Applied entries that the log keeps for lagging peers. `None` keeps those since the
     /// previous flush.
@@ -99,7 +98,8 @@ pub struct Proposal<W> {
 /// An encoded command.
 pub enum Payload {
     Command(Bytes),
-    /// A membership change, which the machine may still refuse.
+    /// A membership change, which the machine may still refuse. `kind` and `member_id` only
+    /// describe the entry: raft gets its members from the machine's resulting list.
     ConfChange {
         kind: ConfChangeType,
         member_id: u64,
@@ -138,13 +138,13 @@ pub struct Replica<L: StoredLog, W, R> {
     held: VecDeque<(u64, Message)>,
     held_bytes: usize,
     /// The tick of each peer's last message.
-    heard: Vec<(u64, u64)>,
+    heard: FxHashMap<u64, u64>,
     pending_confs: VecDeque<PendingConf>,
     /// The index of the last entry in an output's `apply`.
     last_sent_to_apply: u64,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
-    /// A hard state that needs no write of its own. It goes with the next one.
+    /// A hard state that can wait for the next write.
     unwritten_hard_state: Option<HardState>,
     writes: WriteNumbers,
     /// The current term and vote.
@@ -193,7 +193,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             reads: ReadRounds::new(id, start.run),
             held: VecDeque::new(),
             held_bytes: 0,
-            heard: Vec::new(),
+            heard: FxHashMap::default(),
             pending_confs: VecDeque::new(),
             last_sent_to_apply: config.applied,
             urgent: Vec::new(),
@@ -219,20 +219,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     pub fn propose(&mut self, proposal: Proposal<W>) {
-        let Proposal {
-            id,
-            payload,
-            waiter,
-        } = proposal;
         if self.contexts.capacity() == 0 {
             self.contexts = BytesMut::with_capacity(CONTEXT_BLOCK_BYTES);
         }
-        self.contexts.put_u64(id);
+        self.contexts.put_u64(proposal.id);
         let mut entry = Entry {
             context: self.contexts.split().freeze(),
             ..Entry::default()
         };
-        match payload {
+        match proposal.payload {
             Payload::Command(command) => {
                 entry.data = command;
                 self.queued.push(entry);
@@ -242,19 +237,20 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 member_id,
                 command,
             } => {
-                let mut change = ConfChange {
+                let change = ConfChange {
+                    change_type: kind,
                     node_id: member_id,
                     context: command,
                     ..ConfChange::default()
                 };
-                change.set_change_type(kind);
                 let data = change.write_to_bytes();
                 entry.data = data.expect("all fields are set").into();
                 entry.set_entry_type(EntryType::EntryConfChange);
                 self.queued_confs.push_back(entry);
             }
         }
-        self.waiters.insert(id, (self.node.raft.term, waiter));
+        let term = self.node.raft.term;
+        self.waiters.insert(proposal.id, (term, proposal.waiter));
     }
 
     /// Queues linearizable reads for the next round.
@@ -322,13 +318,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         let needed_by_receivers = self.needed_by_receivers();
         let view = self.node.mut_store();
-        if index.min(needed_by_receivers) <= view.truncated_index() {
-            if index <= view.truncated_index() {
-                self.postponed_trims += 1;
-            }
+        self.postponed_trims += u32::from(index <= view.truncated_index());
+        let index = index.min(needed_by_receivers);
+        if index <= view.truncated_index() {
             return None;
         }
-        let index = index.min(needed_by_receivers);
         self.postponed_trims = 0;
         let term = raft::Storage::term(view, index).ok()?;
         view.truncate((index, term));

@@ -8,11 +8,11 @@ use super::writes::LogWrite;
 use super::{Cancellable, Replica, StoredLog, is_conf_change, proposal_id};
 
 /// The work that follows from one `Ready`.
-pub struct Output<W, R> {
+pub struct ReadyOutput<W, R> {
     /// To be sent at once.
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
-    pub apply: Committed<W, R>,
+    pub apply: ApplyWork<W, R>,
     /// Readers whose round ended with a change of the leader.
     pub failed_reads: Vec<R>,
     /// Leader, role and term, if one has changed.
@@ -21,12 +21,12 @@ pub struct Output<W, R> {
     pub committed: Option<u64>,
 }
 
-impl<W, R> Output<W, R> {
-    fn sending(messages: Vec<Message>) -> Output<W, R> {
-        Output {
+impl<W, R> ReadyOutput<W, R> {
+    fn sending(messages: Vec<Message>) -> ReadyOutput<W, R> {
+        ReadyOutput {
             messages,
             write: None,
-            apply: Committed {
+            apply: ApplyWork {
                 snapshot: None,
                 entries: Vec::new(),
                 reads: Vec::new(),
@@ -39,7 +39,7 @@ impl<W, R> Output<W, R> {
 }
 
 /// Work for the machine, in this order.
-pub struct Committed<W, R> {
+pub struct ApplyWork<W, R> {
     pub snapshot: Option<Snapshot>,
     /// Committed entries, each with its caller if that is on this member.
     pub entries: Vec<(Entry, Option<W>)>,
@@ -47,7 +47,7 @@ pub struct Committed<W, R> {
     pub reads: Vec<(u64, Vec<R>)>,
 }
 
-impl<W, R> Committed<W, R> {
+impl<W, R> ApplyWork<W, R> {
     pub fn is_empty(&self) -> bool {
         self.snapshot.is_none() && self.entries.is_empty() && self.reads.is_empty()
     }
@@ -68,10 +68,10 @@ pub struct Role {
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Returns the next output, if there is one.
-    pub fn take_output(&mut self) -> Option<Output<W, R>> {
+    pub fn take_output(&mut self) -> Option<ReadyOutput<W, R>> {
         if self.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
-            return (!messages.is_empty()).then(|| Output::sending(messages));
+            return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
         if !self.node.has_ready() && self.urgent.is_empty() {
             return None;
@@ -85,10 +85,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.urgent.is_empty() || (!self.is_installing() && self.node.has_ready())
     }
 
-    /// Lets the latest heartbeat response out during an install, when raft's other
-    /// output waits: the leader may need this member for its quorum. The response
-    /// promises nothing about the disk. One per tick is enough, and the leader
-    /// repeats an append for each.
+    /// Sends the latest heartbeat response during an install, while raft's other output waits.
+    /// The leader may need this member for its quorum, and the response promises nothing about
+    /// the disk. Only one is sent per tick, because each makes the leader repeat an append.
     pub(super) fn answer_last_heartbeat(&mut self) {
         let responses = self.node.raft.msgs.extract_if(.., |message| {
             message.get_msg_type() == MessageType::MsgHeartbeatResponse
@@ -103,14 +102,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.node.on_persist_ready(self.writes.durable_ready());
         self.apply_confs();
         if self.installing.take_if(|write| *write <= number).is_some() {
-            // Before raft looks for entries that are no longer there.
+            // Raft would otherwise read entries that the snapshot has replaced.
             self.applied(self.node.store().applied_index());
         }
     }
 
-    fn take_ready(&mut self, mut ready: Ready) -> Output<W, R> {
+    fn take_ready(&mut self, mut ready: Ready) -> ReadyOutput<W, R> {
         self.writes.ready = ready.number();
-        let mut output = Output::sending(std::mem::take(&mut self.urgent));
+        let mut output = ReadyOutput::sending(std::mem::take(&mut self.urgent));
         self.take_role(&ready, &mut output);
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {
@@ -177,7 +176,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         (metadata.index, metadata.term)
     }
 
-    fn take_role(&mut self, ready: &Ready, output: &mut Output<W, R>) {
+    fn take_role(&mut self, ready: &Ready, output: &mut ReadyOutput<W, R>) {
         let raft = &self.node.raft;
         let role = Role {
             leader: ready.ss().map_or(self.last_role.leader, |s| s.leader_id),

@@ -7,9 +7,6 @@
 //! Each request has a unique context, also across retries and restarts. Raft would take the
 //! confirmation of an earlier request for that of a later one (etcd-io/raft #397).
 
-/// Bytes of a context: member, run, number of the request.
-const CONTEXT_BYTES: usize = 24;
-
 /// The readers of one member.
 pub(super) struct ReadRounds<R> {
     member_id: u64,
@@ -99,8 +96,7 @@ impl<R> ReadRounds<R> {
         Some(self.next_context())
     }
 
-    /// Counts a tick. Returns true each time that readers have waited for another
-    /// `after_ticks` in which their round could not begin.
+    /// Counts a tick. Returns true every `after_ticks` while readers wait for a round to begin.
     pub(super) fn is_stalled(&mut self, after_ticks: u64) -> bool {
         if !self.is_due() {
             self.stalled_ticks = 0;
@@ -126,6 +122,7 @@ impl<R> ReadRounds<R> {
         ended.map_or_else(Vec::new, |round| round.readers)
     }
 
+    /// A context consists of the member id, the run and the request number.
     fn next_context(&mut self) -> Vec<u8> {
         self.last_request += 1;
         let words = [self.member_id, self.run, self.last_request];
@@ -134,11 +131,8 @@ impl<R> ReadRounds<R> {
 
     /// The request number, if the context is from this run.
     fn request_of(&self, context: &[u8]) -> Option<u64> {
-        let context: &[u8; CONTEXT_BYTES] = context.try_into().ok()?;
-        let word = |at: usize| {
-            let bytes = context[at..at + 8].try_into();
-            u64::from_be_bytes(bytes.expect("a slice of 8 bytes"))
-        };
-        ((word(0), word(8)) == (self.member_id, self.run)).then(|| word(16))
+        let rest = context.strip_prefix(&self.member_id.to_be_bytes())?;
+        let request = rest.strip_prefix(&self.run.to_be_bytes())?;
+        Some(u64::from_be_bytes(request.try_into().ok()?))
     }
 }

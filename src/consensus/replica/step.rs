@@ -1,12 +1,12 @@
-//! Raft's input: messages of peers, proposals and read index requests. Each waits until
-//! raft would not drop it.
+//! Raft's input: messages of peers, proposals and read index requests. Input that raft would
+//! drop at the moment is held until raft accepts it.
 
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::SnapshotStatus;
 use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 
-use super::{Cancellable, Replica, StoredLog};
+use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::machine::command::Command;
 use crate::machine::version;
 
@@ -23,7 +23,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if message.to != self.id {
             return;
         }
-        self.note_heard(message.from);
+        self.heard.insert(message.from, self.tick);
         if let Err(reason) = check_changes(&message) {
             let from = format_args!("{:x}", message.from);
             tracing::warn!(from, reason, "dropped a proposal of another member");
@@ -98,19 +98,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.step_raft(message);
     }
 
-    fn note_heard(&mut self, id: u64) {
-        match self.heard.iter_mut().find(|(heard, _)| *heard == id) {
-            Some((_, tick)) => *tick = self.tick,
-            None => self.heard.push((id, self.tick)),
-        }
-    }
-
     pub(super) fn has_heard(&self, id: u64, within_ticks: u64) -> bool {
-        let mut heard = self.heard.iter();
-        heard.any(|(heard, tick)| *heard == id && self.tick <= tick + within_ticks)
+        let heard_at = self.heard.get(&id);
+        heard_at.is_some_and(|tick| self.tick <= tick + within_ticks)
     }
 
-    /// Gives raft a message, or keeps it until raft would not drop it.
+    /// Gives raft a message, or holds it if raft would drop it now.
     fn step_or_hold(&mut self, came_at: u64, message: Message) {
         if !self.must_hold(&message) {
             self.step_raft(message);
@@ -128,10 +121,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let is_leader = self.is_leader();
         match message.get_msg_type() {
             MessageType::MsgPropose if is_leader => {
-                let mut entries = message.entries.iter();
                 raft.lead_transferee.is_some()
-                    || raft.has_pending_conf()
-                        && entries.any(|e| e.get_entry_type() != EntryType::EntryNormal)
+                    || raft.has_pending_conf() && message.entries.iter().any(is_conf_change)
             }
             MessageType::MsgPropose => raft.leader_id == 0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),

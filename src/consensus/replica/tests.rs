@@ -1,15 +1,16 @@
-//! Replicas without threads, disk or clock: each test decides which message
-//! arrives and which write is durable when.
+//! Replicas without threads, disk or clock. Each test decides when messages arrive and when
+//! writes become durable.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use prost::Message as _;
 use raft::StorageError;
-use raft::eraftpb::{MessageType, Snapshot, SnapshotMetadata};
+use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
+use raft::eraftpb::MessageType::*;
 
 use super::*;
+use crate::consensus::tests::fixture::{AppliedSnapshot, message, with_entry};
 use crate::machine::command::{Command, MemberChange};
 
 /// A caller that never gives up.
@@ -28,31 +29,14 @@ struct MemoryLog(Rc<RefCell<Vec<Entry>>>);
 
 impl StoredLog for MemoryLog {
     fn entries(&self, low: u64, high: u64, _max_bytes: u64) -> Result<Vec<Entry>, raft::Error> {
-        let entries = self.0.borrow();
-        let wanted = entries
-            .iter()
-            .filter(|e| (low..high).contains(&e.index))
-            .cloned();
-        Ok(wanted.collect())
+        let mut entries = self.0.borrow().clone();
+        entries.retain(|entry| (low..high).contains(&entry.index));
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> Result<u64, raft::Error> {
-        let entries = self.0.borrow();
-        let found = entries.iter().find(|entry| entry.index == index);
-        found
-            .map(|entry| entry.term)
-            .ok_or_else(|| StorageError::Unavailable.into())
-    }
-}
-
-/// Offers a snapshot at the applied index.
-struct Present;
-
-impl SnapshotSource for Present {
-    fn offer(&self, _to: u64, current: &SnapshotMetadata, _truncated: u64) -> Option<Snapshot> {
-        let mut snapshot = Snapshot::default();
-        snapshot.set_metadata(current.clone());
-        Some(snapshot)
+        let entry = self.entries(index, index + 1, 0)?.pop();
+        Ok(entry.ok_or(StorageError::Unavailable)?.term)
     }
 }
 
@@ -74,13 +58,16 @@ struct Member {
 }
 
 /// Members and the messages between them.
+#[derive(Default)]
 struct Group {
     members: Vec<Member>,
     messages: VecDeque<Message>,
     /// Snapshot messages, which the test delivers itself.
-    states: Vec<Message>,
+    snapshots: Vec<Message>,
     /// Members that receive no messages.
     cut: Vec<u64>,
+    /// Messages of this type are lost.
+    lost: Option<raft::eraftpb::MessageType>,
 }
 
 const ELECTION_TICKS: usize = 10;
@@ -90,6 +77,15 @@ fn conf(voters: &[u64], learners: &[u64]) -> Conf {
         voters: voters.to_vec(),
         learners: learners.to_vec(),
     }
+}
+
+/// A snapshot at index 50 from member 1.
+fn snapshot(to: u64, conf: &Conf) -> Message {
+    let mut message = message(MsgSnapshot, 1, to, 0);
+    let metadata = message.mut_snapshot().mut_metadata();
+    (metadata.index, metadata.term) = (50, 2);
+    metadata.set_conf_state(conf_state(conf));
+    message
 }
 
 fn member(id: u64, conf: &Conf) -> Member {
@@ -115,7 +111,7 @@ fn member(id: u64, conf: &Conf) -> Member {
         log: log.clone(),
         recovered,
         conf: conf.clone(),
-        source: Box::new(Present),
+        source: Box::new(AppliedSnapshot),
         logger: raft_logger::raft_logger(),
         run: 100 + id,
         read_retry_ticks: 5,
@@ -162,7 +158,7 @@ impl Member {
         });
     }
 
-    fn next_output(&mut self) -> Option<Output<Name, Name>> {
+    fn next_output(&mut self) -> Option<ReadyOutput<Name, Name>> {
         self.replica.feed_raft();
         self.replica.take_output()
     }
@@ -174,13 +170,11 @@ impl Member {
             sent.extend(output.messages);
             self.failed_reads.extend(output.failed_reads);
             self.writes.extend(output.write);
-            if let Some(state) = output.apply.snapshot {
-                let metadata = state.get_metadata();
+            if let Some(snapshot) = output.apply.snapshot {
+                let metadata = snapshot.get_metadata();
                 self.applied = metadata.index;
-                self.conf = conf(
-                    &metadata.get_conf_state().voters,
-                    &metadata.get_conf_state().learners,
-                );
+                let members = metadata.get_conf_state();
+                self.conf = conf(&members.voters, &members.learners);
             }
             for (entry, waiter) in output.apply.entries {
                 assert_eq!(entry.index, self.applied + 1);
@@ -215,9 +209,9 @@ impl Member {
             self.conf.voters.retain(|voter| *voter != id);
             self.conf.learners.retain(|learner| *learner != id);
             match change.get_change_type() {
-                ConfChangeType::AddNode => self.conf.voters.push(id),
-                ConfChangeType::AddLearnerNode => self.conf.learners.push(id),
-                ConfChangeType::RemoveNode => {}
+                AddNode => self.conf.voters.push(id),
+                AddLearnerNode => self.conf.learners.push(id),
+                RemoveNode => {}
             }
             self.conf.voters.sort_unstable();
         }
@@ -251,10 +245,8 @@ impl Member {
     }
 
     fn texts(&self) -> Vec<&str> {
-        let texts = self.commands.iter();
-        texts
-            .map(|(text, _)| std::str::from_utf8(text).unwrap())
-            .collect()
+        let texts = self.commands.iter().map(|(text, _)| str::from_utf8(text));
+        texts.map(Result::unwrap).collect()
     }
 
     fn answered(&self) -> Vec<u64> {
@@ -269,9 +261,7 @@ impl Group {
         let all = conf(&ids, &[]);
         Group {
             members: ids.iter().map(|id| member(*id, &all)).collect(),
-            messages: VecDeque::new(),
-            states: Vec::new(),
-            cut: Vec::new(),
+            ..Group::default()
         }
     }
 
@@ -286,7 +276,7 @@ impl Group {
         &mut self.members[id as usize - 1]
     }
 
-    /// Nobody has heard of a leader for an election timeout.
+    /// Lets an election timeout pass on all followers.
     fn forget_leader(&mut self) {
         for member in &mut self.members {
             if !member.replica.is_leader() {
@@ -312,6 +302,25 @@ impl Group {
         self.settle();
     }
 
+    fn ticks(&mut self, id: u64, count: usize) {
+        (0..count).for_each(|_| self.tick(id));
+    }
+
+    /// Persists a member's writes, and queues the messages that waited for them.
+    fn sync(&mut self, id: u64) {
+        let sent = self.at(id).sync();
+        self.messages.extend(sent);
+    }
+
+    /// Commits commands through member 1, one at a time. Returns its applied index.
+    fn write(&mut self, count: u64) -> u64 {
+        for id in 0..count {
+            self.at(1).propose(id, "x");
+            self.settle();
+        }
+        self.at(1).applied
+    }
+
     fn collect(&mut self) {
         for member in &mut self.members {
             self.messages.extend(member.carry_out());
@@ -323,10 +332,12 @@ impl Group {
         self.collect();
         while let Some(message) = self.messages.pop_front() {
             let (from, to) = (message.from, message.to);
-            let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
-            if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.states.push(message);
-            } else if !is_cut && to as usize <= self.members.len() {
+            let is_lost = self.cut.contains(&from)
+                || self.cut.contains(&to)
+                || self.lost == Some(message.msg_type);
+            if message.get_msg_type() == MsgSnapshot {
+                self.snapshots.push(message);
+            } else if !is_lost && to as usize <= self.members.len() {
                 self.at(to).replica.step(message);
             }
             self.collect();
@@ -363,12 +374,10 @@ fn a_command_waits_for_a_leader() {
 fn nothing_is_applied_before_it_is_durable_here() {
     let mut group = Group::led(3);
     group.at(2).is_disk_fast = false;
-    group.at(1).propose(7, "x");
-    group.settle();
+    group.write(1);
     assert_eq!(group.at(1).texts(), ["x"]);
     assert_eq!(group.at(2).texts(), [""; 0]);
-    let sent = group.at(2).sync();
-    group.messages.extend(sent);
+    group.sync(2);
     group.settle();
     group.tick(1);
     assert_eq!(group.at(2).texts(), ["x"]);
@@ -377,17 +386,12 @@ fn nothing_is_applied_before_it_is_durable_here() {
 #[test]
 fn readers_share_a_round_and_see_what_was_committed() {
     let mut group = Group::led(3);
-    group.at(1).propose(7, "x");
-    group.settle();
-    let committed = group.at(1).applied;
+    let committed = group.write(1);
     group.at(3).replica.read(vec![Name(1), Name(2)]);
     group.settle();
     group.at(1).replica.read(vec![Name(3)]);
     group.settle();
-    assert_eq!(
-        group.at(3).reads,
-        [(committed, Name(1)), (committed, Name(2))]
-    );
+    assert_eq!(group.at(3).reads, [1, 2].map(|id| (committed, Name(id))));
     assert_eq!(group.at(1).reads, [(committed, Name(3))]);
 }
 
@@ -396,9 +400,7 @@ fn a_leader_cut_off_answers_no_reader() {
     let mut group = Group::led(3);
     group.cut = vec![1];
     group.at(1).replica.read(vec![Name(1)]);
-    for _ in 0..ELECTION_TICKS / 2 {
-        group.tick(1);
-    }
+    group.ticks(1, ELECTION_TICKS / 2);
     group.elect(2);
     group.at(2).propose(7, "newer");
     group.settle();
@@ -411,35 +413,18 @@ fn a_leader_cut_off_answers_no_reader() {
 }
 
 #[test]
-fn a_read_waits_for_the_term_to_begin_and_no_longer() {
+fn a_read_waits_only_for_the_first_commit_of_the_term() {
     let mut group = Group::led(3);
     // The second leader is elected, but its first entry does not arrive.
     group.cut = vec![1];
-    group.forget_leader();
-    while !group.at(2).replica.is_leader() {
-        let applied = group.at(2).applied;
-        group.at(2).replica.tick(applied);
-        group.collect();
-        while let Some(message) = group.messages.pop_front() {
-            let is_append = message.get_msg_type() == MessageType::MsgAppend;
-            if message.to != 1 && message.from != 1 && !is_append {
-                group.at(message.to).replica.step(message);
-            }
-            group.collect();
-        }
-    }
-    assert!(group.at(2).replica.is_leader());
+    group.lost = Some(MsgAppend);
+    group.elect(2);
+    group.lost = None;
     group.at(2).replica.read(vec![Name(1)]);
     group.collect();
-    let mut context = Message::default();
-    context.set_msg_type(MessageType::MsgReadIndex);
-    (context.from, context.to) = (3, 2);
-    let entry = Entry {
-        data: Bytes::from_static(b"a reader of member 3"),
-        ..Entry::default()
-    };
-    context.set_entries(vec![entry].into());
-    group.at(2).replica.step(context);
+    let mut request = with_entry(message(MsgReadIndex, 3, 2, 0), "a reader of member 3");
+    request.term = 0;
+    group.at(2).replica.step(request);
     group.settle();
     assert_eq!(group.at(2).reads, []);
     // After a heartbeat the entry is sent again. Once it commits, the reads need no further
@@ -457,15 +442,12 @@ fn a_retry_has_a_context_of_its_own() {
     let mut contexts = Vec::new();
     for _ in 0..22 {
         for message in group.at(3).carry_out() {
-            if message.get_msg_type() == MessageType::MsgReadIndex {
+            if message.get_msg_type() == MsgReadIndex {
                 contexts.push(message.entries[0].data.clone());
             }
         }
-        // The leader is heard, so nobody stands for election.
-        let mut heartbeat = Message::default();
-        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-        (heartbeat.from, heartbeat.to, heartbeat.term) = (1, 3, 2);
-        group.at(3).replica.step(heartbeat);
+        // Heartbeats prevent an election.
+        group.at(3).replica.step(message(MsgHeartbeat, 1, 3, 0));
         let applied = group.at(3).applied;
         group.at(3).replica.tick(applied);
     }
@@ -473,27 +455,20 @@ fn a_retry_has_a_context_of_its_own() {
     let count = contexts.len();
     contexts.sort_unstable();
     contexts.dedup();
-    assert_eq!(contexts.len(), count, "one was used twice");
-    // The answer to any of them will do.
-    let mut answer = Message::default();
-    answer.set_msg_type(MessageType::MsgReadIndexResp);
-    (answer.from, answer.to, answer.term, answer.index) = (1, 3, 2, 2);
-    let entry = Entry {
-        data: contexts[0].clone(),
-        ..Entry::default()
-    };
-    answer.set_entries(vec![entry].into());
+    assert_eq!(contexts.len(), count, "a context was reused");
+    // The response to any of the requests ends the round.
+    let answer = with_entry(message(MsgReadIndexResp, 1, 3, 2), contexts[0].clone());
     group.at(3).replica.step(answer);
     group.at(3).carry_out();
     assert_eq!(group.at(3).reads, [(2, Name(1))]);
 }
 
 #[test]
-fn a_change_of_the_members_waits_for_the_machine_and_the_disk() {
+fn a_membership_change_waits_for_the_machine_and_the_disk() {
     let mut group = Group::led(1);
     group.at(1).is_conf_decided = false;
     group.at(1).is_disk_fast = false;
-    group.at(1).propose_conf(7, ConfChangeType::AddNode, 2);
+    group.at(1).propose_conf(7, AddNode, 2);
     group.collect();
     // The entry is durable, but its commit index is not.
     group.at(1).sync();
@@ -501,7 +476,7 @@ fn a_change_of_the_members_waits_for_the_machine_and_the_disk() {
     assert_eq!(group.at(1).undecided.len(), 1);
     assert_eq!(group.at(1).voters(), [1]);
     group.at(1).decide(true);
-    assert_eq!(group.at(1).voters(), [1], "a restart would not know of it");
+    assert_eq!(group.at(1).voters(), [1], "the commit is not durable");
     let index = group.at(1).applied;
     let saved = group.at(1).writes.back().unwrap();
     assert!(saved.hard_state.as_ref().unwrap().commit >= index);
@@ -510,14 +485,14 @@ fn a_change_of_the_members_waits_for_the_machine_and_the_disk() {
 }
 
 #[test]
-fn a_change_of_the_members_that_nobody_can_read_is_dropped() {
+fn an_undecodable_membership_change_is_dropped() {
     let mut group = Group::led(3);
     let mut change = ConfChange {
         node_id: 3,
         context: Bytes::from_static(b"no command"),
         ..ConfChange::default()
     };
-    change.set_change_type(ConfChangeType::RemoveNode);
+    change.set_change_type(RemoveNode);
     let unknown = change.write_to_bytes().unwrap();
     let unreadable = [
         (EntryType::EntryConfChange, b"no change".to_vec()),
@@ -526,36 +501,27 @@ fn a_change_of_the_members_that_nobody_can_read_is_dropped() {
     ];
     let before = group.at(1).applied;
     for (kind, data) in unreadable {
-        let mut entry = Entry {
-            data: data.into(),
-            ..Entry::default()
-        };
-        entry.set_entry_type(kind);
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        (message.from, message.to) = (2, 1);
-        message.set_entries(vec![entry].into());
+        let mut message = with_entry(message(MsgPropose, 2, 1, 0), data);
+        (message.term, message.entries[0].entry_type) = (0, kind);
         group.at(1).replica.step(message);
         group.settle();
     }
     assert_eq!(group.at(1).applied, before);
-    group.at(2).propose_conf(9, ConfChangeType::RemoveNode, 3);
+    group.at(2).propose_conf(9, RemoveNode, 3);
     group.settle();
-    assert_eq!(group.at(1).voters(), [1, 2], "a readable one goes on");
+    assert_eq!(group.at(1).voters(), [1, 2], "a valid change is applied");
 }
 
 #[test]
-fn a_refused_change_of_the_members_leaves_room_for_the_next() {
+fn a_refused_membership_change_does_not_block_the_next() {
     let mut group = Group::led(3);
     for id in 1..=3 {
         group.at(id).is_conf_decided = false;
     }
-    group.at(1).propose_conf(7, ConfChangeType::AddNode, 4);
+    group.at(1).propose_conf(7, AddNode, 4);
     // Raft would refuse both at this point. One comes from another member.
-    group.at(1).propose_conf(8, ConfChangeType::RemoveNode, 3);
-    group
-        .at(2)
-        .propose_conf(9, ConfChangeType::AddLearnerNode, 5);
+    group.at(1).propose_conf(8, RemoveNode, 3);
+    group.at(2).propose_conf(9, AddLearnerNode, 5);
     group.settle();
     for agrees in [false, true, true] {
         assert_eq!(group.at(1).undecided.len(), 1, "one at a time");
@@ -576,7 +542,7 @@ fn a_refused_change_of_the_members_leaves_room_for_the_next() {
 #[test]
 fn a_leader_that_is_removed_hands_over() {
     let mut group = Group::led(3);
-    group.at(1).propose_conf(7, ConfChangeType::RemoveNode, 1);
+    group.at(1).propose_conf(7, RemoveNode, 1);
     group.settle();
     assert!(!group.at(1).replica.is_leader());
     assert!(group.at(2).replica.is_leader() || group.at(3).replica.is_leader());
@@ -584,12 +550,12 @@ fn a_leader_that_is_removed_hands_over() {
     assert_eq!(group.at(1).answered(), [7]);
 }
 
-/// It stops after that, and nobody else could vote.
+/// The removed leader stops, so the other member cannot rely on its vote.
 #[test]
 fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     let mut group = Group::led(2);
     group.at(1).is_conf_decided = false;
-    group.at(1).propose_conf(7, ConfChangeType::RemoveNode, 1);
+    group.at(1).propose_conf(7, RemoveNode, 1);
     group.collect();
     while group.at(1).undecided.is_empty() {
         let message = group.messages.pop_front().unwrap();
@@ -601,8 +567,8 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     let index = group.at(1).applied;
     group.at(1).decide(true);
     let last = group.at(1).carry_out();
-    let kinds: Vec<MessageType> = last.iter().map(Message::get_msg_type).collect();
-    assert_eq!(kinds, [MessageType::MsgAppend, MessageType::MsgTimeoutNow]);
+    let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
+    assert_eq!(kinds, [MsgAppend, MsgTimeoutNow]);
     assert_eq!(last[0].commit, index);
     // Both arrive at the same time.
     group.cut = vec![1];
@@ -631,16 +597,16 @@ fn a_candidate_that_is_not_elected_tries_again_soon() {
     }
     assert!(!group.at(2).replica.is_leader());
     group.at(3).replica.node.raft.election_elapsed = ELECTION_TICKS;
-    // The second of three voters.
+    // The second of three voters retries after 0.6 election timeouts.
     for _ in 0..ELECTION_TICKS * 6 / 10 {
-        assert!(!group.at(2).replica.is_leader(), "it does not hurry more");
+        assert!(!group.at(2).replica.is_leader(), "it retried too early");
         group.tick(2);
     }
     assert!(group.at(2).replica.is_leader());
 }
 
 #[test]
-fn what_comes_during_a_hand_over_is_not_lost() {
+fn proposals_during_a_leadership_transfer_are_not_lost() {
     let mut group = Group::led(3);
     group.cut = vec![2];
     assert!(group.at(1).replica.transfer_leadership(2));
@@ -649,116 +615,73 @@ fn what_comes_during_a_hand_over_is_not_lost() {
     group.settle();
     assert_eq!(group.at(1).texts(), [""; 0]);
     // The transfer fails, and the leader resumes after an election timeout.
-    for _ in 0..=ELECTION_TICKS {
-        group.tick(1);
-    }
+    group.ticks(1, ELECTION_TICKS + 1);
     let mut texts = group.at(1).texts();
     texts.sort_unstable();
     assert_eq!(texts, ["here", "there"]);
 }
 
 #[test]
-fn a_leader_whose_disk_stands_still_hands_over() {
+fn a_leader_whose_disk_stalls_hands_over() {
     let mut group = Group::led(3);
     group.at(1).is_disk_fast = false;
-    group.at(1).propose(7, "x");
-    group.settle();
-    for _ in 0..ELECTION_TICKS {
-        group.tick(1);
-    }
+    group.write(1);
+    group.ticks(1, ELECTION_TICKS);
     assert!(!group.at(1).replica.is_leader());
     assert!(group.at(2).replica.is_leader() || group.at(3).replica.is_leader());
 }
 
 #[test]
-fn a_leader_whose_disk_stands_still_steps_down_alone() {
+fn a_leader_whose_disk_stalls_steps_down_without_a_successor() {
     let mut group = Group::led(3);
     group.at(1).is_disk_fast = false;
-    group.at(1).propose(7, "x");
-    group.settle();
+    group.write(1);
     // The others respond, but do not take over.
-    for _ in 0..3 * ELECTION_TICKS {
-        let applied = group.at(1).applied;
-        group.at(1).replica.tick(applied);
-        for message in group.at(1).carry_out() {
-            if message.get_msg_type() == MessageType::MsgTimeoutNow {
-                continue;
-            }
-            group.messages.push_back(message);
-        }
-        group.settle();
-    }
+    group.lost = Some(MsgTimeoutNow);
+    group.ticks(1, 3 * ELECTION_TICKS);
     assert!(!group.at(1).replica.is_leader());
 }
 
 #[test]
 fn an_old_rejection_does_not_set_a_follower_back() {
     let mut group = Group::led(3);
-    for id in 10..20 {
-        group.at(1).propose(id, "x");
-        group.settle();
-    }
-    let before = group.at(1).replica.node.raft.prs().get(2).unwrap().clone();
-    assert_eq!(before.matched, group.at(1).applied);
-    // Back to probing, as after a message that could not be sent.
+    let applied = group.write(10);
+    assert_eq!(group.at(1).replica.progress(2).unwrap().matched, applied);
+    // This makes the leader probe the follower again.
     group.at(1).replica.unreachable(2);
-    let mut rejection = Message::default();
-    rejection.set_msg_type(MessageType::MsgAppendResponse);
-    (rejection.from, rejection.to, rejection.term) = (2, 1, 2);
-    rejection.reject = true;
-    (rejection.index, rejection.reject_hint) = (before.matched, 1);
-    rejection.log_term = 1;
+    let mut rejection = message(MsgAppendResponse, 2, 1, applied);
+    (rejection.reject, rejection.reject_hint, rejection.log_term) = (true, 1, 1);
     group.at(1).replica.step(rejection);
     let after = group.at(1).replica.node.raft.prs().get(2).unwrap();
     assert!(after.next_idx > after.matched, "{after:?}");
 }
 
 #[test]
-fn a_joining_member_stays_quiet_and_takes_over_a_state() {
+fn a_joining_member_stays_quiet_and_installs_a_snapshot() {
     let mut joining = member(4, &Conf::default());
     for _ in 0..5 * ELECTION_TICKS {
         joining.replica.tick(0);
-        assert!(joining.carry_out().is_empty(), "it has nobody to ask");
+        assert_eq!(joining.carry_out(), []);
     }
-    let mut state = Message::default();
-    state.set_msg_type(MessageType::MsgSnapshot);
-    (state.from, state.to, state.term) = (1, 4, 6);
-    let mut snapshot = Snapshot::default();
-    snapshot.mut_metadata().index = 50;
-    snapshot.mut_metadata().term = 5;
-    let members = conf_state(&conf(&[1, 2, 3], &[4]));
-    snapshot.mut_metadata().set_conf_state(members);
-    state.set_snapshot(snapshot);
     joining.is_disk_fast = false;
-    joining.replica.step(state);
-    assert!(
-        joining.carry_out().is_empty(),
-        "nothing before it is in place"
-    );
+    joining.replica.step(snapshot(4, &conf(&[1, 2, 3], &[4])));
+    assert_eq!(joining.carry_out(), [], "sent before the install");
     assert_eq!(joining.applied, 50);
     assert!(joining.replica.is_installing());
-    // Meanwhile the clock and the leader go on.
+    // Ticks during the install cause no output.
     for _ in 0..3 * ELECTION_TICKS {
         joining.replica.tick(50);
     }
     assert!(joining.next_output().is_none());
     let sent = joining.sync();
     assert!(!joining.replica.is_installing());
-    let answer = sent
-        .iter()
-        .find(|message| message.get_msg_type() == MessageType::MsgAppendResponse);
+    let answer = sent.iter().find(|sent| sent.msg_type == MsgAppendResponse);
     assert_eq!(answer.unwrap().index, 50);
     assert_eq!(joining.replica.node.raft.raft_log.applied, 50);
     assert_eq!(joining.voters(), [1, 2, 3]);
 
-    let mut append = Message::default();
-    append.set_msg_type(MessageType::MsgAppend);
-    (append.from, append.to, append.term) = (1, 4, 6);
-    (append.index, append.log_term, append.commit) = (50, 5, 51);
-    let mut entry = Entry::default();
-    (entry.index, entry.term) = (51, 6);
-    entry.data = Bytes::from_static(b"next");
-    append.set_entries(vec![entry].into());
+    let mut append = with_entry(message(MsgAppend, 1, 4, 50), "next");
+    (append.log_term, append.commit) = (2, 51);
     joining.is_disk_fast = true;
     joining.replica.step(append);
     joining.carry_out();
@@ -766,25 +689,13 @@ fn a_joining_member_stays_quiet_and_takes_over_a_state() {
 }
 
 #[test]
-fn what_was_applied_before_a_received_state_does_not_set_it_back() {
+fn a_stale_applied_index_is_ignored_during_an_install() {
     let mut group = Group::led(2);
-    for id in 1..=3 {
-        group.at(1).propose(id, "old");
-        group.settle();
-    }
+    let before = group.write(3);
     let follower = group.at(2);
-    let before = follower.applied;
     assert!(before > follower.replica.node.raft.raft_log.applied);
-    let mut state = Message::default();
-    state.set_msg_type(MessageType::MsgSnapshot);
-    (state.from, state.to, state.term) = (1, 2, 2);
-    let mut snapshot = Snapshot::default();
-    (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (50, 2);
-    let members = conf_state(&conf(&[1, 2], &[]));
-    snapshot.mut_metadata().set_conf_state(members);
-    state.set_snapshot(snapshot);
     follower.is_disk_fast = false;
-    follower.replica.step(state);
+    follower.replica.step(snapshot(2, &conf(&[1, 2], &[])));
     follower.carry_out();
     assert!(follower.replica.is_installing());
     follower.replica.tick(before);
@@ -792,11 +703,8 @@ fn what_was_applied_before_a_received_state_does_not_set_it_back() {
     assert_eq!(follower.replica.node.raft.raft_log.applied, 50);
 
     // An immediate election must not read trimmed entries.
-    let mut now = Message::default();
-    now.set_msg_type(MessageType::MsgTimeoutNow);
-    (now.from, now.to, now.term) = (1, 2, 2);
     follower.is_disk_fast = true;
-    follower.replica.step(now);
+    follower.replica.step(message(MsgTimeoutNow, 1, 2, 0));
     follower.carry_out();
     assert_eq!(follower.replica.node.raft.term, 3);
 }
@@ -805,38 +713,33 @@ fn what_was_applied_before_a_received_state_does_not_set_it_back() {
 fn the_last_voter_left_does_not_win_before_its_log_is_durable() {
     let mut group = Group::led(2);
     group.at(2).is_disk_fast = false;
-    group.at(1).propose_conf(7, ConfChangeType::RemoveNode, 1);
-    // Two voters: the second one has to write first.
+    group.at(1).propose_conf(7, RemoveNode, 1);
+    // The removal commits only when member 2 has persisted it.
     for _ in 0..3 {
         group.settle();
-        let sent = group.at(2).sync();
-        group.messages.extend(sent);
+        group.sync(2);
     }
     group.settle();
     group.at(2).propose(8, "x");
     for _ in 0..5 * ELECTION_TICKS {
         group.tick(2);
-        let sent = group.at(2).sync();
-        group.messages.extend(sent);
+        group.sync(2);
     }
     group.settle();
     assert_eq!(group.at(2).voters(), [2]);
     assert!(group.at(2).replica.is_leader());
-    let sent = group.at(2).sync();
-    group.messages.extend(sent);
+    group.sync(2);
     group.settle();
     assert_eq!(group.at(2).answered(), [8]);
 }
 
-/// Else it could lead the same term again after a crash, with other entries.
+/// Otherwise it could lead the same term again after a crash, with different entries.
 #[test]
 fn a_sole_voter_tells_its_learner_nothing_before_its_vote_is_durable() {
     let all = conf(&[1], &[2]);
     let mut group = Group {
         members: vec![member(1, &all), member(2, &all)],
-        messages: VecDeque::new(),
-        states: Vec::new(),
-        cut: Vec::new(),
+        ..Group::default()
     };
     group.at(1).is_disk_fast = false;
     group.at(1).replica.campaign_if_alone().unwrap();
@@ -852,112 +755,82 @@ fn a_sole_voter_tells_its_learner_nothing_before_its_vote_is_durable() {
     assert_eq!(group.at(1).answered(), [7]);
     assert_eq!(group.at(2).texts(), ["x"]);
     group.at(1).propose(8, "y");
-    let sent = group.at(1).carry_out();
-    assert!(
-        !sent.is_empty(),
-        "entries need not wait for the leader's disk"
-    );
+    // Later entries need not wait for the leader's disk.
+    assert_ne!(group.at(1).carry_out(), []);
 }
 
 #[test]
-fn as_many_entries_stay_as_were_asked_for() {
+fn trimming_keeps_the_configured_catch_up_entries() {
     let mut group = Group::led(2);
     group.at(1).replica.catch_up_entries = Some(5);
-    for id in 10..30 {
-        group.at(1).propose(id, "x");
-        group.settle();
-    }
+    let applied = group.write(20);
     group.tick(1);
-    let applied = group.at(1).applied;
     let truncated = group.at(1).replica.trim(applied);
     assert_eq!(truncated, Some((applied - 5, 2)));
     assert_eq!(group.at(1).replica.trim(applied), None);
 }
 
 #[test]
-fn the_log_is_kept_for_those_who_still_need_it() {
+fn the_log_is_kept_for_a_lagging_peer() {
     let mut group = Group::led(3);
-    for id in 10..30 {
-        group.at(1).propose(id, "x");
-        group.settle();
-    }
-    let first = group.at(1).applied;
-    assert_eq!(group.at(1).replica.trim(first), None, "one stretch is kept");
+    let first = group.write(20);
+    // The entries since the previous flush are always kept.
+    assert_eq!(group.at(1).replica.trim(first), None);
     group.cut = vec![3];
-    for id in 30..50 {
-        group.at(1).propose(id, "y");
-        group.settle();
-    }
-    let second = group.at(1).applied;
+    let second = group.write(20);
     assert_eq!(group.at(1).replica.trim(second), Some((first, 2)));
-    for id in 50..60 {
-        group.at(1).propose(id, "z");
-        group.settle();
-    }
-    // Member 3 was heard lately and needs the entries from `first` on.
-    let third = group.at(1).applied;
+    // Member 3 has responded recently and needs the entries after `first`.
+    let third = group.write(10);
     assert_eq!(group.at(1).replica.trim(third), None);
     group.cut.clear();
-    for _ in 0..4 {
-        group.tick(1);
-    }
+    group.ticks(1, 4);
     assert_eq!(group.at(3).applied, third);
     let (index, _) = group.at(1).replica.trim(third).unwrap();
     assert_eq!(index, third);
 }
 
-/// Even beyond the limit for lagging peers. Trimming past the snapshot would make another
-/// one necessary.
+/// The limit for lagging peers does not apply, or the receiver would need another snapshot.
 #[test]
-fn the_log_is_kept_for_a_state_on_its_way() {
+fn the_log_is_kept_for_a_snapshot_in_transit() {
     let mut group = Group::led(3);
     group.cut = vec![3];
     let write_and_trim = |group: &mut Group| {
-        for id in 0..5 {
-            group.at(1).propose(1000 + id, "x");
-            group.settle();
-        }
+        let applied = group.write(5);
         group.tick(1);
-        let applied = group.at(1).applied;
         group.at(1).replica.trim(applied)
     };
-    // Until the leader takes member 3 for down.
+    // After this long, member 3 counts as down.
     for _ in 0..4 * ELECTION_TICKS {
         write_and_trim(&mut group);
     }
     group.cut.clear();
-    while group.states.is_empty() {
+    while group.snapshots.is_empty() {
         group.tick(1);
     }
-    let state = group.states.pop().unwrap();
-    let index = state.get_snapshot().get_metadata().index;
-    let mut cut_to = 0;
-    for _ in 0..3 * MAX_POSTPONED_TRIMS {
-        cut_to = write_and_trim(&mut group).map_or(cut_to, |(cut_to, _)| cut_to);
-    }
-    assert!(cut_to <= index, "cut to {cut_to}, above {index}");
+    let snapshot = group.snapshots.pop().unwrap();
+    let index = snapshot.get_snapshot().get_metadata().index;
+    let assert_kept = |group: &mut Group| {
+        for _ in 0..3 * MAX_POSTPONED_TRIMS {
+            assert!(write_and_trim(group).is_none_or(|(trimmed, _)| trimmed <= index));
+        }
+    };
+    assert_kept(&mut group);
     // The snapshot has arrived, and is being installed.
     group.at(3).is_disk_fast = false;
-    group.at(3).replica.step(state);
+    group.at(3).replica.step(snapshot);
     group.at(1).replica.snapshot_sent(3, true);
-    for _ in 0..3 * MAX_POSTPONED_TRIMS {
-        cut_to = write_and_trim(&mut group).map_or(cut_to, |(cut_to, _)| cut_to);
-    }
-    assert!(cut_to <= index, "cut to {cut_to}, above {index}");
-    let sent = group.at(3).sync();
-    group.messages.extend(sent);
+    assert_kept(&mut group);
+    group.sync(3);
     group.at(3).is_disk_fast = true;
-    for _ in 0..ELECTION_TICKS {
-        group.tick(1);
-    }
+    group.ticks(1, ELECTION_TICKS);
     let applied = group.at(1).applied;
     assert_eq!(group.at(3).applied, applied);
-    assert_eq!(group.states.len(), 0, "one state is enough");
+    assert_eq!(group.snapshots.len(), 0, "one snapshot is enough");
     assert!(write_and_trim(&mut group).is_some_and(|(cut_to, _)| cut_to > index));
 }
 
 #[test]
-fn a_follower_that_installs_a_state_keeps_its_leader_in_office() {
+fn a_follower_that_installs_a_snapshot_counts_for_the_quorum() {
     let mut group = Group::led(3);
     group.cut = vec![3];
     group.at(1).replica.catch_up_entries = Some(0);
@@ -969,9 +842,9 @@ fn a_follower_that_installs_a_state_keeps_its_leader_in_office() {
     group.at(1).replica.trim(applied).unwrap();
     group.cut = vec![2];
     group.tick(1);
-    let state = group.states.pop().unwrap();
+    let snapshot = group.snapshots.pop().unwrap();
     group.at(3).is_disk_fast = false;
-    group.at(3).replica.step(state);
+    group.at(3).replica.step(snapshot);
     group.at(1).replica.snapshot_sent(3, true);
     for _ in 0..3 * ELECTION_TICKS {
         group.tick(1);
@@ -979,8 +852,11 @@ fn a_follower_that_installs_a_state_keeps_its_leader_in_office() {
     }
     assert!(group.at(3).replica.is_installing());
     let progress = group.at(1).replica.progress(3).expect("it still leads");
-    assert!(progress.matched < applied, "the state is not acknowledged");
-    assert_eq!(group.states, []);
+    assert!(
+        progress.matched < applied,
+        "the snapshot is not acknowledged"
+    );
+    assert_eq!(group.snapshots, []);
 }
 
 #[test]

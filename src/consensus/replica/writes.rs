@@ -62,7 +62,7 @@ impl WriteNumbers {
         self.persisted >= self.vote
     }
 
-    /// The last `Ready` that raft may take for durable.
+    /// The last `Ready` that raft may treat as durable.
     pub(super) fn durable_ready(&self) -> u64 {
         if self.are_all_persisted() {
             self.ready

@@ -13,8 +13,7 @@ pub(in crate::consensus) struct Membership {
     member_id: u64,
     is_learner: AtomicBool,
     is_alone: AtomicBool,
-    /// If this member is alone, the last term whose first entry it has applied; otherwise
-    /// 0.
+    /// The last term whose first entry is applied, or 0 if this member is not alone.
     alone_term: AtomicU64,
     removed: watch::Sender<bool>,
 }

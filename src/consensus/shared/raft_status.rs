@@ -95,7 +95,7 @@ impl RaftStatus {
     /// leader.
     pub(in crate::consensus) fn set_role(&self, leader: u64, term: u64, is_leader: bool) {
         let leading_term = if is_leader { term } else { 0 };
-        // Odd while the three change; there is one writer.
+        // The version is odd during an update. There is only one writer.
         self.role_version.fetch_add(1, Ordering::SeqCst);
         self.leading_term.store(leading_term, Ordering::SeqCst);
         self.term.store(term, Ordering::SeqCst);

@@ -27,7 +27,7 @@ use crate::consensus::error::ProposeError;
 use crate::consensus::queues::channel::{Sender, TrySendError};
 use crate::consensus::queues::inbox::DriveEvent;
 use crate::consensus::queues::waiter::{Outcome, Reader, Waiter};
-use crate::consensus::replica::Committed;
+use crate::consensus::replica::ApplyWork;
 use crate::consensus::settings::ConsensusSettings;
 use crate::consensus::shared::SharedState;
 use crate::consensus::snapshot::SnapshotInstaller;
@@ -49,7 +49,7 @@ const BYTES_PER_FLUSH: usize = 32 << 20;
 /// never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
 
-pub(super) type ApplyBatch = Committed<Waiter, Reader>;
+pub(super) type ApplyBatch = ApplyWork<Waiter, Reader>;
 
 /// An error that stops the member.
 #[derive(Debug, Error)]

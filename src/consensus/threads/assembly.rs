@@ -6,7 +6,7 @@ use super::apply::Applier;
 use super::apply_queue::{ApplyLoop, apply_queue};
 use super::drive::{Drive, DriveParts, Inbox};
 use super::log_writer::LogWriter;
-use crate::consensus::error::StartError;
+use crate::consensus::error::ConsensusStartError;
 use crate::consensus::log;
 use crate::consensus::proposer::{self, Consensus};
 use crate::consensus::queues::channel::{Receiver, Sender, bounded};
@@ -63,7 +63,7 @@ pub fn open_log(
     wal: &WalSettings,
     machine: &Machine,
     engine: &Engine,
-) -> Result<Arc<Wal>, StartError> {
+) -> Result<Arc<Wal>, ConsensusStartError> {
     let owner = Metadata {
         member_id: settings.member_id,
         cluster_id: Identity::load(engine)?.map_or(0, |identity| identity.cluster_id),
@@ -83,7 +83,7 @@ pub(in crate::consensus) fn assemble(
     settings: &ConsensusSettings,
     config: raft::Config,
     parts: MemberParts,
-) -> Result<Assembled, StartError> {
+) -> Result<Assembled, ConsensusStartError> {
     let MemberParts {
         mut machine,
         log,
@@ -169,7 +169,7 @@ fn initial_conf(
     settings: &ConsensusSettings,
     machine: &mut Machine,
     log: &Wal,
-) -> Result<Conf, StartError> {
+) -> Result<Conf, ConsensusStartError> {
     if settings.is_forced_new && machine.applied().0 > 0 {
         machine.force_alone(settings.member_id, log.hard_state().term)?;
         tracing::warn!("this member is now a cluster of its own");

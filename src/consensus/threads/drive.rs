@@ -29,7 +29,7 @@ use crate::consensus::error::ProposeError;
 use crate::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
 use crate::consensus::queues::inbox::{DriveEvent, Persisted};
 use crate::consensus::queues::waiter::{Reader, Waiter};
-use crate::consensus::replica::{LogWrite, Output, Progress, Replica};
+use crate::consensus::replica::{LogWrite, Progress, ReadyOutput, Replica};
 use crate::consensus::shared::SharedState;
 use crate::consensus::transport::{Transport, peers_of};
 use crate::machine::Published;
@@ -244,7 +244,7 @@ impl Drive {
     }
 
     /// With `is_inline`, this thread may write and apply instead of waking another one.
-    fn dispatch(&mut self, output: Output<Waiter, Reader>, is_inline: bool) {
+    fn dispatch(&mut self, output: ReadyOutput<Waiter, Reader>, is_inline: bool) {
         let shared = &self.parts.shared;
         if let Some(role) = output.role {
             if role.leader != shared.status().leader {

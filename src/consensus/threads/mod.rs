@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use super::error::StartError;
+use super::error::ConsensusStartError;
 use super::proposer::Consensus;
 use super::queues::channel::Sender;
 use super::queues::inbox::{DriveEvent, Events};
@@ -63,7 +63,7 @@ pub fn start(
     events: Events,
     links: Links,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
-) -> Result<(Consensus, Threads), StartError> {
+) -> Result<(Consensus, Threads), ConsensusStartError> {
     let wal = WalSettings {
         unsafe_no_fsync: settings.unsafe_no_fsync,
         ..WalSettings::on_disk(&settings.raft_dir)
@@ -97,7 +97,7 @@ pub fn start(
 impl Threads {
     /// A thread that cannot start drops its end of the queues, so that the ones
     /// before it end when `self` is dropped.
-    fn spawn(mut self, assembled: Assembled) -> Result<Threads, StartError> {
+    fn spawn(mut self, assembled: Assembled) -> Result<Threads, ConsensusStartError> {
         let Assembled {
             drive,
             apply_loop,

@@ -5,13 +5,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use raft::eraftpb::{Snapshot, SnapshotMetadata};
+use raft::eraftpb::Snapshot;
 use thiserror::Error;
 use tokio::time::Instant;
 
 use super::{TransferKey, remove_dir};
+use crate::consensus::replica::conf_state;
 use crate::machine::{self, Description};
 use crate::metrics;
 use crate::proto::peer::SnapshotFile;
@@ -33,7 +33,7 @@ pub(super) struct StateCheckpoint {
     description: Description,
     dir: PathBuf,
     /// Includes this checkpoint in the count of checkpoints on disk.
-    _count: Counted,
+    _count: Arc<()>,
 }
 
 impl StateCheckpoint {
@@ -42,7 +42,7 @@ impl StateCheckpoint {
         engine: &Engine,
         parent: &Path,
         key: TransferKey,
-        count: &Arc<AtomicUsize>,
+        count: &Arc<()>,
     ) -> Result<StateCheckpoint, CheckpointError> {
         let began = Instant::now();
         let dir = parent.join(key.number.to_string());
@@ -62,7 +62,7 @@ impl StateCheckpoint {
                 conf: machine::Conf::default(),
             },
             dir: dir.clone(),
-            _count: Counted::new(count),
+            _count: count.clone(),
         };
         engine.checkpoint(&dir)?;
         made.description = machine::describe(engine, &dir)?;
@@ -87,16 +87,11 @@ impl StateCheckpoint {
 
     /// Describes the checkpoint to raft.
     pub(super) fn snapshot(&self) -> Snapshot {
-        let mut metadata = SnapshotMetadata::default();
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = self.description.applied;
-        let conf_state = metadata.mut_conf_state();
-        conf_state.voters = self.description.conf.voters.clone();
-        conf_state.learners = self.description.conf.learners.clone();
-        let mut snapshot = Snapshot {
-            data: self.key.to_bytes().into(),
-            ..Snapshot::default()
-        };
-        snapshot.set_metadata(metadata);
+        metadata.set_conf_state(conf_state(&self.description.conf));
+        snapshot.data = self.key.to_bytes().into();
         snapshot
     }
 
@@ -127,20 +122,4 @@ fn list(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
     }
     files.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(files)
-}
-
-/// A guard that increments a counter for as long as it exists.
-struct Counted(Arc<AtomicUsize>);
-
-impl Counted {
-    fn new(count: &Arc<AtomicUsize>) -> Counted {
-        count.fetch_add(1, Ordering::Relaxed);
-        Counted(Arc::clone(count))
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
 }

@@ -1,19 +1,17 @@
 //! Transfers raft snapshots between members. A snapshot is a copy of a member's whole state.
 //!
-//! [`OutgoingStates`] sends snapshots and [`IncomingStates`] receives them, over one gRPC call
+//! [`OutgoingSnapshots`] sends snapshots and [`IncomingSnapshots`] receives them, over one gRPC call
 //! each. Raft decides which member needs one (`MsgSnapshot`) and is told the outcome, but never
 //! sees the data.
 //!
 //! ```text
-//!  raft: who? -> offer -> checkpoint (hard links) ---+
-//!  raft: MsgSnapshot -> send ------------------------+--> header, files, sizes
-//!                                                           <-- accepted
-//!                                                         chunks, each with CRC32C
-//!                 receiver: incoming/<random>/ <-------------+
-//!                 all there, checked, durable: MsgSnapshot to its raft
-//!                                                           <-- done
-//!  raft: snapshot_sent <-------------------------------------+
-//!                 apply thread: install (see machine::Machine::install)
+//!  sender                                     receiver
+//!  raft asks: make a checkpoint
+//!  raft emits MsgSnapshot   -- header -->     create incoming/<random>/
+//!                           <-- accepted --
+//!                           -- chunks -->     check CRC32C, write, sync
+//!  tell raft the outcome    <-- done --       give MsgSnapshot to raft
+//!                                             apply thread: Machine::install
 //! ```
 //!
 //! Guarantees:
@@ -27,12 +25,13 @@
 //! Transfers do not survive a restart: both directories are removed at startup.
 
 mod checkpoint;
+mod error;
 mod incoming;
 mod outgoing;
-mod pace;
 mod receiving;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::io;
 use std::path::PathBuf;
@@ -50,8 +49,8 @@ use super::transport::{Peers, SnapshotReplies};
 use crate::proto::peer::SnapshotPart;
 use crate::storage::{Engine, remove_dir};
 
-pub use incoming::IncomingStates;
-pub use outgoing::OutgoingStates;
+pub use incoming::IncomingSnapshots;
+pub use outgoing::OutgoingSnapshots;
 
 /// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -116,17 +115,12 @@ pub fn open(
     engine: Arc<Engine>,
     inbox: PeerInbox,
     runtime: Handle,
-) -> io::Result<(OutgoingStates, IncomingStates)> {
+) -> io::Result<(OutgoingSnapshots, IncomingSnapshots)> {
     for dir in [&settings.outgoing_dir, &settings.incoming_dir] {
         remove_dir(dir)?;
     }
-    let incoming = IncomingStates::new(
-        settings.incoming_dir.clone(),
-        inbox.clone(),
-        runtime.clone(),
-    );
-    Ok((
-        OutgoingStates::new(settings, engine, inbox, runtime),
-        incoming,
-    ))
+    let incoming_dir = settings.incoming_dir.clone();
+    let incoming = IncomingSnapshots::new(incoming_dir, inbox.clone(), runtime.clone());
+    let outgoing = OutgoingSnapshots::new(settings, engine, inbox, runtime);
+    Ok((outgoing, incoming))
 }

@@ -5,7 +5,6 @@
 //! heartbeat. A recent checkpoint is reused for all followers.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,8 +19,8 @@ use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::checkpoint::{CheckpointError, StateCheckpoint};
-use super::pace::Pace;
+use super::checkpoint::StateCheckpoint;
+use super::throttle::TransferThrottle;
 use super::{CHUNK_BYTES, STALL_LIMIT, SnapshotCalls, TransferKey, TransferSettings};
 use crate::consensus::queues::inbox::PeerInbox;
 use crate::consensus::snapshot::SnapshotSource;
@@ -56,7 +55,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends snapshots to other members. Cheap to clone.
 #[derive(Clone)]
-pub struct OutgoingStates {
+pub struct OutgoingSnapshots {
     inner: Arc<OutgoingInner>,
 }
 
@@ -65,7 +64,8 @@ struct OutgoingInner {
     engine: Arc<Engine>,
     inbox: PeerInbox,
     runtime: Handle,
-    checkpoints: Arc<AtomicUsize>,
+    /// Each checkpoint on disk holds a clone, so the reference count counts them.
+    checkpoints: Arc<()>,
     state: Mutex<OutgoingState>,
     calls: OnceLock<Box<dyn SnapshotCalls>>,
     closing: CancellationToken,
@@ -118,14 +118,14 @@ enum SendError {
     Panicked(#[from] JoinError),
 }
 
-impl OutgoingStates {
+impl OutgoingSnapshots {
     pub(super) fn new(
         settings: TransferSettings,
         engine: Arc<Engine>,
         inbox: PeerInbox,
         runtime: Handle,
-    ) -> OutgoingStates {
-        OutgoingStates {
+    ) -> OutgoingSnapshots {
+        OutgoingSnapshots {
             inner: Arc::new(OutgoingInner {
                 settings,
                 engine,
@@ -243,29 +243,31 @@ impl OutgoingStates {
                 StateCheckpoint::make(&inner.engine, parent, key, &inner.checkpoints)
             });
             // A panic has been reported by the panic hook.
-            outgoing.made(making.await.ok());
+            let made = making.await.ok().and_then(|made| {
+                made.inspect_err(
+                    |error| tracing::error!(%error, "no checkpoint of the state was made"),
+                )
+                .ok()
+            });
+            outgoing.made(made);
             let inner = Arc::downgrade(&outgoing.inner);
             // A strong reference would keep the store open during the sleep.
             drop(outgoing);
             loop {
                 sleep(KEEP_UNUSED / 4).await;
                 let Some(inner) = inner.upgrade() else { return };
-                if !(OutgoingStates { inner }).is_wanted(key) {
+                if !(OutgoingSnapshots { inner }).is_wanted(key) {
                     return;
                 }
             }
         });
     }
 
-    fn made(&self, made: Option<Result<StateCheckpoint, CheckpointError>>) {
+    fn made(&self, made: Option<StateCheckpoint>) {
         let mut state = self.inner.state.lock();
         state.is_making = false;
         match made {
-            Some(Ok(checkpoint)) => state.latest = Some(Arc::new(checkpoint)),
-            Some(Err(error)) => {
-                tracing::error!(%error, "no checkpoint of the state was made");
-                state.failed_at = Some(Instant::now());
-            }
+            Some(checkpoint) => state.latest = Some(Arc::new(checkpoint)),
             None => state.failed_at = Some(Instant::now()),
         }
     }
@@ -276,18 +278,15 @@ impl OutgoingStates {
         if state.latest.as_ref().is_none_or(|latest| latest.key != key) {
             return false;
         }
-        let is_asked_for = state
-            .asked_at
-            .is_some_and(|asked_at| asked_at.elapsed() < KEEP_UNUSED);
+        let is_asked_for = state.asked_at.is_some_and(|at| at.elapsed() < KEEP_UNUSED);
         if !is_asked_for && state.sending.is_empty() {
             state.latest = None;
-            return false;
         }
-        true
+        state.latest.is_some()
     }
 }
 
-impl SnapshotOutbox for OutgoingStates {
+impl SnapshotOutbox for OutgoingSnapshots {
     /// Starts sending a `MsgSnapshot` with its data. The outcome reaches raft through the inbox.
     fn send(&mut self, message: Message) {
         let mut state = self.inner.state.lock();
@@ -299,7 +298,7 @@ impl SnapshotOutbox for OutgoingStates {
     }
 }
 
-impl SnapshotSource for OutgoingStates {
+impl SnapshotSource for OutgoingSnapshots {
     fn offer(&self, to: u64, _: &SnapshotMetadata, truncated: u64) -> Option<Snapshot> {
         let mut state = self.inner.state.lock();
         state.asked_at = Some(Instant::now());
@@ -313,7 +312,7 @@ impl SnapshotSource for OutgoingStates {
             // Dropping it removes files, which must not block the drive thread.
             self.inner.runtime.spawn_blocking(move || drop(old));
         }
-        let is_full = self.inner.checkpoints.load(Ordering::Relaxed) >= MAX_CHECKPOINTS;
+        let is_full = Arc::strong_count(&self.inner.checkpoints) > MAX_CHECKPOINTS;
         let has_failed = state.failed_at.is_some_and(|at| at.elapsed() < MAKE_RETRY);
         if !state.is_making && !is_full && !has_failed {
             self.start_making(&mut state);
@@ -363,28 +362,21 @@ impl Transfer<'_> {
     }
 
     async fn send_chunks(&self, sender: mpsc::Sender<SnapshotPart>) -> Result<(), SendError> {
-        let mut pace = Pace::default();
+        let mut throttle = TransferThrottle::default();
         for (file, SnapshotFile { bytes, .. }) in self.checkpoint.files.iter().enumerate() {
-            let mut offset = 0;
-            while offset < *bytes {
-                let len = usize::try_from(bytes - offset).unwrap_or(CHUNK_BYTES);
-                let len = len.min(CHUNK_BYTES);
+            for offset in (0..*bytes).step_by(CHUNK_BYTES) {
+                let len = (bytes - offset).min(CHUNK_BYTES as u64) as usize;
                 let began = Instant::now();
                 let part = self.read(file, offset, len).await?;
-                match timeout(STALL_LIMIT, sender.send(part)).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(_)) => {
-                        // The call has ended. Wait for `run` to get the reason and drop this
-                        // future.
-                        sleep(STALL_LIMIT).await;
-                        return Err(SendError::Stalled);
-                    }
-                    Err(_) => return Err(SendError::Stalled),
+                let sent = timeout(STALL_LIMIT, sender.send(part)).await;
+                if sent.map_err(|_| SendError::Stalled)?.is_err() {
+                    // The call has ended. Wait for `run` to get the reason and drop this future.
+                    sleep(STALL_LIMIT).await;
+                    return Err(SendError::Stalled);
                 }
-                offset += len as u64;
-                let rest = pace.rest(began.elapsed(), self.engine.unflushed_bytes());
-                if !rest.is_zero() {
-                    sleep(rest).await;
+                let pause = throttle.pause(began.elapsed(), self.engine.unflushed_bytes());
+                if !pause.is_zero() {
+                    sleep(pause).await;
                 }
             }
         }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use fail::fail_point;
 use tokio::runtime::Handle;
 
-use super::incoming::ReceiveError;
+use super::error::ReceiveError;
 use super::{CHUNK_BYTES, remove_dir};
 use crate::metrics;
 use crate::proto::peer::{SnapshotChunk, SnapshotFile};
@@ -18,7 +18,7 @@ use crate::storage::data_dir::sync_dir;
 
 /// An incomplete snapshot. Everything before `file` and `offset` has been written, and all files
 /// except the open one are synced.
-pub(super) struct ReceivingState {
+pub(super) struct PartialSnapshot {
     files: Vec<SnapshotFile>,
     file: usize,
     offset: u64,
@@ -33,15 +33,15 @@ pub(super) struct ReceivedDir {
     runtime: Handle,
 }
 
-impl ReceivingState {
+impl PartialSnapshot {
     /// Begins a transfer in a new directory below `parent`.
-    pub(super) fn begin(parent: &Path, files: Vec<SnapshotFile>) -> io::Result<ReceivingState> {
+    pub(super) fn begin(parent: &Path, files: Vec<SnapshotFile>) -> io::Result<PartialSnapshot> {
         let dir = ReceivedDir {
             path: parent.join(format!("{:016x}", rand::random::<u64>())),
             runtime: Handle::current(),
         };
         fs::create_dir_all(&dir.path)?;
-        let mut receiving = ReceivingState {
+        let mut receiving = PartialSnapshot {
             files,
             file: 0,
             offset: 0,

@@ -1,82 +1,65 @@
-//! Tests the sender against the receiver, over a pipe that can break, stall and corrupt data.
+//! Tests the sender against the receiver, over a pipe that can break and corrupt data.
 
+use std::fs;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message as _;
+use futures_util::future::join_all;
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 use tempfile::TempDir;
+use tokio_stream::StreamExt as _;
+use tonic::Code;
 
-use super::super::transport::{SnapshotOutbox, SnapshotReplies};
-use super::super::{SnapshotInstaller, SnapshotSource};
 use super::*;
-use crate::consensus::queues::channel::{self, Receiver};
 use crate::consensus::queues::inbox::DriveEvent;
-use crate::consensus::queues::inbox::PeerInbox;
+use crate::consensus::tests::fixture::{
+    bootstrap, member_of, message, open_engine, put, until, wait_for,
+};
+use crate::consensus::transport::{SnapshotOutbox, SnapshotReceiver, wire};
+use crate::consensus::{Events, SnapshotInstaller, SnapshotSource, inbox};
 use crate::machine::command::{MemberChange, MemberChangeKind};
 use crate::machine::members::{Identity, Start};
 use crate::machine::{Body, Command, Machine};
 use crate::mvcc::{HashKv, Store};
-use crate::proto::etcdserverpb::{LeaseGrantRequest, Member as MemberRow, PutRequest};
+use crate::proto::etcdserverpb::LeaseGrantRequest;
 use crate::proto::peer::snapshot_part::Part;
+use crate::proto::peer::{SnapshotChunk, SnapshotFile, SnapshotHeader};
+use crate::storage::StorageError;
 use crate::storage::data_dir::FORMAT_VERSION;
-use crate::storage::{DataDir, open_data_dir};
 
 const SENDER: u64 = 1;
 const RECEIVER: u64 = 2;
 
 /// A member without its threads.
 struct Member {
-    id: u64,
     machine: Machine,
     store: Store,
-    outgoing: OutgoingStates,
-    incoming: IncomingStates,
+    outgoing: OutgoingSnapshots,
+    incoming: IncomingSnapshots,
     /// The events sent to this member's raft.
-    events: Receiver<DriveEvent>,
-    data_dir: DataDir,
-    _root: TempDir,
+    events: Events,
+    dir: TempDir,
 }
 
 impl Member {
-    fn new(id: u64) -> Member {
-        let root = tempfile::tempdir().unwrap();
-        let data_dir = open_data_dir(root.path()).unwrap();
-        let engine = Engine::open(&data_dir.state_dir(), &crate::storage::Settings::default());
-        let engine = Arc::new(engine.unwrap());
-        let row = |id| MemberRow {
-            id,
-            ..MemberRow::default()
-        };
-        let identity = Identity {
-            cluster_id: 7,
-            member_id: id,
-        };
-        let start = match id {
-            SENDER => Start::NewCluster,
-            _ => Start::Joining,
-        };
-        let rows = [row(SENDER), row(RECEIVER)];
-        identity.bootstrap(&engine, &rows, start).unwrap();
+    fn new(id: u64, start: Start) -> Member {
+        let dir = bootstrap(id, 2, start);
+        let engine = open_engine(dir.path());
         let (machine, store) = Machine::open(engine.clone()).unwrap();
-        let (sender, events) = channel::bounded(16);
+        let (inbox, events) = inbox();
         let settings = TransferSettings {
-            outgoing_dir: data_dir.outgoing_dir(),
-            incoming_dir: data_dir.incoming_dir(),
+            outgoing_dir: dir.path().join("outgoing"),
+            incoming_dir: dir.path().join("incoming"),
             member_id: id,
         };
-        let inbox = PeerInbox::new(sender);
         let (outgoing, incoming) = open(settings, engine, inbox, Handle::current()).unwrap();
         Member {
-            id,
             machine,
             store,
             outgoing,
             incoming,
             events,
-            data_dir,
-            _root: root,
+            dir,
         }
     }
 
@@ -88,25 +71,16 @@ impl Member {
         };
         let applied = self.machine.apply(index + 1, 2, &command);
         applied.unwrap().unwrap();
+        self.machine.commit().unwrap();
     }
 
-    /// Puts some values that do not compress, and commits.
+    /// Puts values that do not compress.
     fn fill(&mut self, values: usize, value_bytes: usize) {
         for _ in 0..values {
-            let value: Vec<u8> = std::iter::repeat_with(rand::random)
-                .take(value_bytes)
-                .collect();
-            let request = PutRequest {
-                key: Bytes::from(rand::random::<u64>().to_be_bytes().to_vec()),
-                value: value.into(),
-                ..PutRequest::default()
-            };
-            self.apply(Body::Put(request));
-            if self.machine.staged_bytes() > 1 << 20 {
-                self.machine.commit().unwrap();
-            }
+            let mut value = vec![0; value_bytes];
+            rand::fill(&mut value[..]);
+            self.apply(Body::Put(put(rand::random::<u64>().to_string(), value)));
         }
-        self.machine.commit().unwrap();
     }
 
     fn hash(&self) -> HashKv {
@@ -114,27 +88,17 @@ impl Member {
     }
 
     /// Polls as raft does, until a snapshot is ready.
-    async fn offer(&self) -> Message {
-        self.offer_to(RECEIVER).await
+    async fn offer(&self, to: u64) -> Message {
+        let offer = || self.outgoing.offer(to, &SnapshotMetadata::default(), 0);
+        let mut message = message(MessageType::MsgSnapshot, SENDER, to, 0);
+        message.set_snapshot(wait_for("a checkpoint", offer).await);
+        message
     }
 
-    async fn offer_to(&self, to: u64) -> Message {
-        for _ in 0..1000 {
-            let offered = self.outgoing.offer(to, &SnapshotMetadata::default(), 0);
-            if let Some(snapshot) = offered {
-                let mut message = Message::default();
-                message.set_msg_type(MessageType::MsgSnapshot);
-                (message.from, message.to, message.term) = (self.id, to, 2);
-                message.set_snapshot(snapshot);
-                return message;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("no state was offered");
-    }
-
-    /// Waits for the report to raft and returns whether the transfer succeeded.
-    async fn outcome(&self) -> bool {
+    /// Sends the offered snapshot, and returns the outcome that is reported to raft.
+    async fn send(&self, term: u64) -> bool {
+        let offer = self.offer(RECEIVER).await;
+        self.outgoing.clone().send(Message { term, ..offer });
         match self.event().await {
             DriveEvent::SnapshotSent { id: RECEIVER, ok } => ok,
             _ => panic!("another event"),
@@ -150,33 +114,27 @@ impl Member {
     }
 
     async fn event(&self) -> DriveEvent {
-        for _ in 0..6000 {
-            if let Ok(event) = self.events.try_recv() {
-                return event;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("nothing came");
+        wait_for("an event", || self.events.receiver.try_recv().ok()).await
     }
 
-    /// Waits until `count` received snapshots are on disk. Removal happens in the background.
-    async fn keeps_states(&self, count: usize) {
-        for _ in 0..6000 {
-            if Member::entries_of(&self.data_dir.incoming_dir()) == count {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("not {count} received states on disk");
+    fn install(&mut self, message: &Message) -> Result<(), StorageError> {
+        self.incoming
+            .install(&mut self.machine, message.get_snapshot())
     }
 
-    fn entries_of(dir: &std::path::Path) -> usize {
-        std::fs::read_dir(dir).map_or(0, Iterator::count)
+    /// The number of received snapshots on disk.
+    fn on_disk(&self) -> usize {
+        fs::read_dir(self.dir.path().join("incoming")).map_or(0, Iterator::count)
+    }
+
+    /// Waits for that number, because snapshots are removed in the background.
+    async fn keeps(&self, count: usize) {
+        until("a removal", || self.on_disk() == count).await;
     }
 }
 
-fn bytes_below(dir: &std::path::Path) -> u64 {
-    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+fn bytes_below(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
     entries
         .map(|entry| match entry.file_type().unwrap().is_dir() {
             true => bytes_below(&entry.path()),
@@ -185,112 +143,112 @@ fn bytes_below(dir: &std::path::Path) -> u64 {
         .sum()
 }
 
-type Damage = fn(&mut SnapshotPart);
+/// A fault that the pipe injects into its first call.
+#[derive(Clone, Copy)]
+enum Fault {
+    None,
+    Header(fn(&mut SnapshotHeader)),
+    ThirdChunk(fn(&mut SnapshotChunk)),
+    BreakAtThirdChunk,
+    Panic,
+}
 
-/// The faults that the pipe injects, and its counters.
-#[derive(Default)]
-struct Faults {
-    /// The next `breaks_left` calls break after this many chunks.
-    break_after: usize,
-    breaks_left: AtomicUsize,
-    /// Which part is damaged, and how; the header is part 0.
-    damage: Option<(usize, Damage)>,
+struct Pipe {
+    to: IncomingSnapshots,
+    fault: Fault,
     calls: AtomicUsize,
-    chunks: AtomicUsize,
     /// Total size of the chunks that have left the sender.
     sent_bytes: AtomicU64,
 }
 
-struct Pipe {
-    to: IncomingStates,
-    faults: Arc<Faults>,
-}
-
-impl SnapshotCalls for Pipe {
-    fn snapshot(&self, _to: u64, mut parts: mpsc::Receiver<SnapshotPart>) -> Calling {
-        let (to, faults) = (self.to.clone(), self.faults.clone());
-        Box::pin(async move {
-            faults.calls.fetch_add(1, Ordering::Relaxed);
-            let (sender, receiver) = mpsc::channel(1);
-            let replies = to.answer(SENDER, ReceiverStream::new(receiver));
-            tokio::spawn(async move {
-                let breaks = faults
-                    .breaks_left
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
-                        left.checked_sub(1)
-                    })
-                    .is_ok();
-                let mut chunks = 0;
-                while let Some(mut part) = parts.recv().await {
-                    if let Some(Part::Chunk(chunk)) = &part.part {
-                        let bytes = chunk.data.len() as u64;
-                        faults.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
-                        chunks += 1;
-                        faults.chunks.fetch_add(1, Ordering::Relaxed);
-                    }
-                    if breaks && chunks > faults.break_after {
-                        let _ = sender.send(Err(Status::unavailable("cut"))).await;
-                        return;
-                    }
-                    if let Some((position, damage)) = faults.damage
-                        && chunks == position
-                    {
-                        damage(&mut part);
-                    }
-                    if sender.send(Ok(part)).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok(replies as SnapshotReplies)
-        })
+impl SnapshotCalls for Arc<Pipe> {
+    fn snapshot(&self, _to: u64, parts: mpsc::Receiver<SnapshotPart>) -> Calling {
+        let is_first = self.calls.fetch_add(1, Ordering::Relaxed) == 0;
+        let fault = if is_first { self.fault } else { Fault::None };
+        assert!(!matches!(fault, Fault::Panic), "injected");
+        let (pipe, mut chunks) = (self.clone(), 0);
+        let parts = ReceiverStream::new(parts).map(move |mut part| {
+            if let Some(Part::Chunk(chunk)) = &part.part {
+                let bytes = chunk.data.len() as u64;
+                pipe.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+                chunks += 1;
+            }
+            match (fault, &mut part.part, chunks) {
+                (Fault::Header(damage), Some(Part::Header(header)), _) => damage(header),
+                (Fault::ThirdChunk(damage), Some(Part::Chunk(chunk)), 3) => damage(chunk),
+                (Fault::BreakAtThirdChunk, _, 3) => return Err(Status::unavailable("cut")),
+                _ => {}
+            }
+            Ok(part)
+        });
+        let replies = self.to.receive(SENDER, Box::pin(parts));
+        Box::pin(async { Ok(replies) })
     }
 }
 
-fn connect(sender: &Member, receiver: &Member, faults: Faults) -> Arc<Faults> {
-    let faults = Arc::new(faults);
-    sender.outgoing.call_by(Box::new(Pipe {
+/// A sender with a megabyte of data, a joining receiver, and the pipe between them.
+fn pair(fault: Fault) -> (Member, Member, Arc<Pipe>) {
+    let mut sender = Member::new(SENDER, Start::NewCluster);
+    let receiver = Member::new(RECEIVER, Start::Joining);
+    let pipe = Arc::new(Pipe {
         to: receiver.incoming.clone(),
-        faults: faults.clone(),
-    }));
-    faults
+        fault,
+        calls: 0.into(),
+        sent_bytes: 0.into(),
+    });
+    sender.outgoing.call_by(Box::new(pipe.clone()));
+    sender.fill(100, 10_000);
+    (sender, receiver, pipe)
+}
+
+/// A valid header that announces two files.
+fn header(from: u64, term: u64, number: u64) -> SnapshotHeader {
+    let mut message = message(MessageType::MsgSnapshot, from, RECEIVER, 0);
+    message.mut_snapshot().mut_metadata().index = 5;
+    message.mut_snapshot().data = TransferKey { from, number }.to_bytes().into();
+    let files = ["CURRENT", "LOCK"].map(String::from);
+    SnapshotHeader {
+        transfer_id: number,
+        message: Some(wire::to_wire(Message { term, ..message })),
+        files: files.map(|name| SnapshotFile { name, bytes: 1 }).into(),
+        data_format: FORMAT_VERSION,
+    }
+}
+
+/// Begins a call that stays open, and returns its first reply.
+async fn call(receiver: &Member, from: u64, header: SnapshotHeader) -> Result<(), Code> {
+    let part = Some(Part::Header(header));
+    let parts = tokio_stream::once(Ok(SnapshotPart { part })).chain(tokio_stream::pending());
+    let mut replies = receiver.incoming.receive(from, Box::pin(parts));
+    let reply = replies.next().await.unwrap();
+    reply.map(drop).map_err(|status| status.code())
 }
 
 /// The new member would ignore such a snapshot, and be sent the same one again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_from_before_a_member_joined_is_not_for_it() {
-    let mut sender = Member::new(SENDER);
-    sender.fill(1, 10);
-    let before = sender.offer().await;
-    let member = MemberRow {
-        id: 3,
-        peer_ur_ls: vec!["http://three:2380".to_owned()],
-        ..MemberRow::default()
-    };
+async fn a_new_member_is_not_offered_a_snapshot_from_before_it_joined() {
+    let mut sender = Member::new(SENDER, Start::NewCluster);
+    let before = sender.offer(RECEIVER).await;
     sender.apply(Body::MemberChange(MemberChange {
         kind: MemberChangeKind::Add as i32,
-        member: Some(member),
+        member: Some(member_of(3)),
         max_learners: 1,
     }));
-    sender.machine.commit().unwrap();
-    let state = sender.offer_to(3).await;
-    let metadata = state.get_snapshot().get_metadata();
+    let after = sender.offer(3).await;
+    let metadata = after.get_snapshot().get_metadata();
     assert!(metadata.get_conf_state().voters.contains(&3));
     assert!(metadata.index > before.get_snapshot().get_metadata().index);
     // Both receivers share the new checkpoint.
-    assert_eq!(sender.offer().await.get_snapshot(), state.get_snapshot());
+    assert_eq!(sender.offer(RECEIVER).await.snapshot, after.snapshot);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_gets_the_state_of_another() {
-    let (mut sender, mut receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    connect(&sender, &receiver, Faults::default());
+    let (mut sender, mut receiver, _) = pair(Fault::None);
     sender.fill(300, 1000);
-    let grant = LeaseGrantRequest { id: 9, ttl: 600 };
-    sender.apply(Body::LeaseGrant(grant));
-    sender.machine.commit().unwrap();
+    sender.apply(Body::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 600 }));
     assert!(receiver.machine.conf().voters.is_empty());
-    let message = sender.offer().await;
+    let message = sender.offer(RECEIVER).await;
     let applied = sender.machine.applied();
     let metadata = message.get_snapshot().get_metadata().clone();
     assert_eq!((metadata.index, metadata.term), applied);
@@ -298,205 +256,110 @@ async fn a_member_gets_the_state_of_another() {
     // Later changes are not in the snapshot.
     let hash = sender.hash();
     sender.fill(10, 100);
-    sender.outgoing.send(message);
-    assert!(sender.outcome().await);
+    assert!(sender.send(2).await);
     let message = receiver.message().await;
     assert_eq!(message.get_snapshot().get_metadata(), &metadata);
 
-    let installed = receiver
-        .incoming
-        .install(&mut receiver.machine, message.get_snapshot());
-    installed.unwrap();
+    receiver.install(&message).unwrap();
     assert_eq!(receiver.machine.applied(), applied);
     assert_eq!(receiver.hash(), hash);
     let effects = receiver.machine.commit().unwrap();
-    let reloaded = effects.reloaded.expect("the state is another");
+    let reloaded = effects.reloaded.expect("the install is reported");
     assert_eq!(reloaded.revision, receiver.store.revision());
     assert_eq!(reloaded.leases.len(), 1);
     assert_eq!(receiver.machine.conf().voters, [SENDER, RECEIVER]);
-    // The receiver keeps its own identity.
-    let state_dir = receiver.data_dir.state_dir();
-    assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 0);
-    let again = receiver
-        .incoming
-        .install(&mut receiver.machine, message.get_snapshot());
-    assert!(again.is_err(), "it is used up");
-    let Member {
-        machine,
-        store,
-        outgoing,
-        ..
-    } = receiver;
-    drop((machine, store, outgoing));
-    let engine = Engine::open(&state_dir, &crate::storage::Settings::default()).unwrap();
+    assert_eq!(receiver.on_disk(), 0);
+    assert!(receiver.install(&message).is_err(), "its files have moved");
+
+    // The snapshot is durable, and the receiver keeps its own identity.
+    drop((receiver.machine, receiver.store, receiver.outgoing));
+    let engine = open_engine(receiver.dir.path());
     let identity = Identity::load(&engine).unwrap().unwrap();
     assert_eq!(identity.member_id, RECEIVER);
-    let (machine, store) = Machine::open(Arc::new(engine)).unwrap();
+    let (machine, store) = Machine::open(engine).unwrap();
     assert_eq!(machine.applied(), applied);
     assert_eq!(store.hash_kv(0).unwrap(), hash);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_transfer_starts_over_in_the_present_term() {
-    let (mut sender, mut receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(200, 10_000);
-    let faults = Faults {
-        break_after: 3,
-        breaks_left: 1.into(),
-        ..Faults::default()
-    };
-    connect(&sender, &receiver, faults);
-    let mut message = sender.offer().await;
-    sender.outgoing.send(message.clone());
-    assert!(!sender.outcome().await);
-    receiver.keeps_states(0).await;
-    message.term = 3;
-    sender.outgoing.send(message);
-    assert!(sender.outcome().await);
+async fn a_broken_transfer_starts_over_in_the_current_term() {
+    let (sender, mut receiver, _) = pair(Fault::BreakAtThirdChunk);
+    assert!(!sender.send(2).await);
+    receiver.keeps(0).await;
+    assert!(sender.send(3).await);
     let message = receiver.message().await;
     assert_eq!(message.term, 3);
-    let installed = receiver
-        .incoming
-        .install(&mut receiver.machine, message.get_snapshot());
-    installed.unwrap();
+    receiver.install(&message).unwrap();
     assert_eq!(receiver.hash(), sender.hash());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_that_raft_drops_is_removed_and_can_be_sent_again() {
-    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(1, 10);
-    connect(&sender, &receiver, Faults::default());
-    let mut message = sender.offer().await;
+async fn a_snapshot_that_raft_drops_is_removed_and_can_be_sent_again() {
+    let (sender, receiver, _) = pair(Fault::None);
     for term in [2, 3] {
-        message.term = term;
-        sender.outgoing.send(message.clone());
-        assert!(sender.outcome().await);
-        receiver.keeps_states(1).await;
+        assert!(sender.send(term).await);
+        receiver.keeps(1).await;
         assert_eq!(receiver.message().await.term, term);
-        receiver.keeps_states(0).await;
+        receiver.keeps(0).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn raft_hears_of_a_transfer_that_panics() {
-    struct Panics;
-    impl SnapshotCalls for Panics {
-        fn snapshot(&self, _: u64, _: mpsc::Receiver<SnapshotPart>) -> Calling {
-            panic!("injected")
-        }
-    }
-    let mut sender = Member::new(SENDER);
-    sender.outgoing.call_by(Box::new(Panics));
-    let message = sender.offer().await;
-    sender.outgoing.send(message);
-    assert!(!sender.outcome().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_data_format_is_refused_and_a_missing_one_is_not() {
-    fn format(part: &mut SnapshotPart) -> &mut u32 {
-        match &mut part.part {
-            Some(Part::Header(header)) => &mut header.data_format,
-            _ => panic!("not a header"),
-        }
-    }
-    let cases: [(Damage, bool); 2] = [
-        (|part| *format(part) += 1, false),
-        (|part| *format(part) = 0, true),
-    ];
-    for (change, is_accepted) in cases {
-        let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-        let faults = Faults {
-            damage: Some((0, change)),
-            ..Faults::default()
-        };
-        let faults = connect(&sender, &receiver, faults);
-        let message = sender.offer().await;
-        sender.outgoing.send(message);
-        assert_eq!(sender.outcome().await, is_accepted);
-        assert_eq!(faults.chunks.load(Ordering::Relaxed) > 0, is_accepted);
+    for (fault, is_accepted) in [
+        (Fault::Header(|header| header.data_format += 1), false),
+        (Fault::Header(|header| header.data_format = 0), true),
+    ] {
+        let (sender, _receiver, pipe) = pair(fault);
+        assert_eq!(sender.send(2).await, is_accepted);
+        assert_eq!(pipe.sent_bytes.load(Ordering::Relaxed) > 0, is_accepted);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_damaged_is_refused_and_nothing_stays() {
-    fn chunk(part: &mut SnapshotPart) -> &mut crate::proto::peer::SnapshotChunk {
-        match &mut part.part {
-            Some(Part::Chunk(chunk)) => chunk,
-            _ => panic!("not a chunk"),
-        }
-    }
-    let damages: [Damage; 6] = [
-        |part| {
-            let chunk = chunk(part);
+async fn a_panic_or_a_damaged_chunk_is_reported_and_leaves_no_files() {
+    let faults = [
+        Fault::Panic,
+        Fault::ThirdChunk(|chunk| {
             let mut data = chunk.data.to_vec();
             data[7] ^= 1;
             chunk.data = data.into();
-        },
-        |part| chunk(part).crc32c ^= 1,
-        |part| chunk(part).offset += 1,
-        |part| chunk(part).file += 1,
-        |part| {
-            let chunk = chunk(part);
-            chunk.data = Bytes::from(vec![0; CHUNK_BYTES + 1]);
+        }),
+        Fault::ThirdChunk(|chunk| chunk.crc32c ^= 1),
+        Fault::ThirdChunk(|chunk| chunk.offset += 1),
+        Fault::ThirdChunk(|chunk| chunk.file += 1),
+        Fault::ThirdChunk(|chunk| {
+            chunk.data = vec![0; CHUNK_BYTES + 1].into();
             chunk.crc32c = crc32c::crc32c(&chunk.data);
-        },
-        |part| chunk(part).data = Bytes::new(),
+        }),
+        Fault::ThirdChunk(|chunk| chunk.data.clear()),
     ];
-    for damage in damages {
-        let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-        sender.fill(100, 10_000);
-        let faults = Faults {
-            damage: Some((3, damage)),
-            ..Faults::default()
-        };
-        let faults = connect(&sender, &receiver, faults);
-        let message = sender.offer().await;
-        sender.outgoing.send(message);
-        assert!(!sender.outcome().await);
-        assert_eq!(faults.calls.load(Ordering::Relaxed), 1, "tried again");
-        receiver.keeps_states(0).await;
-        assert!(receiver.events.is_empty(), "raft knows nothing of it");
-    }
+    let check = async |fault| {
+        let (sender, receiver, pipe) = pair(fault);
+        assert!(!sender.send(2).await);
+        assert_eq!(pipe.calls.load(Ordering::Relaxed), 1, "only raft retries");
+        receiver.keeps(0).await;
+        assert!(receiver.events.receiver.is_empty(), "raft got the snapshot");
+    };
+    join_all(faults.map(check)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_error_ends_a_transfer() {
-    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(200, 10_000);
-    connect(&sender, &receiver, Faults::default());
-    let obstacle = receiver.data_dir.incoming_dir();
-    std::fs::write(&obstacle, "not a directory").unwrap();
-    let message = sender.offer().await;
-    sender.outgoing.send(message);
-    assert!(!sender.outcome().await);
-    assert!(receiver.events.is_empty());
-    std::fs::remove_file(obstacle).unwrap();
-    let message = sender.offer().await;
-    sender.outgoing.send(message);
-    assert!(sender.outcome().await);
+    let (sender, receiver, _) = pair(Fault::None);
+    let obstacle = receiver.dir.path().join("incoming");
+    fs::write(&obstacle, "not a directory").unwrap();
+    assert!(!sender.send(2).await);
+    assert!(receiver.events.receiver.is_empty());
+    fs::remove_file(obstacle).unwrap();
+    assert!(sender.send(2).await);
     assert!(matches!(receiver.event().await, DriveEvent::Received(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn headers_that_make_no_sense_are_refused() {
-    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(1, 10);
-    let message = sender.offer().await;
-    let good = crate::proto::peer::SnapshotHeader {
-        transfer_id: TransferKey::from_bytes(&message.get_snapshot().data)
-            .unwrap()
-            .number,
-        message: Some(super::super::transport::wire::to_wire(message)),
-        files: vec![crate::proto::peer::SnapshotFile {
-            name: "CURRENT".to_owned(),
-            bytes: 1,
-        }],
-        data_format: FORMAT_VERSION,
-    };
-    type Spoil = fn(&mut crate::proto::peer::SnapshotHeader);
-    let spoils: [Spoil; 9] = [
+async fn invalid_headers_are_refused() {
+    let receiver = Member::new(RECEIVER, Start::Joining);
+    let damages: [fn(&mut SnapshotHeader); 9] = [
         |header| header.transfer_id += 1,
         |header| header.message = None,
         |header| header.message.as_mut().unwrap().msg_type = MessageType::MsgAppend as i32,
@@ -505,106 +368,41 @@ async fn headers_that_make_no_sense_are_refused() {
         |header| header.files.push(header.files[0].clone()),
         |header| header.files[0].name = "../CURRENT".to_owned(),
         |header| header.files[0].name = String::new(),
-        |header| {
-            header.files[0].bytes = u64::MAX;
-            header.files.push(crate::proto::peer::SnapshotFile {
-                name: "LOCK".to_owned(),
-                bytes: 1,
-            });
-        },
+        |header| header.files[0].bytes = u64::MAX,
     ];
-    for spoil in spoils {
-        let mut header = good.clone();
-        spoil(&mut header);
-        let text = format!("{} files", header.files.len());
-        let part = SnapshotPart {
-            part: Some(Part::Header(header)),
-        };
-        let decoded = SnapshotPart::decode(part.encode_to_vec().as_slice()).unwrap();
-        let parts = tokio_stream::iter([Ok(decoded)]);
-        let mut replies = receiver.incoming.answer(SENDER, parts);
-        let reply = tokio_stream::StreamExt::next(&mut replies).await.unwrap();
-        let status = reply.expect_err(&text);
-        assert_eq!(status.code(), tonic::Code::InvalidArgument, "{status}");
-        assert_eq!(Member::entries_of(&receiver.data_dir.incoming_dir()), 0);
+    for (case, damage) in damages.iter().enumerate() {
+        let mut header = header(SENDER, 2, 1);
+        damage(&mut header);
+        let reply = call(&receiver, SENDER, header).await;
+        assert_eq!(reply, Err(Code::InvalidArgument), "case {case}");
+        assert_eq!(receiver.on_disk(), 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_state_is_received_at_a_time() {
-    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(10, 10_000);
-    let message = sender.offer().await;
-    let header = |from: u64, term: u64, number: u64| {
-        let mut message = message.clone();
-        (message.from, message.term) = (from, term);
-        message.mut_snapshot().data = TransferKey { from, number }.to_bytes().into();
-        SnapshotPart {
-            part: Some(Part::Header(crate::proto::peer::SnapshotHeader {
-                transfer_id: number,
-                message: Some(super::super::transport::wire::to_wire(message)),
-                files: vec![crate::proto::peer::SnapshotFile {
-                    name: "CURRENT".to_owned(),
-                    bytes: 10,
-                }],
-                data_format: FORMAT_VERSION,
-            })),
-        }
-    };
-    let mut calls = Vec::new();
-    let mut call = async |from: u64, term, number| {
-        let (sender, parts) = mpsc::channel(4);
-        sender.send(Ok(header(from, term, number))).await.unwrap();
-        let mut replies = receiver.incoming.answer(from, ReceiverStream::new(parts));
-        let reply = tokio_stream::StreamExt::next(&mut replies).await.unwrap();
-        // Keep the call open.
-        calls.push((sender, replies));
-        reply.map(|_| ()).map_err(|status| status.code())
-    };
+async fn one_snapshot_is_received_at_a_time() {
+    let receiver = Member::new(RECEIVER, Start::Joining);
+    let call = |from, term, number| call(&receiver, from, header(from, term, number));
     assert_eq!(call(SENDER, 2, 1).await, Ok(()));
-    let busy = Err(tonic::Code::ResourceExhausted);
+    let busy = Err(Code::ResourceExhausted);
     assert_eq!(call(SENDER, 2, 2).await, busy);
     assert_eq!(call(3, 2, 1).await, busy);
-    assert_eq!(call(3, 3, 1).await, Ok(()), "a later leader's");
+    assert_eq!(call(3, 3, 1).await, Ok(()), "a later term takes over");
     assert_eq!(call(SENDER, 2, 1).await, busy);
-    receiver.keeps_states(1).await;
+    receiver.keeps(1).await;
 }
 
-/// Sends about 100 MB, with only a few chunks in flight at any time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_state_takes_little_memory() {
-    fn resident_bytes() -> u64 {
-        let status = std::fs::read_to_string("/proc/self/statm").unwrap();
-        let pages: u64 = status.split(' ').nth(1).unwrap().parse().unwrap();
-        pages * 4096
-    }
-    let (mut sender, receiver) = (Member::new(SENDER), Member::new(RECEIVER));
-    sender.fill(1600, 64 << 10);
-    let faults = connect(&sender, &receiver, Faults::default());
-    let message = sender.offer().await;
-    let before = resident_bytes();
-    sender.outgoing.send(message);
-    let (mut most, mut outcome) = (before, None);
-    let mut most_on_the_way = 0;
-    while outcome.is_none() {
-        most = most.max(resident_bytes());
-        let sent = faults.sent_bytes.load(Ordering::Relaxed);
+async fn only_a_few_chunks_of_a_large_snapshot_are_in_memory() {
+    let (mut sender, receiver, pipe) = pair(Fault::None);
+    sender.fill(64, CHUNK_BYTES);
+    let sampling = until("all chunks", || {
+        let sent = pipe.sent_bytes.load(Ordering::Relaxed);
         if sent > 0 {
-            let stored = bytes_below(&receiver.data_dir.incoming_dir());
-            most_on_the_way = most_on_the_way.max(sent.saturating_sub(stored));
+            let stored = bytes_below(&receiver.dir.path().join("incoming"));
+            assert!(sent <= stored + 4 * CHUNK_BYTES as u64, "{sent}, {stored}");
         }
-        outcome = match sender.events.try_recv() {
-            Ok(DriveEvent::SnapshotSent { ok, .. }) => Some(ok),
-            _ => None,
-        };
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    assert_eq!(outcome, Some(true));
-    let sent = faults.sent_bytes.load(Ordering::Relaxed);
-    assert!(sent > 100 << 20, "{sent}");
-    // Resident memory is only printed, because concurrent tests affect it.
-    let grown = most.saturating_sub(before) >> 20;
-    println!("sent {} MB, resident memory grew by {grown} MB", sent >> 20);
-    let chunks = most_on_the_way / CHUNK_BYTES as u64;
-    assert!(chunks <= 4, "{chunks} chunks on the way");
+        sent > 64 * CHUNK_BYTES as u64
+    });
+    assert!(tokio::join!(sender.send(2), sampling).0);
 }

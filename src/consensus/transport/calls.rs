@@ -52,8 +52,7 @@ impl Peers {
         leader: u64,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let response = self.client(leader)?.lease_time_to_live(request).await;
-        answered(response)
+        answered(self.client(leader)?.lease_time_to_live(request).await)
     }
 
     /// Returns the member list after the promotion.
@@ -65,13 +64,11 @@ impl Peers {
 
     pub async fn hash_kv(&self, member: u64, revision: i64) -> Result<HashKvResponse, Status> {
         let request = HashKvRequest { revision };
-        let response = self.client(member)?.hash_kv(request).await;
-        answered(response)
+        answered(self.client(member)?.hash_kv(request).await)
     }
 
     pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
-        let response = self.client(member)?.version(VersionRequest {}).await;
-        answered(response)
+        answered(self.client(member)?.version(VersionRequest {}).await)
     }
 
     /// How long the peer has been connected, or `None` if it is disconnected.
@@ -102,11 +99,11 @@ impl Peers {
         self.group.local.closing.cancel();
     }
 
-    /// The routes of the peer port. Without `snapshots`, incoming snapshots are refused.
+    /// The routes of the peer port.
     pub fn routes(
         &self,
         calls: Arc<dyn PeerCalls>,
-        snapshots: Option<Arc<dyn SnapshotReceiver>>,
+        snapshots: Arc<dyn SnapshotReceiver>,
     ) -> Routes {
         let service = PeerService::new(self.group.clone(), calls, snapshots);
         let server =

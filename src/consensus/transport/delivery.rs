@@ -14,14 +14,14 @@ use tonic::{Status, Streaming};
 use tracing::debug;
 
 use super::PeerGroup;
-use super::lane::Pieces;
+use super::lane::Reassembler;
 use super::wire::from_wire;
 use crate::metrics;
 use crate::proto::peer::{RaftFrame, RaftMessage};
 
 /// Message types whose `from` may differ from the sending peer. Forwarded proposals and read index
 /// requests keep their origin there. In a leader transfer request, `from` is the transferee.
-const PASSED_ON: [MessageType; 3] = [
+const FORWARDED: [MessageType; 3] = [
     MessageType::MsgPropose,
     MessageType::MsgReadIndex,
     MessageType::MsgTransferLeader,
@@ -30,7 +30,7 @@ const PASSED_ON: [MessageType; 3] = [
 /// Reassembles and delivers the messages of one call.
 pub(super) struct Delivery {
     from: u64,
-    pieces: Pieces,
+    pieces: Reassembler,
     received_bytes: IntCounter,
 }
 
@@ -39,7 +39,7 @@ impl Delivery {
         let label = group.label(from);
         Delivery {
             from,
-            pieces: Pieces::default(),
+            pieces: Reassembler::default(),
             received_bytes: metrics::NETWORK_PEER_RECEIVED_BYTES_TOTAL.with_label_values(&[&label]),
         }
     }
@@ -82,10 +82,10 @@ pub(super) async fn take_all(
 impl PeerGroup {
     fn step(&self, from: u64, message: RaftMessage) -> Result<(), Status> {
         let to = self.local.settings.member_id;
-        let is_passed_on = PASSED_ON
+        let is_forwarded = FORWARDED
             .iter()
             .any(|kind| message.msg_type == kind.value());
-        if message.to != to || (message.from != from && !is_passed_on) {
+        if message.to != to || (message.from != from && !is_forwarded) {
             return Err(Status::invalid_argument(format!(
                 "a message from {:x} to {:x} in a call between {from:x} and {to:x}",
                 message.from, message.to
@@ -100,7 +100,7 @@ impl PeerGroup {
             return Ok(());
         }
         let message = from_wire(message);
-        let message = message.map_err(|garbage| Status::invalid_argument(garbage.to_string()))?;
+        let message = message.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if message.msg_type == MessageType::MsgSnapshot {
             return Err(Status::invalid_argument(
                 "a snapshot comes with the state it speaks of",

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tracing::{debug, error, info, warn};
 
 use super::remote::{PeerLink, Remote};
-use super::{Local, handshake};
+use super::{LocalMember, handshake};
 use crate::http::Url;
 use crate::http::dial::LinkDriver;
 use crate::proto::peer::PingRequest;
@@ -36,7 +36,7 @@ const PING_PERIOD: Duration = Duration::from_secs(3);
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
 /// Why a connection failed or ended.
-pub(super) enum Ended {
+pub(super) enum Disconnect {
     /// Contains the reason for the log.
     Failed(String),
     /// The peer says that this member has been removed.
@@ -45,15 +45,15 @@ pub(super) enum Ended {
     Moved,
 }
 
-impl From<Status> for Ended {
-    fn from(status: Status) -> Ended {
+impl From<Status> for Disconnect {
+    fn from(status: Status) -> Disconnect {
         if handshake::is_removal(&status) {
-            return Ended::Removed;
+            return Disconnect::Removed;
         }
         if handshake::is_of_other_cluster(&status) {
-            return Ended::Failed("cluster ID mismatch".to_owned());
+            return Disconnect::Failed("cluster ID mismatch".to_owned());
         }
-        Ended::Failed(format!("{:?}: {}", status.code(), status.message()))
+        Disconnect::Failed(format!("{:?}: {}", status.code(), status.message()))
     }
 }
 
@@ -61,33 +61,30 @@ impl From<Status> for Ended {
 pub(super) struct Dialed {
     pub(super) url: Url,
     pub(super) link: PeerLink,
-    pub(super) connection: Watched,
+    pub(super) connection: LinkDriver,
 }
 
 pub(super) struct Dialing {
-    local: Arc<Local>,
+    local: Arc<LocalMember>,
     remote: Arc<Remote>,
     urls: watch::Receiver<Vec<Url>>,
-    /// The delay before the next round of dialing. `pause` bounds the delay after that.
-    rest: Duration,
+    /// The delay before the next round of dialing.
+    delay: Duration,
+    /// The upper bound for the following delay.
     pause: Duration,
     /// The last logged error. Repeats are not logged.
-    said: String,
+    last_error: String,
 }
 
 impl Dialing {
-    pub(super) fn new(
-        local: Arc<Local>,
-        remote: Arc<Remote>,
-        urls: watch::Receiver<Vec<Url>>,
-    ) -> Dialing {
+    pub(super) fn new(local: Arc<LocalMember>, remote: Arc<Remote>) -> Dialing {
         Dialing {
+            urls: remote.urls.subscribe(),
             local,
             remote,
-            urls,
-            rest: Duration::ZERO,
+            delay: Duration::ZERO,
             pause: FIRST_PAUSE,
-            said: String::new(),
+            last_error: String::new(),
         }
     }
 
@@ -95,7 +92,7 @@ impl Dialing {
     pub(super) async fn connect(&mut self) -> Dialed {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(self.rest) => {}
+                () = tokio::time::sleep(self.delay) => {}
                 // The sender outlives the task, so waiting does not fail.
                 _ = self.urls.changed() => {}
             }
@@ -106,7 +103,7 @@ impl Dialing {
                     Ok(dialed) => {
                         let member = format!("{:x}", self.remote.id);
                         info!(member, %url, "established TCP streaming connection with remote peer");
-                        self.said.clear();
+                        self.last_error.clear();
                         return dialed;
                     }
                     Err(ended) => self.note(&url, ended),
@@ -117,17 +114,17 @@ impl Dialing {
 
     /// Doubles the backoff. Jitter keeps members that restart together from dialing together.
     fn lengthen_pause(&mut self) {
-        self.rest = self.pause.mul_f64(rand::random_range(0.5..1.0));
+        self.delay = self.pause.mul_f64(rand::random_range(0.5..1.0));
         self.pause = (2 * self.pause).min(LAST_PAUSE);
     }
 
-    async fn dial(&self, url: &Url) -> Result<Dialed, Ended> {
+    async fn dial(&self, url: &Url) -> Result<Dialed, Disconnect> {
         let headers = handshake::headers(&self.local.settings, self.remote.id);
         let dialed = self.local.dialer.dial(url, headers).await;
-        let (link, connection) = dialed.map_err(|error| Ended::Failed(error.to_string()))?;
-        let mut connection = Watched(connection);
+        let (link, mut connection) =
+            dialed.map_err(|error| Disconnect::Failed(error.to_string()))?;
         tokio::select! {
-            ended = connection.ended() => return Err(ended),
+            ended = drive(&mut connection) => return Err(ended),
             result = self.ping(&link) => result?,
         }
         Ok(Dialed {
@@ -138,47 +135,47 @@ impl Dialing {
     }
 
     /// Records the end of a connection. Resets the backoff if the connection had been stable.
-    pub(super) fn ended(&mut self, url: &Url, ended: Ended, lasted: Duration) {
+    pub(super) fn ended(&mut self, url: &Url, ended: Disconnect, lasted: Duration) {
         if lasted > LAST_PAUSE {
             self.pause = FIRST_PAUSE;
         }
         self.lengthen_pause();
-        if let Ended::Failed(reason) = &ended {
+        if let Disconnect::Failed(reason) = &ended {
             let member = format!("{:x}", self.remote.id);
             warn!(member, %url, error = reason, "lost the connection to a member");
-            self.said.clone_from(reason);
+            self.last_error.clone_from(reason);
         }
         self.note(url, ended);
     }
 
     /// Logs why a peer cannot be reached, once for each reason.
-    fn note(&mut self, url: &Url, ended: Ended) {
+    fn note(&mut self, url: &Url, ended: Disconnect) {
         let member = format!("{:x}", self.remote.id);
         match ended {
-            Ended::Moved => {}
-            Ended::Failed(reason) if self.said == reason => {}
-            Ended::Failed(reason) => {
+            Disconnect::Moved => {}
+            Disconnect::Failed(reason) if self.last_error == reason => {}
+            Disconnect::Failed(reason) => {
                 warn!(member, %url, error = reason, "cannot talk to a member");
-                self.said = reason;
+                self.last_error = reason;
             }
-            Ended::Removed => {
+            Disconnect::Removed => {
                 let removed = &self.local.removed;
                 if !removed.is_cancelled() {
                     error!(member, %url, "the member has been permanently removed from the cluster");
                     removed.cancel();
                 }
                 self.local.inbox.removed();
-                self.rest = REMOVED_PAUSE;
+                self.delay = REMOVED_PAUSE;
             }
         }
     }
 
     /// Pings until the connection fails or `url` is removed from the peer's URLs.
-    pub(super) async fn watch(&self, url: &Url, link: &PeerLink) -> Ended {
+    pub(super) async fn watch(&self, url: &Url, link: &PeerLink) -> Disconnect {
         let mut urls = self.urls.clone();
         tokio::select! {
             // The sender outlives the task, so waiting does not fail.
-            _ = urls.wait_for(|urls| !urls.contains(url)) => Ended::Moved,
+            _ = urls.wait_for(|urls| !urls.contains(url)) => Disconnect::Moved,
             status = self.keep_pinging(link) => status.into(),
         }
     }
@@ -218,16 +215,12 @@ impl Dialing {
 }
 
 /// Drives a connection and reports why it ended.
-pub(super) struct Watched(LinkDriver);
-
-impl Watched {
-    pub(super) async fn ended(&mut self) -> Ended {
-        Ended::Failed(match (&mut self.0).await {
-            Ok(()) => "the other side has closed the connection".to_owned(),
-            Err(error) => match std::error::Error::source(&error) {
-                Some(source) => format!("{error}: {source}"),
-                None => error.to_string(),
-            },
-        })
-    }
+pub(super) async fn drive(connection: &mut LinkDriver) -> Disconnect {
+    Disconnect::Failed(match connection.await {
+        Ok(()) => "the other side has closed the connection".to_owned(),
+        Err(error) => match std::error::Error::source(&error) {
+            Some(source) => format!("{error}: {source}"),
+            None => error.to_string(),
+        },
+    })
 }

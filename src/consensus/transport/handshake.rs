@@ -40,7 +40,7 @@ const OTHER_CLUSTER: &str = "other-cluster";
 const MAX_URLS: usize = 8;
 
 /// The member that has made a call.
-pub(super) struct Caller {
+pub(super) struct CallingPeer {
     pub(super) id: u64,
     pub(super) urls: Vec<String>,
 }
@@ -50,8 +50,8 @@ pub(super) struct Caller {
 pub(super) enum HandshakeRefusal {
     #[error("the call has no readable {0}: only members may call")]
     NoHandshake(&'static str),
-    #[error("the caller speaks version {theirs} of the peer protocol, this member {ours}")]
-    Version { theirs: u32, ours: u32 },
+    #[error("the caller speaks version {0} of the peer protocol, this member {VERSION}")]
+    Version(u32),
     #[error("the caller is of cluster {theirs:x}, this member of cluster {ours:x}")]
     Cluster { theirs: u64, ours: u64 },
     #[error("the call is for member {theirs:x}, this is member {ours:x}")]
@@ -129,28 +129,19 @@ pub(super) fn lane_of(metadata: &MetadataMap) -> LaneKind {
 pub(super) fn check(
     settings: &TransportSettings,
     metadata: &MetadataMap,
-) -> Result<Caller, HandshakeRefusal> {
+) -> Result<CallingPeer, HandshakeRefusal> {
     let version = text(metadata, PEER_VERSION)?.parse().ok();
     let version = version.ok_or(HandshakeRefusal::NoHandshake(PEER_VERSION))?;
     if version != VERSION {
-        return Err(HandshakeRefusal::Version {
-            theirs: version,
-            ours: VERSION,
-        });
+        return Err(HandshakeRefusal::Version(version));
     }
-    let cluster_id = number(metadata, CLUSTER_ID)?;
-    if cluster_id != settings.cluster_id {
-        return Err(HandshakeRefusal::Cluster {
-            theirs: cluster_id,
-            ours: settings.cluster_id,
-        });
+    let (theirs, ours) = (number(metadata, CLUSTER_ID)?, settings.cluster_id);
+    if theirs != ours {
+        return Err(HandshakeRefusal::Cluster { theirs, ours });
     }
-    let to = number(metadata, TO)?;
-    if to != settings.member_id {
-        return Err(HandshakeRefusal::Receiver {
-            theirs: to,
-            ours: settings.member_id,
-        });
+    let (theirs, ours) = (number(metadata, TO)?, settings.member_id);
+    if theirs != ours {
+        return Err(HandshakeRefusal::Receiver { theirs, ours });
     }
     let id = number(metadata, FROM)?;
     if id == 0 || id == settings.member_id {
@@ -158,7 +149,7 @@ pub(super) fn check(
     }
     let urls = text(metadata, PEER_URLS).unwrap_or_default().split(',');
     let urls = urls.filter(|url| url.parse::<Url>().is_ok());
-    Ok(Caller {
+    Ok(CallingPeer {
         id,
         urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
     })

@@ -173,23 +173,19 @@ impl From<BadPieces> for Status {
 
 /// Reassembles split messages on the receiving side.
 #[derive(Default)]
-pub(super) struct Pieces {
+pub(super) struct Reassembler {
     start: BytesMut,
     /// How many bytes of the message have not come yet.
     rest: u64,
 }
 
-impl Pieces {
+impl Reassembler {
     /// Consumes a frame and returns the messages that are complete.
     pub(super) fn take(&mut self, frame: RaftFrame) -> Result<Vec<RaftMessage>, BadPieces> {
         let mut messages = frame.messages;
         let is_within = !self.start.is_empty();
         if frame.piece.is_empty() {
-            return if is_within {
-                Err(BadPieces::Mixed)
-            } else {
-                Ok(messages)
-            };
+            return (!is_within).then_some(messages).ok_or(BadPieces::Mixed);
         }
         let length = frame.piece.len() as u64;
         let total = length.saturating_add(frame.piece_rest);

@@ -8,9 +8,10 @@
 //! | file | owns |
 //! |---|---|
 //! | `outbox` | the drive loop's interface for sending |
-//! | `remote` | one peer, and the task that sends to it |
+//! | `remote` | one peer: its URLs, queues and reachability |
+//! | `sending` | the task that sends to one peer |
 //! | `dialing` | connecting to a peer and monitoring the connection |
-//! | `way_back` | sending over the calls that the peer has opened |
+//! | `reverse` | sending over the calls that the peer has opened |
 //! | `lane` | outgoing queues and framing |
 //! | `delivery` | checking received messages |
 //! | `service` | the gRPC service of the peer port |
@@ -27,15 +28,16 @@ mod handshake;
 mod lane;
 mod outbox;
 mod remote;
+mod reverse;
+mod sending;
 mod service;
 #[cfg(test)]
 mod tests;
-mod way_back;
 pub mod wire;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -54,11 +56,11 @@ pub(super) use outbox::peers_of;
 pub use outbox::{Peer, Transport};
 pub use remote::PeerLink;
 use remote::Remote;
-pub use service::{PeerCalls, SnapshotReceiver, SnapshotReplies};
+pub use service::{PeerCalls, SnapshotParts, SnapshotReceiver, SnapshotReplies};
 
-/// Limit on *strangers*: peers that have called us but are not in our member list yet. It exceeds
-/// the size of a real cluster. Each stranger costs a task and two empty queues.
-const MAX_STRANGERS: usize = 16;
+/// Limit on peers that have called us but are not in our member list yet. It exceeds the size of
+/// a real cluster. Each of them costs a task and two empty queues.
+const MAX_UNLISTED: usize = 16;
 
 /// How long queued messages are still sent to a removed peer, so that it learns of its removal.
 const LINGER: Duration = Duration::from_secs(1);
@@ -86,11 +88,11 @@ pub trait SnapshotOutbox: Send {
 /// The network implementation of `Transport`.
 pub struct PeerTransport {
     group: Arc<PeerGroup>,
-    snapshots: Option<Box<dyn SnapshotOutbox>>,
+    snapshots: Box<dyn SnapshotOutbox>,
 }
 
 /// Local state shared by the connections to all peers.
-struct Local {
+struct LocalMember {
     settings: TransportSettings,
     dialer: Dialer,
     inbox: PeerInbox,
@@ -103,9 +105,7 @@ struct Local {
 
 /// This member and its known peers.
 struct PeerGroup {
-    /// Given to the peers' tasks, which must not keep the group alive.
-    itself: Weak<PeerGroup>,
-    local: Arc<Local>,
+    local: Arc<LocalMember>,
     remotes: RwLock<Remotes>,
 }
 
@@ -113,7 +113,7 @@ struct PeerGroup {
 struct Remotes {
     known: HashMap<u64, Arc<Remote>>,
     /// The entries of `known` that have called us but are not in the member list.
-    strangers: HashSet<u64>,
+    unlisted: HashSet<u64>,
     /// Members removed since this process started.
     removed: HashSet<u64>,
 }
@@ -123,7 +123,7 @@ impl PeerTransport {
     pub fn new(
         settings: TransportSettings,
         inbox: PeerInbox,
-        snapshots: Option<Box<dyn SnapshotOutbox>>,
+        snapshots: Box<dyn SnapshotOutbox>,
         runtime: Handle,
     ) -> PeerTransport {
         let dialer = Dialer::new(dial::DialSettings {
@@ -134,7 +134,7 @@ impl PeerTransport {
             // Both ends of a connection wait equally long.
             ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
         });
-        let local = Local {
+        let local = LocalMember {
             settings,
             dialer,
             inbox,
@@ -143,8 +143,7 @@ impl PeerTransport {
             closing: CancellationToken::new(),
         };
         PeerTransport {
-            group: Arc::new_cyclic(|itself| PeerGroup {
-                itself: itself.clone(),
+            group: Arc::new(PeerGroup {
                 local: Arc::new(local),
                 remotes: RwLock::default(),
             }),
@@ -161,14 +160,10 @@ impl PeerTransport {
 
 impl Transport for PeerTransport {
     fn send(&mut self, messages: Vec<Message>) {
-        let local = &self.group.local;
         for message in messages {
             let to = message.to;
             if message.msg_type == MessageType::MsgSnapshot {
-                match &mut self.snapshots {
-                    Some(snapshots) => snapshots.send(message),
-                    None => local.inbox.snapshot_sent(to, false),
-                }
+                self.snapshots.send(message);
                 continue;
             }
             match self.group.remotes.read().known.get(&to) {
@@ -197,58 +192,49 @@ impl PeerGroup {
         self.remotes.read().removed.contains(&id)
     }
 
-    fn set_peers(&self, peers: &[Peer]) {
-        let mut remotes = self.remotes.write();
+    fn set_peers(self: &Arc<Self>, peers: &[Peer]) {
         let Remotes {
             known,
-            strangers,
+            unlisted,
             removed,
-        } = &mut *remotes;
-        let gone: Vec<u64> = known.keys().copied().collect();
-        for id in gone {
-            let is_peer = peers.iter().any(|peer| peer.id == id);
-            // Keep strangers: our member list may still be out of date.
-            if is_peer || strangers.contains(&id) {
-                continue;
-            }
+        } = &mut *self.remotes.write();
+        // Keep unlisted callers: our member list may still be out of date.
+        let stays = |id: &u64| unlisted.contains(id) || peers.iter().any(|peer| peer.id == *id);
+        for (id, remote) in known.extract_if(|id, _| !stays(id)) {
             removed.insert(id);
-            if let Some(remote) = known.remove(&id) {
-                self.local.runtime.spawn(async move {
-                    tokio::time::sleep(LINGER).await;
-                    remote.close();
-                });
-            }
+            self.local.runtime.spawn(async move {
+                tokio::time::sleep(LINGER).await;
+                remote.close();
+            });
         }
         for peer in peers {
             if peer.id == self.local.settings.member_id {
                 continue;
             }
-            strangers.remove(&peer.id);
+            unlisted.remove(&peer.id);
             removed.remove(&peer.id);
-            let urls = readable(peer.id, &peer.urls);
+            let urls = parse_urls(peer.id, &peer.urls);
             match known.get(&peer.id) {
                 Some(remote) => remote.set_urls(urls),
-                None => {
-                    known.insert(peer.id, Remote::open(self, peer.id, urls));
-                }
+                None => _ = known.insert(peer.id, sending::start(self, peer.id, urls)),
             }
         }
     }
 
-    /// Registers an unknown caller as a stranger, so that raft can respond to it.
-    fn meet(&self, id: u64, urls: &[String]) {
+    /// Registers a caller that is not in the member list, so that raft can respond to it.
+    fn add_unlisted(self: &Arc<Self>, id: u64, urls: &[String]) {
         if urls.is_empty() || self.knows(id) {
             return;
         }
         let mut remotes = self.remotes.write();
-        let is_full = remotes.strangers.len() >= MAX_STRANGERS;
+        let is_full = remotes.unlisted.len() >= MAX_UNLISTED;
         if is_full || remotes.known.contains_key(&id) || remotes.removed.contains(&id) {
             return;
         }
         debug!(id, "a member has called that is not known yet");
-        let remote = Remote::open(self, id, readable(id, urls));
+        let remote = sending::start(self, id, parse_urls(id, urls));
         remotes.known.insert(id, remote);
-        remotes.strangers.insert(id);
+        remotes.unlisted.insert(id);
     }
 }
 
@@ -259,7 +245,7 @@ impl Drop for PeerGroup {
 }
 
 /// Parses the URLs. Logs and skips invalid ones.
-fn readable(id: u64, urls: &[String]) -> Vec<Url> {
+fn parse_urls(id: u64, urls: &[String]) -> Vec<Url> {
     let mut readable = Vec::with_capacity(urls.len());
     for text in urls {
         match text.parse() {

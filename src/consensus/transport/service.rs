@@ -1,7 +1,7 @@
 //! The gRPC service of the peer port.
 //!
 //! The caller's handshake is checked before its messages are read. Calls for raft's messages are
-//! bidirectional streams; see `way_back`. The other calls are passed to [`PeerCalls`].
+//! bidirectional streams; see `reverse`. The other calls are passed to [`PeerCalls`].
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use tracing::warn;
 use super::PeerGroup;
 use super::delivery::Delivery;
 use super::handshake::{self, HandshakeRefusal};
-use super::way_back::WayBack;
+use super::reverse::ReverseStream;
 use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member, MemberPromoteRequest,
@@ -61,24 +61,20 @@ pub trait PeerCalls: Send + Sync + 'static {
     }
 }
 
-/// The replies of a `Snapshot` call.
+/// The two directions of a `Snapshot` call.
+pub type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send>>;
 
 /// Receives snapshots from other members.
-#[tonic::async_trait]
 pub trait SnapshotReceiver: Send + Sync + 'static {
-    async fn receive(
-        &self,
-        from: u64,
-        parts: Streaming<SnapshotPart>,
-    ) -> Result<SnapshotReplies, Status>;
+    fn receive(&self, from: u64, parts: SnapshotParts) -> SnapshotReplies;
 }
 
 #[derive(Clone)]
 pub(super) struct PeerService {
     group: Arc<PeerGroup>,
     calls: Arc<dyn PeerCalls>,
-    snapshots: Option<Arc<dyn SnapshotReceiver>>,
+    snapshots: Arc<dyn SnapshotReceiver>,
     /// The last refusal of each caller.
     refused: Arc<Mutex<HashMap<u64, HandshakeRefusal>>>,
 }
@@ -87,7 +83,7 @@ impl PeerService {
     pub(super) fn new(
         group: Arc<PeerGroup>,
         calls: Arc<dyn PeerCalls>,
-        snapshots: Option<Arc<dyn SnapshotReceiver>>,
+        snapshots: Arc<dyn SnapshotReceiver>,
     ) -> PeerService {
         PeerService {
             group,
@@ -105,7 +101,7 @@ impl PeerService {
         let caller = handshake::check(&self.group.local.settings, metadata);
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
         self.check_removed(caller.id)?;
-        self.group.meet(caller.id, &caller.urls);
+        self.group.add_unlisted(caller.id, &caller.urls);
         Ok(caller.id)
     }
 
@@ -173,8 +169,10 @@ impl Peer for PeerService {
         // Buffer one frame while another is being sent.
         let (answers, stream) = mpsc::channel(1);
         if let Some(remote) = self.group.remote(from) {
-            let way = WayBack(answers.clone());
-            remote.ways_back.send_modify(|ways| ways.set(lane, way));
+            let way = ReverseStream(answers.clone());
+            remote
+                .reverse_streams
+                .send_modify(|ways| ways.set(lane, way));
         }
         let service = self.clone();
         tokio::spawn(async move {
@@ -192,10 +190,7 @@ impl Peer for PeerService {
         request: Request<Streaming<SnapshotPart>>,
     ) -> Result<Response<SnapshotReplies>, Status> {
         let from = self.admit(request.metadata())?;
-        let Some(snapshots) = &self.snapshots else {
-            return Err(Status::unimplemented("this member takes no snapshots"));
-        };
-        let replies = snapshots.receive(from, request.into_inner()).await?;
+        let replies = self.snapshots.receive(from, Box::pin(request.into_inner()));
         Ok(Response::new(replies))
     }
 

@@ -1,36 +1,38 @@
 //! Tests of the transport over loopback, Unix sockets, TLS and a proxy that can stall.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use prost::Message as _;
 use protobuf::Message as _;
-use raft::eraftpb::{Entry, Snapshot, SnapshotMetadata};
+use raft::eraftpb::MessageType::*;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair as RcgenKey,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use super::super::{Events, inbox};
 use super::*;
 use crate::consensus::queues::inbox::DriveEvent;
+use crate::consensus::tests::fixture::{
+    NoSnapshots, member_of, message, until, wait_for, with_entry,
+};
 use crate::http::listener::{self, Listener, PortServices, SocketOptions};
 use crate::http::tls::{self, ClientAuth, KeyPair, Trust, Version};
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
-use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::{PingRequest, RaftFrame, RaftMessage, VersionResponse};
 
 const CLUSTER: u64 = 0xc1;
 
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LOOPBACK: &str = "http://127.0.0.1:0";
 
 /// A mock that puts its member id into its responses.
 struct Calls {
@@ -59,10 +61,7 @@ impl PeerCalls for Calls {
     }
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Status> {
-        Ok(vec![Member {
-            id,
-            ..Member::default()
-        }])
+        Ok(vec![member_of(id)])
     }
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status> {
@@ -74,11 +73,7 @@ impl PeerCalls for Calls {
     }
 
     fn members(&self) -> (u64, Vec<Member>) {
-        let member = Member {
-            id: self.member_id,
-            ..Member::default()
-        };
-        (CLUSTER, vec![member])
+        (CLUSTER, vec![member_of(self.member_id)])
     }
 
     fn version(&self) -> VersionResponse {
@@ -98,44 +93,19 @@ struct Endpoint {
     serving: JoinHandle<()>,
 }
 
-/// An endpoint's settings, which each test adjusts.
-struct Setup {
-    settings: TransportSettings,
-    listen: String,
-    server_tls: Option<tls::ServerTls>,
-}
-
-fn setup(id: u64) -> Setup {
-    Setup {
-        settings: TransportSettings {
-            cluster_id: CLUSTER,
-            member_id: id,
-            peer_urls: Vec::new(),
-            election_timeout: Duration::from_secs(2),
-            tls: None,
-            local_address: None,
-        },
-        listen: "http://127.0.0.1:0".to_owned(),
-        server_tls: None,
+fn settings(id: u64) -> TransportSettings {
+    TransportSettings {
+        cluster_id: CLUSTER,
+        member_id: id,
+        peer_urls: Vec::new(),
+        election_timeout: Duration::from_secs(2),
+        tls: None,
+        local_address: None,
     }
 }
 
-impl Setup {
-    fn start(mut self) -> Endpoint {
-        let (socket, url) = bind(&self.listen);
-        self.settings.peer_urls = vec![url.clone()];
-        let (inbox, events) = inbox();
-        let transport = PeerTransport::new(self.settings, inbox, None, Handle::current());
-        let shutdown = CancellationToken::new();
-        let serving = serve(&transport.peers(), socket, self.server_tls, &shutdown);
-        Endpoint {
-            transport,
-            events,
-            url,
-            shutdown,
-            serving,
-        }
-    }
+fn start(id: u64) -> Endpoint {
+    Endpoint::start(settings(id), LOOPBACK, None)
 }
 
 fn bind(url: &str) -> (Listener, String) {
@@ -156,7 +126,7 @@ fn serve(
     shutdown: &CancellationToken,
 ) -> JoinHandle<()> {
     let member_id = peers.group.local.settings.member_id;
-    let grpc = peers.routes(Arc::new(Calls { member_id }), None);
+    let grpc = peers.routes(Arc::new(Calls { member_id }), Arc::new(NoSnapshots));
     tokio::spawn(listener::serve(
         vec![socket],
         PortServices::from_router(grpc.into_axum_router()),
@@ -166,16 +136,52 @@ fn serve(
     ))
 }
 
+/// A port that refuses connections while the socket exists.
+fn closed_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    (socket, url)
+}
+
+fn peer(id: u64, url: &str) -> Peer {
+    let urls = vec![url.to_owned()];
+    Peer { id, urls }
+}
+
 impl Endpoint {
-    fn id(&self) -> u64 {
-        self.transport.group.local.settings.member_id
+    fn start(mut settings: TransportSettings, url: &str, tls: Option<tls::ServerTls>) -> Endpoint {
+        let (socket, url) = bind(url);
+        settings.peer_urls = vec![url.clone()];
+        let (inbox, events) = inbox();
+        let transport =
+            PeerTransport::new(settings, inbox, Box::new(NoSnapshots), Handle::current());
+        let shutdown = CancellationToken::new();
+        let serving = serve(&transport.peers(), socket, tls, &shutdown);
+        Endpoint {
+            transport,
+            events,
+            url,
+            shutdown,
+            serving,
+        }
+    }
+
+    async fn stop(&mut self) {
+        self.transport.peers().close();
+        self.shutdown.cancel();
+        (&mut self.serving).await.unwrap();
     }
 
     fn peer(&self) -> Peer {
-        Peer {
-            id: self.id(),
-            urls: vec![self.url.clone()],
-        }
+        peer(self.transport.group.local.settings.member_id, &self.url)
+    }
+
+    /// Makes `peer` the only peer, and waits for a connection to it.
+    async fn connect(&mut self, peer: Peer) {
+        let id = peer.id;
+        self.transport.set_peers(&[peer]);
+        self.connected(id).await;
     }
 
     fn send(&mut self, message: Message) {
@@ -184,93 +190,76 @@ impl Endpoint {
 
     /// Waits for the next message and skips other events.
     async fn receive(&self) -> Message {
-        within("a message", || match self.events.receiver.try_recv() {
+        wait_for("a message", || match self.events.receiver.try_recv() {
             Ok(DriveEvent::Received(received)) => Some(received.take()),
             _ => None,
         })
         .await
     }
 
-    async fn told_unreachable(&self, id: u64) {
-        within("word that a peer is unreachable", || {
-            match self.events.receiver.try_recv() {
-                Ok(DriveEvent::Unreachable(unreachable)) => (unreachable == id).then_some(()),
-                _ => None,
-            }
-        })
-        .await;
+    /// Checks that the next message that `other` receives is one that is sent now.
+    async fn assert_reaches(&mut self, other: &Endpoint) {
+        let sent = append(self.peer().id, other.peer().id, 77, 10);
+        self.send(sent.clone());
+        assert_eq!(other.receive().await, sent);
     }
 
-    /// Waits until this endpoint has its own connection to the peer.
-    async fn connected(&self, id: u64) {
-        let group = &self.transport.group;
-        let client = || group.remote(id)?.client().ok();
-        within("a connection", client).await;
-    }
-
-    /// Waits until the peer is reachable by either route.
-    async fn in_touch(&self, id: u64) {
-        let peers = self.transport.peers();
-        within("a way for messages", || peers.is_connected(id)).await;
-    }
-
-    /// Waits until this endpoint's own connection ends. The peer's connection may remain.
-    async fn lost_connection(&self, id: u64) {
-        let group = &self.transport.group;
-        let is_lost = || group.remote(id)?.client().err();
-        within("the end of a connection", is_lost).await;
-    }
-
-    async fn disconnected(&self, id: u64) {
-        let peers = self.transport.peers();
-        let is_gone = || peers.is_connected(id).is_none().then_some(());
-        within("the end of a connection", is_gone).await;
-    }
-}
-
-async fn within<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(result) = check() {
-            return result;
+    /// Receives appends and heartbeats. The indexes of each kind must count up from 0.
+    async fn receive_in_order(&self, appends: u64, heartbeats: u64) {
+        let mut next = [0, 0];
+        while next != [appends, heartbeats] {
+            let message = self.receive().await;
+            let lane = usize::from(message.msg_type == MsgHeartbeat);
+            assert_eq!(message.index, next[lane], "{:?}", message.msg_type);
+            next[lane] += 1;
         }
-        assert!(Instant::now() < deadline, "no {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    async fn told_unreachable(&self, id: u64) {
+        let is_report = |event| matches!(event, DriveEvent::Unreachable(peer) if peer == id);
+        let is_told = || self.events.receiver.try_recv().is_ok_and(is_report);
+        until("a report of an unreachable peer", is_told).await;
+    }
+
+    /// Whether this endpoint has its own connection to the peer.
+    fn has_connection(&self, id: u64) -> bool {
+        let remote = self.transport.group.remote(id);
+        remote.is_some_and(|remote| remote.client().is_ok())
+    }
+
+    async fn connected(&self, id: u64) {
+        until("a connection", || self.has_connection(id)).await;
+    }
+
+    /// Whether the peer is reachable over its connection or ours.
+    fn has_route(&self, id: u64) -> bool {
+        self.transport.peers().is_connected(id).is_some()
     }
 }
 
 /// Starts two members that are connected to each other.
 async fn pair() -> (Endpoint, Endpoint) {
-    let (mut one, mut two) = (setup(1).start(), setup(2).start());
-    one.transport.set_peers(&[two.peer()]);
-    two.transport.set_peers(&[one.peer()]);
-    one.connected(2).await;
-    two.connected(1).await;
+    let (mut one, mut two) = (start(1), start(2));
+    one.connect(two.peer()).await;
+    two.connect(one.peer()).await;
     (one, two)
 }
 
-fn message(kind: MessageType, from: u64, to: u64, index: u64) -> Message {
-    Message {
-        msg_type: kind,
-        from,
-        to,
-        index,
-        term: 2,
-        ..Message::default()
-    }
+/// Starts member 1 and connects it to the member `id` through a proxy, which then stalls.
+async fn stalled_pair(id: u64, election_timeout: Duration) -> (Endpoint, Endpoint, Proxy) {
+    let mut settings = settings(1);
+    settings.election_timeout = election_timeout;
+    let (mut one, other) = (Endpoint::start(settings, LOOPBACK, None), start(id));
+    let proxy = Proxy::start(&other.url).await;
+    one.connect(peer(id, &proxy.url)).await;
+    proxy.is_stalled.store(true, Ordering::Relaxed);
+    (one, other, proxy)
 }
 
 /// An append with one entry of the given size.
 fn append(from: u64, to: u64, index: u64, bytes: usize) -> Message {
-    let mut message = message(MessageType::MsgAppend, from, to, index);
-    let entry = Entry {
-        index: index + 1,
-        term: 2,
-        data: vec![index as u8; bytes].into(),
-        ..Entry::default()
-    };
-    message.set_entries(vec![entry].into());
-    message
+    let data = vec![index as u8; bytes];
+    with_entry(message(MsgAppend, from, to, index), data)
 }
 
 #[tokio::test]
@@ -278,171 +267,111 @@ async fn messages_of_a_lane_arrive_once_and_in_order() {
     let (mut one, two) = pair().await;
     // All these messages fit in the inbox.
     for index in 0..2000 {
-        let beat = message(MessageType::MsgHeartbeat, 1, 2, index);
+        let beat = message(MsgHeartbeat, 1, 2, index);
         one.transport.send(vec![append(1, 2, index, 100), beat]);
     }
-    let mut next = [0, 0];
-    for _ in 0..4000 {
-        let message = two.receive().await;
-        let lane = usize::from(message.msg_type == MessageType::MsgHeartbeat);
-        assert_eq!(message.index, next[lane], "{:?}", message.msg_type);
-        next[lane] += 1;
-    }
-    assert_eq!(next, [2000, 2000]);
+    two.receive_in_order(2000, 2000).await;
     assert!(one.transport.peers().round_trip(2).is_some());
 }
 
 #[tokio::test]
 async fn a_message_larger_than_any_frame_arrives_whole() {
     let (mut one, two) = pair().await;
-    for (index, bytes) in [(1, 10), (2, 9 << 20), (3, WHOLE), (4, 10)] {
-        one.send(append(1, 2, index, bytes));
-    }
-    for (index, bytes) in [(1, 10), (2, 9 << 20), (3, WHOLE), (4, 10)] {
-        let received = two.receive().await;
-        assert_eq!(received, append(1, 2, index, bytes), "of {bytes} bytes");
+    // The third message is just small enough not to be split.
+    let sizes = [(1, 10), (2, 9 << 20), (3, (2 << 20) - 100), (4, 10)];
+    let messages = sizes.map(|(index, bytes)| append(1, 2, index, bytes));
+    one.transport.send(messages.to_vec());
+    for sent in messages {
+        assert!(two.receive().await == sent, "message {}", sent.index);
     }
 }
 
-fn of_kind(kind: MessageType, mut message: Message) -> Message {
-    message.msg_type = kind;
-    message
-}
-
-/// A forwarded proposal or read keeps its original sender.
 #[tokio::test]
-async fn what_a_member_passes_on_for_another_is_heard() {
+async fn a_forwarded_proposal_or_read_keeps_its_original_sender() {
     let (mut one, mut two) = pair().await;
-    let three = setup(3).start();
+    let three = start(3);
     two.transport.set_peers(&[one.peer(), three.peer()]);
-    for (index, kind) in [MessageType::MsgPropose, MessageType::MsgReadIndex]
-        .into_iter()
-        .enumerate()
-    {
-        one.send(of_kind(kind, append(3, 2, index as u64, 10)));
+    for kind in [MsgPropose, MsgReadIndex] {
+        one.send(with_entry(message(kind, 3, 2, 0), "x"));
         let heard = two.receive().await;
         assert_eq!((heard.msg_type, heard.from), (kind, 3));
     }
     // Member 4 is unknown. Its message is dropped, but the connection stays open.
-    one.send(of_kind(MessageType::MsgPropose, append(4, 2, 7, 10)));
-    one.send(of_kind(MessageType::MsgPropose, append(3, 2, 8, 10)));
+    one.send(with_entry(message(MsgPropose, 4, 2, 7), "x"));
+    one.send(with_entry(message(MsgPropose, 3, 2, 8), "x"));
     assert_eq!(two.receive().await.index, 8);
     // Other message types must not be forwarded.
-    one.send(message(MessageType::MsgAppendResponse, 3, 2, 9));
+    one.send(message(MsgAppendResponse, 3, 2, 9));
     one.told_unreachable(2).await;
 }
 
 /// This happens if the peer refuses our address, or if we have the wrong URL for it.
 #[tokio::test]
 async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
-    let (mut one, mut two) = (setup(1).start(), setup(2).start());
-    one.transport.set_peers(&[Peer {
-        id: 2,
-        urls: vec!["http://127.0.0.1:1".to_owned()],
-    }]);
+    let (mut one, mut two) = (start(1), start(2));
+    let (_socket, closed) = closed_port();
+    one.transport.set_peers(&[peer(2, &closed)]);
     two.transport.set_peers(&[one.peer()]);
-    one.in_touch(2).await;
+    until("a route", || one.has_route(2)).await;
     for index in 0..500 {
-        one.send(message(MessageType::MsgHeartbeat, 1, 2, index));
+        one.send(message(MsgHeartbeat, 1, 2, index));
         one.send(append(1, 2, index, 1000));
     }
     one.send(append(1, 2, 500, 9 << 20));
-    let mut next = [0, 0];
-    for _ in 0..1001 {
-        let message = two.receive().await;
-        let lane = usize::from(message.msg_type == MessageType::MsgHeartbeat);
-        assert_eq!(message.index, next[lane], "{:?}", message.msg_type);
-        next[lane] += 1;
-    }
-    two.send(message(MessageType::MsgHeartbeatResponse, 2, 1, 7));
+    two.receive_in_order(501, 500).await;
+    two.send(message(MsgHeartbeatResponse, 2, 1, 7));
     assert_eq!(one.receive().await.index, 7);
     // The peer restarts.
-    two.transport.peers().close();
-    two.shutdown.cancel();
-    two.serving.await.unwrap();
-    one.disconnected(2).await;
-    let mut two = setup(2).start();
+    two.stop().await;
+    until("the loss of the route", || !one.has_route(2)).await;
+    let mut two = start(2);
     two.transport.set_peers(&[one.peer()]);
-    one.in_touch(2).await;
-    one.send(append(1, 2, 1, 10));
-    assert_eq!(two.receive().await.index, 1);
+    until("a route", || one.has_route(2)).await;
+    one.assert_reaches(&two).await;
     // With the right URL, the peer is dialed directly.
-    one.transport.set_peers(&[two.peer()]);
-    one.connected(2).await;
-    one.send(append(1, 2, 2, 10));
-    assert_eq!(two.receive().await.index, 2);
+    one.connect(two.peer()).await;
+    one.assert_reaches(&two).await;
 }
 
-/// Just small enough not to be split.
-const WHOLE: usize = (2 << 20) - 100;
-
 #[tokio::test]
-async fn a_member_that_was_away_is_found_again() {
-    let (mut one, two) = pair().await;
-    let (address, old) = (two.url.clone(), two.events);
-    two.transport.peers().close();
-    two.shutdown.cancel();
-    two.serving.await.unwrap();
+async fn a_restarted_member_is_dialed_again() {
+    let (mut one, mut old) = pair().await;
+    old.stop().await;
     one.told_unreachable(2).await;
-    one.disconnected(2).await;
+    until("the loss of the route", || !one.has_route(2)).await;
     one.send(append(1, 2, 1, 10));
     one.told_unreachable(2).await;
 
-    let mut two = setup(2);
-    two.listen = address;
-    let two = two.start();
+    let two = Endpoint::start(settings(2), &old.url, None);
     one.connected(2).await;
-    one.send(append(1, 2, 2, 10));
-    assert_eq!(two.receive().await.index, 2, "what was dropped is not sent");
-    assert!(
-        old.receiver
-            .try_iter()
-            .all(|e| !matches!(e, DriveEvent::Received(_)))
-    );
+    // The dropped message reaches neither process.
+    one.assert_reaches(&two).await;
+    let mut events = old.events.receiver.try_iter();
+    assert!(events.all(|event| !matches!(event, DriveEvent::Received(_))));
 }
 
 #[tokio::test]
 async fn another_cluster_and_another_member_are_refused() {
-    let two = setup(2).start();
-    let mut foreign = setup(1);
-    foreign.settings.cluster_id = 0xc2;
-    let mut foreign = foreign.start();
-    foreign.transport.set_peers(&[two.peer()]);
-    let refusal = refusal(&foreign, &two.url, 2).await;
-    assert_eq!(
-        refusal.message(),
-        "the caller is of cluster c2, this member of cluster c1"
-    );
-
-    let mut mistaken = setup(1).start();
-    let urls = vec![two.url.clone()];
-    mistaken.transport.set_peers(&[Peer { id: 3, urls }]);
-    let refusal = self::refusal(&mistaken, &two.url, 3).await;
-    assert_eq!(
-        refusal.message(),
-        "the call is for member 3, this is member 2"
-    );
-
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(foreign.transport.peers().is_connected(2), None);
-    assert_eq!(mistaken.transport.peers().is_connected(3), None);
-    foreign.send(append(1, 2, 1, 10));
-    mistaken.send(append(1, 3, 1, 10));
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let two = start(2);
+    let other_cluster = "the caller is of cluster c2, this member of cluster c1";
+    let other_member = "the call is for member 3, this is member 2";
+    for (cluster_id, to, reason) in [(0xc2, 2, other_cluster), (CLUSTER, 3, other_member)] {
+        let mut settings = settings(1);
+        settings.cluster_id = cluster_id;
+        let mut one = Endpoint::start(settings, LOOPBACK, None);
+        one.transport.set_peers(&[peer(to, &two.url)]);
+        assert_eq!(refusal(&one, to).await.message(), reason);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert!(!one.has_route(to));
+        one.send(append(1, to, 1, 10));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     assert!(two.events.receiver.is_empty());
 }
 
-/// Calls the member `to` at `url` and returns the refusal.
-async fn refusal(from: &Endpoint, url: &str, to: u64) -> Status {
-    let local = &from.transport.group.local;
-    let headers = handshake::headers(&local.settings, to);
-    let (link, connection) = local
-        .dialer
-        .dial(&url.parse().unwrap(), headers)
-        .await
-        .unwrap();
-    tokio::spawn(connection);
-    let mut client: PeerClient<PeerLink> = PeerClient::new(link);
+/// Calls the member `to` on a new connection and returns the refusal.
+async fn refusal(from: &Endpoint, to: u64) -> Status {
+    let mut client = from.transport.peers().snapshot_client(to).await.unwrap();
     let frames = tokio_stream::iter([RaftFrame::default()]);
     let raft = client.raft(frames).await.unwrap_err();
     let ping = client.ping(PingRequest {}).await.unwrap_err();
@@ -457,67 +386,44 @@ async fn a_removed_member_is_told_so() {
     let peers = one.transport.peers();
     two.transport.set_peers(&[]);
     // The member learns of its removal as soon as it sends a message.
-    let removed = peers.removed();
-    tokio::pin!(removed);
-    let deadline = Instant::now() + PATIENCE;
-    while tokio::time::timeout(Duration::from_millis(50), &mut removed)
-        .await
-        .is_err()
-    {
-        one.send(message(MessageType::MsgRequestPreVote, 1, 2, 1));
-        assert!(Instant::now() < deadline, "never told");
-    }
-    let told = refusal(&one, &two.url, 2).await;
+    let is_told = || {
+        one.send(message(MsgRequestPreVote, 1, 2, 1));
+        peers.removed().now_or_never()
+    };
+    wait_for("the removal", is_told).await;
+    let told = refusal(&one, 2).await;
     assert_eq!(told.message(), "member 1 has been removed from the cluster");
 }
 
 #[tokio::test]
 async fn a_leader_that_is_not_known_yet_is_heard_and_answered() {
-    let (mut one, mut behind) = (setup(1).start(), setup(2).start());
+    let (mut one, mut behind) = (start(1), start(2));
     behind.transport.set_peers(&[]);
-    one.transport.set_peers(&[behind.peer()]);
-    one.connected(2).await;
-    one.send(append(1, 2, 1, 10));
-    assert_eq!(behind.receive().await.index, 1);
+    one.connect(behind.peer()).await;
+    one.assert_reaches(&behind).await;
     behind.connected(1).await;
-    behind.send(message(MessageType::MsgAppendResponse, 2, 1, 2));
-    assert_eq!(one.receive().await.msg_type, MessageType::MsgAppendResponse);
+    behind.send(message(MsgAppendResponse, 2, 1, 2));
+    assert_eq!(one.receive().await.msg_type, MsgAppendResponse);
 }
 
 #[tokio::test]
 async fn a_peer_that_does_not_read_costs_bounded_memory() {
-    let (mut one, two) = (setup(1), setup(2).start());
-    // Keep the connection from timing out during the test.
-    one.settings.election_timeout = Duration::from_secs(600);
-    let mut one = one.start();
-    let proxy = Proxy::start(&two.url).await;
-    one.transport.set_peers(&[proxy.peer(2)]);
-    one.connected(2).await;
-    proxy.is_stalled.store(true, Ordering::Relaxed);
-
-    let failures = || {
-        crate::metrics::NETWORK_PEER_SENT_FAILURES_TOTAL
-            .with_label_values(&["2"])
-            .get()
-    };
-    let before = failures();
-    let mut taken = 0;
-    for index in 0..200 {
-        let failed = failures();
-        one.send(append(1, 2, index, 1 << 20));
-        taken += usize::from(failures() == failed);
+    // The counter is global, so no other test may use member 9.
+    let failures = crate::metrics::NETWORK_PEER_SENT_FAILURES_TOTAL.with_label_values(&["9"]);
+    // The long election timeout keeps the connection open.
+    let (mut one, two, proxy) = stalled_pair(9, Duration::from_secs(600)).await;
+    for message in vec![append(1, 9, 0, 1 << 20); 200] {
+        one.send(message);
         tokio::task::yield_now().await;
     }
+    let taken = 200 - failures.get();
     // The lane holds 64 MB. Sockets and frames hold the rest.
     assert!((60..=80).contains(&taken), "{taken} MB were taken");
-    assert!(failures() > before + 100);
-    one.told_unreachable(2).await;
+    one.told_unreachable(9).await;
     // The fast lane still accepts messages.
-    let failed = failures();
-    for index in 0..1000 {
-        one.send(message(MessageType::MsgHeartbeat, 1, 2, index));
-    }
-    assert_eq!(failures(), failed);
+    one.transport
+        .send(vec![message(MsgHeartbeat, 1, 9, 0); 1000]);
+    assert_eq!(failures.get(), 200 - taken);
 
     proxy.is_stalled.store(false, Ordering::Relaxed);
     for _ in 0..taken + 1000 {
@@ -529,40 +435,35 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
 async fn a_heartbeat_overtakes_appends() {
     let (mut one, two) = pair().await;
     let bulk = 60;
-    for index in 0..bulk {
-        one.send(append(1, 2, index, 1 << 20));
-    }
-    one.send(message(MessageType::MsgHeartbeat, 1, 2, 0));
+    one.transport.send(vec![append(1, 2, 0, 1 << 20); bulk]);
+    one.send(message(MsgHeartbeat, 1, 2, 0));
     let mut appends_before = 0;
-    while two.receive().await.msg_type == MessageType::MsgAppend {
+    while two.receive().await.msg_type == MsgAppend {
         appends_before += 1;
     }
     assert!(appends_before < bulk / 2, "behind {appends_before} MB");
 }
 
 #[tokio::test]
-async fn a_silent_partition_is_noticed_but_not_too_early() {
-    let (mut one, two) = (setup(1), setup(2).start());
-    one.settings.election_timeout = Duration::from_millis(400);
-    let mut one = one.start();
-    let proxy = Proxy::start(&two.url).await;
-    one.transport.set_peers(&[proxy.peer(2)]);
-    one.connected(2).await;
-    let began = Instant::now();
-    proxy.is_stalled.store(true, Ordering::Relaxed);
-    one.lost_connection(2).await;
+async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
+    let (one, _two, proxy) = stalled_pair(2, Duration::from_millis(400)).await;
+    let (began, peers) = (Instant::now(), one.transport.peers());
+    // The connection breaks during the first call.
+    for _ in 0..2 {
+        let broken = tokio::time::timeout(Duration::from_secs(60), peers.version(2)).await;
+        let broken = broken.unwrap().unwrap_err();
+        assert_eq!(broken.code(), Code::Unavailable, "{broken}");
+    }
+    until("a disconnect", || !one.has_connection(2)).await;
     // The limit must exceed an election timeout, because pings take that long on a slow link.
-    assert!(
-        began.elapsed() > Duration::from_secs(2),
-        "given up too early"
-    );
+    assert!(began.elapsed() > Duration::from_secs(2));
     one.told_unreachable(2).await;
     proxy.is_stalled.store(false, Ordering::Relaxed);
     one.connected(2).await;
 }
 
 #[tokio::test]
-async fn a_peer_that_moves_is_followed() {
+async fn a_peer_is_dialed_again_only_if_the_url_in_use_is_removed() {
     let (mut one, two) = pair().await;
     let (socket, url) = bind("http://127.0.0.1:0");
     serve(&two.transport.peers(), socket, None, &two.shutdown);
@@ -571,16 +472,11 @@ async fn a_peer_that_moves_is_followed() {
     let urls = vec![url.clone(), two.url.clone()];
     one.transport.set_peers(&[Peer { id: 2, urls }]);
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(remote.connected_since(), since, "the URL in use has stayed");
+    assert_eq!(remote.connected_since(), since);
 
-    let urls = vec![url];
-    one.transport.set_peers(&[Peer { id: 2, urls }]);
-    within("a new connection", || {
-        (remote.connected_since() > since).then_some(())
-    })
-    .await;
-    one.send(append(1, 2, 1, 10));
-    assert_eq!(two.receive().await.index, 1);
+    one.transport.set_peers(&[peer(2, &url)]);
+    until("a new connection", || remote.connected_since() > since).await;
+    one.assert_reaches(&two).await;
 }
 
 #[tokio::test]
@@ -603,61 +499,26 @@ async fn calls_reach_the_leader_and_their_statuses_come_back() {
 }
 
 #[tokio::test]
-async fn a_call_whose_connection_breaks_says_that_the_peer_is_out_of_reach() {
-    let (mut one, two) = (setup(1), setup(2).start());
-    one.settings.election_timeout = Duration::from_millis(400);
-    let mut one = one.start();
-    let proxy = Proxy::start(&two.url).await;
-    one.transport.set_peers(&[proxy.peer(2)]);
-    one.connected(2).await;
-    let peers = one.transport.peers();
-    proxy.is_stalled.store(true, Ordering::Relaxed);
-    for _ in 0..2 {
-        let broken = tokio::time::timeout(PATIENCE, peers.version(2)).await;
-        let broken = broken.unwrap().unwrap_err();
-        assert_eq!(broken.code(), Code::Unavailable, "{broken}");
-    }
-}
-
-#[tokio::test]
-async fn the_first_member_that_answers_tells_of_the_cluster() {
-    let two = setup(2).start();
-    let nobody = "http://127.0.0.1:1".to_owned();
+async fn a_joining_member_uses_the_first_url_that_responds() {
+    let two = start(2);
+    let (_socket, closed) = closed_port();
     // Accepts connections but never responds, like a proxy whose member has not started.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
-    let urls = ["no url".to_owned(), silent, nobody.clone(), two.url.clone()];
+    let urls = ["no url".to_owned(), silent, closed.clone(), two.url.clone()];
     let (cluster_id, members) = members_of(&urls, None, None).await.unwrap();
     assert_eq!((cluster_id, members[0].id), (CLUSTER, 2));
-    let failure = members_of(&[nobody], None, None).await.unwrap_err();
-    assert!(failure.contains("http://127.0.0.1:1"), "{failure}");
+    let failure = members_of(&urls[2..3], None, None).await.unwrap_err();
+    assert!(failure.contains(&closed), "{failure}");
 }
 
 #[tokio::test]
 async fn socket_files_are_dialed_too() {
     let dir = tempfile::tempdir().unwrap();
-    let path = |name: &str| format!("unix://{}", dir.path().join(name).display());
-    let (mut one, mut two) = (setup(1), setup(2));
-    one.listen = path("one");
-    two.listen = path("two");
-    let (mut one, two) = (one.start(), two.start());
-    one.transport.set_peers(&[two.peer()]);
-    one.connected(2).await;
-    one.send(append(1, 2, 1, 10));
-    assert_eq!(two.receive().await.index, 1);
-}
-
-#[tokio::test]
-async fn a_snapshot_nobody_sends_has_failed() {
-    let (mut one, _two) = pair().await;
-    one.send(message(MessageType::MsgSnapshot, 1, 2, 0));
-    within("the end of a snapshot", || {
-        match one.events.receiver.try_recv() {
-            Ok(DriveEvent::SnapshotSent { id: 2, ok: false }) => Some(()),
-            _ => None,
-        }
-    })
-    .await;
+    let url = |id| format!("unix://{}/{id}", dir.path().display());
+    let [mut one, two] = [1, 2].map(|id| Endpoint::start(settings(id), &url(id), None));
+    one.connect(two.peer()).await;
+    one.assert_reaches(&two).await;
 }
 
 /// A TCP proxy that can stall the traffic towards the server.
@@ -687,11 +548,6 @@ impl Proxy {
         });
         Proxy { url, is_stalled }
     }
-
-    fn peer(&self, id: u64) -> Peer {
-        let urls = vec![self.url.clone()];
-        Peer { id, urls }
-    }
 }
 
 async fn pass_on(
@@ -700,23 +556,18 @@ async fn pass_on(
     is_stalled: Arc<AtomicBool>,
 ) {
     let mut buffer = vec![0; 64 << 10];
-    loop {
-        match from.read(&mut buffer).await {
-            Ok(length) if length > 0 => {
-                while is_stalled.load(Ordering::Relaxed) {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                if to.write_all(&buffer[..length]).await.is_err() {
-                    return;
-                }
-            }
-            _ => return,
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        while is_stalled.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        if to.write_all(&buffer[..length]).await.is_err() {
+            return;
         }
     }
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_calls_hurt_nobody() {
+async fn invalid_input_does_not_affect_other_connections() {
     let (mut one, two) = pair().await;
     let address = two.url.strip_prefix("http://").unwrap();
     for length in [1, 100, 10_000] {
@@ -730,9 +581,9 @@ async fn bytes_that_are_no_calls_hurt_nobody() {
             msg_type: 99,
             ..wire::to_wire(append(1, 2, 1, 1))
         },
-        wire::to_wire(message(MessageType::MsgHup, 1, 2, 0)),
-        wire::to_wire(message(MessageType::MsgPropose, 1, 2, 0)),
-        wire::to_wire(message(MessageType::MsgSnapshot, 1, 2, 0)),
+        wire::to_wire(message(MsgHup, 1, 2, 0)),
+        wire::to_wire(message(MsgPropose, 1, 2, 0)),
+        wire::to_wire(message(MsgSnapshot, 1, 2, 0)),
         wire::to_wire(append(3, 2, 1, 1)),
         wire::to_wire(append(1, 3, 1, 1)),
     ] {
@@ -745,12 +596,11 @@ async fn bytes_that_are_no_calls_hurt_nobody() {
         let status = answers.into_inner().message().await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     }
-    one.send(append(1, 2, 7, 10));
-    assert_eq!(two.receive().await.index, 7, "the others are served");
+    one.assert_reaches(&two).await;
 }
 
 #[test]
-fn the_wire_is_the_encoding_of_the_library() {
+fn the_wire_format_equals_the_encoding_of_the_raft_crate() {
     let mut full = append(1, 2, 3, 100);
     full.log_term = 4;
     full.commit = 5;
@@ -761,22 +611,14 @@ fn the_wire_is_the_encoding_of_the_library() {
     full.context = vec![9].into();
     full.deprecated_priority = 10;
     full.priority = 11;
-    let mut metadata = SnapshotMetadata {
-        index: 13,
-        term: 14,
-        ..SnapshotMetadata::default()
-    };
+    full.mut_snapshot().data = vec![12].into();
+    let metadata = full.mut_snapshot().mut_metadata();
+    (metadata.index, metadata.term) = (13, 14);
     metadata.mut_conf_state().voters = vec![1, 2];
     metadata.mut_conf_state().learners = vec![3];
     metadata.mut_conf_state().voters_outgoing = vec![4];
     metadata.mut_conf_state().learners_next = vec![5];
     metadata.mut_conf_state().auto_leave = true;
-    let mut snapshot = Snapshot {
-        data: vec![12].into(),
-        ..Snapshot::default()
-    };
-    snapshot.set_metadata(metadata);
-    full.set_snapshot(snapshot);
     for original in [full, Message::default(), append(1, 2, 3, 0)] {
         let bytes = original.write_to_bytes().unwrap();
         let decoded = RaftMessage::decode(&*bytes).unwrap();
@@ -796,7 +638,7 @@ fn garbage_is_refused_and_never_panics() {
         ..append(1, 2, 1, 1)
     };
     let refused = wire::from_wire(wire::to_wire(gap));
-    assert_eq!(refused, Err(wire::Garbage::Gap(2)));
+    assert_eq!(refused, Err(wire::InvalidMessage::Gap(2)));
     let last = append(1, 2, u64::MAX - 1, 1);
     assert!(wire::from_wire(wire::to_wire(last.clone())).is_ok());
     let mut beyond = wire::to_wire(last);
@@ -821,21 +663,16 @@ fn garbage_is_refused_and_never_panics() {
         ..RaftFrame::default()
     };
     let taken = |frames: Vec<RaftFrame>| {
-        let mut pieces = lane::Pieces::default();
+        let mut pieces = lane::Reassembler::default();
         let mut messages = Vec::new();
         for frame in frames {
             messages.extend(pieces.take(frame).map_err(|bad| bad.to_string())?);
         }
-        Ok::<_, String>(messages)
+        Ok::<_, String>(messages.len())
     };
     let (start, end) = whole.split_at(20);
     let rest = end.len() as u64;
-    assert_eq!(
-        taken(vec![piece(start, rest), piece(end, 0)])
-            .unwrap()
-            .len(),
-        1
-    );
+    assert_eq!(taken(vec![piece(start, rest), piece(end, 0)]), Ok(1));
     assert!(taken(vec![piece(start, rest), piece(end, 1)]).is_err());
     assert!(taken(vec![piece(start, rest), RaftFrame::default()]).is_err());
     assert!(taken(vec![piece(start, u64::MAX)]).is_err());
@@ -879,7 +716,8 @@ impl Authority {
         pair
     }
 
-    fn server(&self, pair: KeyPair, common_names: &[&str]) -> tls::ServerTls {
+    /// Accepts only the common name "member".
+    fn server(&self, pair: KeyPair) -> tls::ServerTls {
         tls::ServerTls {
             cert_file: pair.cert_file,
             key_file: pair.key_file,
@@ -887,7 +725,7 @@ impl Authority {
                 ca_file: self.file("ca.pem"),
                 crl_file: None,
                 allowed_hostnames: Vec::new(),
-                allowed_common_names: common_names.iter().map(|n| (*n).to_owned()).collect(),
+                allowed_common_names: vec!["member".to_owned()],
                 names_users: false,
             }),
             checks_origin: true,
@@ -896,80 +734,43 @@ impl Authority {
             cipher_suites: Vec::new(),
         }
     }
-}
 
-fn client_tls(ca_file: &Path, key_pair: Option<KeyPair>, common_names: &[&str]) -> ClientTls {
-    ClientTls {
-        key_pair,
-        trust: Trust::Authorities(ca_file.to_owned()),
-        allowed_hostnames: Vec::new(),
-        allowed_common_names: common_names.iter().map(|n| (*n).to_owned()).collect(),
-        min_version: Version::Tls12,
-        max_version: Version::Tls13,
-        cipher_suites: Vec::new(),
+    /// Trusts this CA, and requires the given common name of the server.
+    fn client(&self, own: Option<KeyPair>, server_name: &str) -> Option<ClientTls> {
+        let mut tls = ClientTls::new(own, Trust::Authorities(self.file("ca.pem")));
+        tls.allowed_common_names = vec![server_name.to_owned()];
+        Some(tls)
     }
 }
 
 #[tokio::test]
 async fn certificates_decide_who_is_a_member() {
-    let authority = Authority::new();
-    let ca = authority.file("ca.pem");
-    let stranger = Authority::new();
-    let mut two = setup(2);
-    two.listen = "https://127.0.0.1:0".to_owned();
-    two.server_tls = Some(authority.server(authority.sign("member"), &["member"]));
-    let two = two.start();
-
-    for (tls, is_let_in) in [
-        (None, false),
-        (Some(client_tls(&ca, None, &[])), false),
-        (
-            Some(client_tls(&ca, Some(stranger.sign("member")), &[])),
-            false,
-        ),
-        (
-            Some(client_tls(&ca, Some(authority.sign("other")), &[])),
-            false,
-        ),
-        (
-            Some(client_tls(
-                &stranger.file("ca.pem"),
-                Some(authority.sign("member")),
-                &[],
-            )),
-            false,
-        ),
-        (
-            Some(client_tls(&ca, Some(authority.sign("member")), &["other"])),
-            false,
-        ),
-        (
-            Some(client_tls(&ca, Some(authority.sign("member")), &["member"])),
-            true,
-        ),
-    ] {
-        let mut one = setup(1);
-        one.settings.tls = tls.clone();
-        let mut one = one.start();
+    let (ca, foreign) = (Authority::new(), Authority::new());
+    let member = ca.sign("member");
+    let tls = Some(ca.server(member.clone()));
+    let two = Endpoint::start(settings(2), "https://127.0.0.1:0", tls);
+    let check = async |(tls, is_admitted): (Option<ClientTls>, bool)| {
+        let members = members_of(&two.peer().urls, tls.as_ref(), None).await;
+        assert_eq!(members.is_ok(), is_admitted, "{tls:?}");
+        let mut one = Endpoint::start(TransportSettings { tls, ..settings(1) }, LOOPBACK, None);
         one.transport.set_peers(&[two.peer()]);
-        if is_let_in {
+        if is_admitted {
             one.connected(2).await;
             one.send(append(1, 2, 1, 3 << 20));
             assert_eq!(two.receive().await.index, 1);
-            assert!(
-                members_of(std::slice::from_ref(&two.url), tls.as_ref(), None)
-                    .await
-                    .is_ok()
-            );
         } else {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            assert_eq!(one.transport.peers().is_connected(2), None, "{tls:?}");
-            assert!(
-                members_of(std::slice::from_ref(&two.url), tls.as_ref(), None)
-                    .await
-                    .is_err()
-            );
+            assert!(!one.has_route(2));
         }
-        one.transport.peers().close();
-    }
+    };
+    let cases = [
+        (None, false),
+        (ca.client(None, "member"), false),
+        (ca.client(Some(foreign.sign("member")), "member"), false),
+        (ca.client(Some(ca.sign("other")), "member"), false),
+        (foreign.client(Some(member.clone()), "member"), false),
+        (ca.client(Some(member.clone()), "other"), false),
+        (ca.client(Some(member), "member"), true),
+    ];
+    join_all(cases.map(check)).await;
 }

@@ -4,9 +4,7 @@
 //! that would make raft panic, as far as a single message can show that.
 
 use protobuf::ProtobufEnum as _;
-use raft::eraftpb::{
-    ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
-};
+use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 use thiserror::Error;
 
 use crate::proto::peer::{
@@ -15,7 +13,7 @@ use crate::proto::peer::{
 
 /// Why a raft message is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum Garbage {
+pub enum InvalidMessage {
     #[error("a message of kind {0}, which members do not send")]
     Kind(i32),
     #[error("an entry of kind {0}")]
@@ -81,22 +79,22 @@ fn snapshot_out(mut snapshot: Snapshot) -> RaftSnapshot {
 
 /// # Errors
 /// Fails if no correct member could have sent the message.
-pub fn from_wire(wire: RaftMessage) -> Result<Message, Garbage> {
+pub fn from_wire(wire: RaftMessage) -> Result<Message, InvalidMessage> {
     let msg_type = MessageType::from_i32(wire.msg_type)
         .filter(|kind| !is_local(*kind))
-        .ok_or(Garbage::Kind(wire.msg_type))?;
-    let mut entries = Vec::with_capacity(wire.entries.len());
-    for entry in wire.entries {
-        entries.push(entry_in(entry)?);
-    }
+        .ok_or(InvalidMessage::Kind(wire.msg_type))?;
+    let entries = wire.entries.into_iter().map(entry_in);
+    let entries = entries.collect::<Result<Vec<_>, _>>()?;
     match msg_type {
         MessageType::MsgAppend => check_order(wire.index, &entries)?,
         MessageType::MsgPropose | MessageType::MsgReadIndex if entries.is_empty() => {
-            return Err(Garbage::NoEntry);
+            return Err(InvalidMessage::NoEntry);
         }
         _ => {}
     }
-    let mut message = Message {
+    Ok(Message {
+        entries: entries.into(),
+        snapshot: wire.snapshot.map(snapshot_in).into(),
         msg_type,
         to: wire.to,
         from: wire.from,
@@ -112,12 +110,7 @@ pub fn from_wire(wire: RaftMessage) -> Result<Message, Garbage> {
         commit_term: wire.commit_term,
         priority: wire.priority,
         ..Message::default()
-    };
-    message.set_entries(entries.into());
-    if let Some(snapshot) = wire.snapshot {
-        message.set_snapshot(snapshot_in(snapshot));
-    }
-    Ok(message)
+    })
 }
 
 /// Whether raft uses this message type only locally.
@@ -132,21 +125,21 @@ fn is_local(kind: MessageType) -> bool {
     )
 }
 
-fn check_order(before_first: u64, entries: &[Entry]) -> Result<(), Garbage> {
+fn check_order(before_first: u64, entries: &[Entry]) -> Result<(), InvalidMessage> {
     let mut last = before_first;
     for entry in entries {
         if last.checked_add(1) != Some(entry.index) {
-            return Err(Garbage::Gap(entry.index));
+            return Err(InvalidMessage::Gap(entry.index));
         }
         last = entry.index;
     }
     Ok(())
 }
 
-fn entry_in(wire: RaftEntry) -> Result<Entry, Garbage> {
+fn entry_in(wire: RaftEntry) -> Result<Entry, InvalidMessage> {
     let kind = EntryType::from_i32(wire.entry_type);
     Ok(Entry {
-        entry_type: kind.ok_or(Garbage::EntryKind(wire.entry_type))?,
+        entry_type: kind.ok_or(InvalidMessage::EntryKind(wire.entry_type))?,
         term: wire.term,
         index: wire.index,
         data: wire.data,
@@ -161,11 +154,8 @@ fn snapshot_in(wire: RaftSnapshot) -> Snapshot {
         ..Snapshot::default()
     };
     if let Some(wire) = wire.metadata {
-        let mut metadata = SnapshotMetadata {
-            index: wire.index,
-            term: wire.term,
-            ..SnapshotMetadata::default()
-        };
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (wire.index, wire.term);
         if let Some(wire) = wire.conf_state {
             metadata.set_conf_state(ConfState {
                 voters: wire.voters,
@@ -176,7 +166,6 @@ fn snapshot_in(wire: RaftSnapshot) -> Snapshot {
                 ..ConfState::default()
             });
         }
-        snapshot.set_metadata(metadata);
     }
     snapshot
 }

@@ -12,17 +12,17 @@ use crate::proto::peer::RaftFrame;
 
 /// The response stream of one call. Sending an error ends the call.
 #[derive(Clone)]
-pub(super) struct WayBack(pub(super) mpsc::Sender<Result<RaftFrame, Status>>);
+pub(super) struct ReverseStream(pub(super) mpsc::Sender<Result<RaftFrame, Status>>);
 
 /// The peer's latest call for each lane.
 #[derive(Default)]
-pub(super) struct WaysBack {
-    fast: Option<WayBack>,
-    bulk: Option<WayBack>,
+pub(super) struct ReverseStreams {
+    fast: Option<ReverseStream>,
+    bulk: Option<ReverseStream>,
 }
 
-impl WaysBack {
-    pub(super) fn set(&mut self, kind: LaneKind, way: WayBack) {
+impl ReverseStreams {
+    pub(super) fn set(&mut self, kind: LaneKind, way: ReverseStream) {
         match kind {
             LaneKind::Fast => self.fast = Some(way),
             LaneKind::Bulk => self.bulk = Some(way),
@@ -30,15 +30,15 @@ impl WaysBack {
     }
 
     /// Returns both streams if both are open.
-    pub(super) fn open(&self) -> Option<(WayBack, WayBack)> {
-        let is_open = |way: &&WayBack| !way.0.is_closed();
+    pub(super) fn open(&self) -> Option<(ReverseStream, ReverseStream)> {
+        let is_open = |way: &&ReverseStream| !way.0.is_closed();
         let fast = self.fast.as_ref().filter(is_open)?;
         let bulk = self.bulk.as_ref().filter(is_open)?;
         Some((fast.clone(), bulk.clone()))
     }
 }
 
-impl WayBack {
+impl ReverseStream {
     /// Sends a lane's messages until the call ends. Dropping the future loses at most the remaining
     /// pieces of a split message.
     pub(super) async fn feed(&self, queue: &mut LaneReceiver, sent_bytes: &IntCounter) {

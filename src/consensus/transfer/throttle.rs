@@ -7,22 +7,22 @@
 use std::time::Duration;
 
 /// Limit on one pause. A very slow chunk was mostly waiting for the receiver, not using resources.
-const MAX_REST: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The throttle of one transfer.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct TransferThrottle {
     seen_bytes: u64,
 }
 
-impl Pace {
+impl TransferThrottle {
     /// How long to pause after a chunk that took `worked`. A change of `unflushed_bytes` shows that
     /// the store is being written to.
-    pub(super) fn rest(&mut self, worked: Duration, unflushed_bytes: u64) -> Duration {
+    pub(super) fn pause(&mut self, worked: Duration, unflushed_bytes: u64) -> Duration {
         let seen_bytes = std::mem::replace(&mut self.seen_bytes, unflushed_bytes);
         match seen_bytes == unflushed_bytes {
             true => Duration::ZERO,
-            false => worked.min(MAX_REST),
+            false => worked.min(MAX_PAUSE),
         }
     }
 }
@@ -32,14 +32,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_rests_while_others_write() {
-        let mut pace = Pace::default();
+    fn a_transfer_pauses_while_others_write() {
+        let mut throttle = TransferThrottle::default();
         let worked = Duration::from_millis(2);
-        assert_eq!(pace.rest(worked, 0), Duration::ZERO);
-        assert_eq!(pace.rest(worked, 10), worked);
-        assert_eq!(pace.rest(10 * MAX_REST, 20), MAX_REST);
-        assert_eq!(pace.rest(worked, 20), Duration::ZERO);
+        assert_eq!(throttle.pause(worked, 0), Duration::ZERO);
+        assert_eq!(throttle.pause(worked, 10), worked);
+        assert_eq!(throttle.pause(10 * MAX_PAUSE, 20), MAX_PAUSE);
+        assert_eq!(throttle.pause(worked, 20), Duration::ZERO);
         // Flushed, and written to since.
-        assert_eq!(pace.rest(worked, 5), worked);
+        assert_eq!(throttle.pause(worked, 5), worked);
     }
 }

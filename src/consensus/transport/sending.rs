@@ -1,0 +1,134 @@
+//! The task that connects to one peer and drains its lanes.
+//!
+//! Messages normally go over our own connection (`dialing`), with one call per lane. We may have no
+//! working URL for the peer, or it may refuse our source address. Messages then go back over the
+//! calls that the peer has opened (`reverse`).
+//!
+//! With neither route, messages are dropped: they would go stale, and raft resends the important
+//! ones. Messages in flight on a broken connection are never resent, so none arrives twice.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status};
+
+use super::delivery::take_all;
+use super::dialing::{Dialed, Dialing, drive};
+use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
+use super::remote::{PeerLink, Remote};
+use super::{PeerGroup, handshake};
+use crate::http::Url;
+use crate::proto::peer::RaftFrame;
+use crate::proto::peer::peer_client::PeerClient;
+
+/// Starts the task, which runs until the peer is closed. It does not keep the group alive.
+pub(super) fn start(group: &Arc<PeerGroup>, id: u64, urls: Vec<Url>) -> Arc<Remote> {
+    let local = &group.local;
+    let (fast, fast_queue) = lane();
+    let (bulk, bulk_queue) = lane();
+    let remote = Arc::new(Remote::new(local, id, urls, [fast, bulk]));
+    let dialing = Dialing::new(local.clone(), remote.clone());
+    let (group, peer) = (Arc::downgrade(group), remote.clone());
+    local.runtime.spawn(async move {
+        let mut lanes = [fast_queue, bulk_queue];
+        let sending = keep_sending(&group, &peer, dialing, &mut lanes);
+        peer.closing.run_until_cancelled(sending).await;
+        peer.set_lost(&mut lanes);
+    });
+    remote
+}
+
+async fn keep_sending(
+    group: &Weak<PeerGroup>,
+    remote: &Remote,
+    mut dialing: Dialing,
+    lanes: &mut [LaneReceiver; 2],
+) -> Infallible {
+    loop {
+        let Dialed {
+            url,
+            link,
+            mut connection,
+        } = tokio::select! {
+            dialed = dialing.connect() => dialed,
+            never = send_back(remote, lanes) => match never {},
+        };
+        let began = Instant::now();
+        remote.set_live(Some(link.clone()));
+        let [fast, bulk] = lanes;
+        let ended = tokio::select! {
+            ended = drive(&mut connection) => ended,
+            status = send_lane(&link, LaneKind::Fast, fast, group, remote) => status.into(),
+            status = send_lane(&link, LaneKind::Bulk, bulk, group, remote) => status.into(),
+            ended = dialing.watch(&url, &link) => ended,
+        };
+        remote.set_lost(lanes);
+        dialing.ended(&url, ended, began.elapsed());
+    }
+}
+
+/// Sends over the peer's own calls whenever they are open.
+async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible {
+    let mut ways = remote.reverse_streams.subscribe();
+    loop {
+        // Require both lanes. With heartbeats alone, a follower would look healthy but get no
+        // entries.
+        let Some((fast_way, bulk_way)) = ways.borrow_and_update().open() else {
+            // This cannot fail, because `remote` owns the sender.
+            let _ = ways.changed().await;
+            continue;
+        };
+        remote.set_live(None);
+        let sent_bytes = &remote.metrics.sent_bytes;
+        let [fast, bulk] = lanes;
+        tokio::select! {
+            () = fast_way.feed(fast, sent_bytes) => {}
+            () = bulk_way.feed(bulk, sent_bytes) => {}
+        }
+        remote.set_lost(lanes);
+    }
+}
+
+/// Opens a lane's call, sends its messages, and returns why the call ended. Also delivers the
+/// messages that the peer sends back if it has no connection of its own.
+async fn send_lane(
+    link: &PeerLink,
+    kind: LaneKind,
+    queue: &mut LaneReceiver,
+    group: &Weak<PeerGroup>,
+    remote: &Remote,
+) -> Status {
+    // Buffer one frame while another is being sent.
+    let (frames, stream) = mpsc::channel::<RaftFrame>(1);
+    let feed = async {
+        while let Some(next) = queue.next().await {
+            for frame in next {
+                let bytes = frame.encoded_len() as u64;
+                if frames.send(frame).await.is_err() {
+                    // The call has ended, and its result says why.
+                    return std::future::pending().await;
+                }
+                remote.metrics.sent_bytes.inc_by(bytes);
+            }
+        }
+        Status::cancelled("the peer is closed")
+    };
+    let call = async {
+        let client = PeerClient::new(link.clone());
+        let mut client = client.max_decoding_message_size(MAX_FRAME_BYTES);
+        let mut request = Request::new(ReceiverStream::new(stream));
+        handshake::set_lane(request.metadata_mut(), kind);
+        match client.raft(request).await {
+            Ok(answers) => take_all(group, remote.id, answers.into_inner()).await,
+            Err(status) => status,
+        }
+    };
+    tokio::select! {
+        status = call => status,
+        status = feed => status,
+    }
+}
