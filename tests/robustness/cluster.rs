@@ -1,8 +1,7 @@
 //! Runs members as child processes, with a proxy in front of each peer port.
 //!
 //! Members are numbered from 0. A member keeps its number, ports and proxy across restarts and
-//! replacements, so clients need no updates.
-//! Dropping the cluster kills all its processes.
+//! replacements, so clients need no updates. Dropping the cluster kills all its processes.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

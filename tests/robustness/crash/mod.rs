@@ -16,14 +16,15 @@ mod damage;
 mod deletion;
 mod transfer;
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::sleep;
 
 use crate::check::leases;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PATIENCE};
 use crate::plan::{Plan, first_seed};
 use crate::support::process::{Program, Server, Settings};
 use crate::support::read_back;
@@ -55,11 +56,9 @@ async fn nothing_acknowledged_is_lost() {
         _ => Crash::Kill,
     };
     let crashes: Vec<_> = (0..setting("STELE_CRASH_ROUNDS", 24)).map(draw).collect();
-    let mut writes = 0;
     for (seed, crashes) in (first..).zip(crashes.chunks(ROUNDS_PER_TRIAL)) {
-        writes += run(Trial::start(plan(seed)).await, crashes).await;
+        run(Trial::start(plan(seed)).await, crashes).await;
     }
-    assert!(writes >= crashes.len(), "only {writes} writes");
 }
 
 /// The last two points simulate a failing disk.
@@ -155,7 +154,17 @@ async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
         cluster, random, ..
     } = trial;
     let Crash::AtPoint(point) = crash else {
-        sleep(Duration::from_millis(random.random_range(120..400))).await;
+        // Count writes instead of time, so that a round tests as much on a slow machine.
+        let collected = || trial.shared.collected.load(Ordering::Relaxed);
+        let (goal, started) = (collected() + random.random_range(50..600), Instant::now());
+        while collected() < goal {
+            assert!(
+                started.elapsed() < PATIENCE,
+                "writes have stopped\n{}",
+                cluster.logs()
+            );
+            sleep(Duration::from_millis(5)).await;
+        }
         return match crash {
             Crash::Terminate => cluster.server(member).stop().await,
             _ => cluster.server(member).kill(),
