@@ -2,8 +2,8 @@
 //!
 //! Two kinds of responses share the queue, which keeps them in order. *Control* responses answer
 //! the client's requests. They are always accepted, and are bounded by not reading further requests
-//! ([`ResponseQueue::poll_room`]). Events and progress are accepted only while the queue is below its
-//! count and size limits. A watcher whose events do not fit is *parked* until there is room.
+//! ([`ResponseQueue::poll_room`]). Events and progress are accepted only while the queue is below
+//! its count and size limits. A watcher whose events do not fit is *parked* until there is room.
 //!
 //! The queue can exceed its size limit by one response. That response may be large, because a
 //! revision is never split (WAT-22).

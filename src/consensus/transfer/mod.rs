@@ -1,8 +1,8 @@
 //! Transfers raft snapshots between members. A snapshot is a copy of a member's whole state.
 //!
-//! [`OutgoingSnapshots`] sends snapshots and [`IncomingSnapshots`] receives them, over one gRPC call
-//! each. Raft decides which member needs one (`MsgSnapshot`) and is told the outcome, but never
-//! sees the data.
+//! [`OutgoingSnapshots`] sends snapshots and [`IncomingSnapshots`] receives them, over one gRPC
+//! call each. Raft decides which member needs one (`MsgSnapshot`) and is told the outcome, but
+//! never sees the data.
 //!
 //! ```text
 //!  sender                                     receiver
