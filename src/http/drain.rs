@@ -1,6 +1,7 @@
 //! Tells the connections of a listener to stop, and waits for them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -29,6 +30,7 @@ impl OpenConnections {
             // Polling a token takes its lock, so connections do not share one.
             stop: self.stop.child_token(),
             accepted_at: Instant::now(),
+            bytes_read: Arc::default(),
         }
     }
 
@@ -45,6 +47,8 @@ pub(super) struct ConnectionGuard {
     _open: watch::Receiver<()>,
     stop: CancellationToken,
     accepted_at: Instant,
+    /// `http1` counts the bytes that it reads, and a WebSocket subtracts its complete messages.
+    pub(super) bytes_read: Arc<AtomicUsize>,
 }
 
 impl ConnectionGuard {

@@ -6,6 +6,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -53,6 +54,7 @@ pub(super) async fn serve(
     let stream = TimedStream {
         stream,
         already_read,
+        bytes_read: Arc::clone(&guard.bytes_read),
         stall_limit: services.stall_limit,
         reservation: Arc::clone(&reservation),
         timer: None,
@@ -143,6 +145,7 @@ struct TimedStream<S> {
     stream: S,
     /// The bytes that were read to detect the protocol.
     already_read: Bytes,
+    bytes_read: Arc<AtomicUsize>,
     stall_limit: Duration,
     reservation: CurrentReservation,
     /// Runs while a write is blocked.
@@ -178,7 +181,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.already_read.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            let room = buffer.remaining();
+            let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+            let len = room - buffer.remaining();
+            self.bytes_read.fetch_add(len, Ordering::Relaxed);
+            return polled;
         }
         let len = self.already_read.len().min(buffer.remaining());
         buffer.put_slice(&self.already_read.split_to(len));

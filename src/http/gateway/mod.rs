@@ -76,9 +76,7 @@ impl Gateway {
             return errors::unary(Status::not_found("Not Found"));
         };
         if is_websocket(request.headers()) {
-            let max_bytes = self.max_text_bytes;
-            let call = move |request| self.call(method, request);
-            return websocket::upgrade(request, method, max_bytes, call).await;
+            return websocket::upgrade(self, method, request).await;
         }
         if request.method() != http::Method::POST {
             return errors::unary(Status::unimplemented("Method Not Allowed"));

@@ -188,8 +188,10 @@ async fn a_body_may_pause_only_between_the_messages_of_a_stream() {
     }
 }
 
-fn serve() -> (SocketAddr, CancellationToken) {
-    let router = Router::new().fallback(|request| gateway().respond(request));
+fn serve(stall_limit: Duration) -> (SocketAddr, CancellationToken) {
+    let mut gateway = gateway();
+    gateway.stall_limit = stall_limit;
+    let router = Router::new().fallback(|request| gateway.respond(request));
     spawn(bind("http://127.0.0.1:0"), router, None)
 }
 
@@ -210,7 +212,7 @@ async fn bytes(stream: &mut TcpStream, len: usize) -> Vec<u8> {
 /// Some clients parse each chunk as a document. The watch continues after the request ends.
 #[tokio::test]
 async fn every_document_is_one_chunk_and_a_long_ones_newline_another() {
-    let (address, _) = serve();
+    let (address, _) = serve(STALL_LIMIT);
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n{}{}";
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -253,7 +255,7 @@ async fn document(socket: &mut Socket) -> Value {
 
 #[tokio::test]
 async fn messages_of_a_socket_are_values_and_lines() {
-    let (address, shutdown) = serve();
+    let (address, shutdown) = serve(STALL_LIMIT);
     let address = address.to_string();
     let bearer = "sec-websocket-protocol: Bearer, a.1\r\n";
     let mut socket = Socket::open(&address, "/v3/kv/range", bearer)
@@ -274,6 +276,28 @@ async fn messages_of_a_socket_are_values_and_lines() {
     // A stop closes the socket, although hyper has handed the connection over.
     shutdown.cancel();
     assert_eq!(socket.receive().await.unwrap(), Frame::Close(1001));
+}
+
+#[tokio::test]
+async fn a_websocket_may_pause_only_between_messages() {
+    let (address, _) = serve(Duration::from_millis(10));
+    let request = "GET /v3/lease/keepalive HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+                   sec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n";
+    let [whole, fragment, pong] = [0x81, 0x01, 0x8a].map(|op| [op, 0x82, 0, 0, 0, 0, b'{', b'}']);
+    for half in [&whole[..7], &[fragment, pong].concat()] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        while !line(&mut stream).await.is_empty() {}
+        for frame in [whole, pong, whole] {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            stream.write_all(&frame).await.unwrap();
+        }
+        let results = b"\x81\x0d{\"result\":{}}".repeat(2);
+        assert_eq!(bytes(&mut stream, results.len()).await, results);
+        stream.write_all(half).await.unwrap();
+        let close = tokio::time::timeout(STALL_LIMIT, bytes(&mut stream, 4)).await;
+        assert_eq!(close.unwrap(), b"\x88\x02\x03\xf0", "close code 1008");
+    }
 }
 
 /// An accepted body must survive a round trip through prost-reflect's JSON.

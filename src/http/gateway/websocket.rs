@@ -6,6 +6,8 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::ws::{
@@ -21,21 +23,25 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::debug;
 
+use super::Gateway;
 use super::methods::GatewayMethod;
 use crate::http::drain::{ConnectionGuard, DRAIN_LIMIT};
 
 /// Requests that may wait for the call. More than one saves wake-ups.
 const QUEUED_REQUESTS: usize = 4;
 
+/// The header and mask of a client's ping or pong.
+const CONTROL_HEADER_BYTES: usize = 6;
+
 const BEARER: &str = "Bearer";
 
-/// Accepts the WebSocket and makes one `call` on it.
-pub(super) async fn upgrade<F: Future<Output = Response> + Send + 'static>(
+/// Accepts the WebSocket and makes one call on it.
+pub(super) async fn upgrade(
+    gateway: Gateway,
+    method: &'static GatewayMethod,
     request: Request,
-    method: &GatewayMethod,
-    max_message_bytes: usize,
-    call: impl FnOnce(Request) -> F + Send + 'static,
 ) -> Response {
+    let (max_message_bytes, stall_limit) = (gateway.max_text_bytes, gateway.stall_limit);
     let (mut head, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut head, &()).await {
         Ok(upgrade) => upgrade,
@@ -44,6 +50,7 @@ pub(super) async fn upgrade<F: Future<Output = Response> + Send + 'static>(
     let Some(guard) = head.extensions.remove::<ConnectionGuard>() else {
         return StatusCode::UPGRADE_REQUIRED.into_response();
     };
+    guard.bytes_read.store(0, Relaxed);
     if let Some(token) = token(&head.headers) {
         head.headers.insert(header::AUTHORIZATION, token);
     }
@@ -58,17 +65,17 @@ pub(super) async fn upgrade<F: Future<Output = Response> + Send + 'static>(
         // A page may open the socket long before it sends, so the call's timers start here.
         Pin::new(&mut body).peek().await;
         let body = Body::from_stream(body.map(Ok::<_, Infallible>));
-        call(Request::from_parts(head, body)).await
+        gateway.call(method, Request::from_parts(head, body)).await
     };
     upgrade
         .protocols([BEARER])
         .max_message_size(max_message_bytes)
         .max_frame_size(max_message_bytes)
         .on_failed_upgrade(|error| debug!(%error, "a WebSocket upgrade failed"))
-        .on_upgrade(|socket| async move {
+        .on_upgrade(move |socket| async move {
             let (mut outgoing, mut incoming) = socket.split();
             let code = tokio::select! {
-                code = receive(&mut incoming, requests) => code,
+                code = receive(&mut incoming, requests, &guard.bytes_read, stall_limit) => code,
                 code = async { send(&mut outgoing, respond.await).await } => code,
                 () = guard.stopping() => close_code::AWAY,
             };
@@ -77,18 +84,36 @@ pub(super) async fn upgrade<F: Future<Output = Response> + Send + 'static>(
         })
 }
 
-/// Forwards the client's messages until it closes the socket.
+/// Forwards the client's messages until it closes the socket, or pauses inside a message for a
+/// whole `stall_limit`.
+///
+/// The library hides incomplete messages, so `pending_bytes` counts the input since the last
+/// complete one. It misses only bytes that came with that message, which fit the read buffer.
 async fn receive(
     incoming: &mut SplitStream<WebSocket>,
     requests: mpsc::Sender<Bytes>,
+    pending_bytes: &AtomicUsize,
+    stall_limit: Duration,
 ) -> CloseCode {
     loop {
-        match incoming.next().await {
-            Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
-            Some(Ok(Message::Close(_))) | None => return close_code::NORMAL,
-            // A message is ignored if the call accepts no more.
-            Some(Ok(message)) => _ = requests.send(message.into_data()).await,
-            Some(Err(error)) => {
+        let before = pending_bytes.load(Relaxed);
+        let next = tokio::time::timeout(stall_limit, incoming.next()).await;
+        let pending = pending_bytes.load(Relaxed);
+        match next {
+            Err(_) if pending > 0 && pending == before => return close_code::POLICY,
+            Err(_) => {}
+            // These may arrive between the fragments of a message.
+            Ok(Some(Ok(Message::Ping(data) | Message::Pong(data)))) => {
+                let rest = pending.saturating_sub(CONTROL_HEADER_BYTES + data.len());
+                pending_bytes.store(rest, Relaxed);
+            }
+            Ok(Some(Ok(Message::Close(_))) | None) => return close_code::NORMAL,
+            Ok(Some(Ok(message))) => {
+                pending_bytes.store(0, Relaxed);
+                // A message is ignored if the call accepts no more.
+                _ = requests.send(message.into_data()).await;
+            }
+            Ok(Some(Err(error))) => {
                 debug!(%error, "a WebSocket broke");
                 return close_code::PROTOCOL;
             }
