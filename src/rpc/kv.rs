@@ -84,7 +84,7 @@ impl KvService {
         let mut reply = deletion.response;
         self.reader.header.fill(&mut reply.header);
         let response = match deletion.previous {
-            None => ListResponse::new(reply),
+            None => ListResponse::measure(reply).await?,
             Some(unread) => {
                 let runtime = self.reader.long_reads.clone();
                 let measure = || {
@@ -116,7 +116,8 @@ impl KvService {
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
         self.reader.header.fill(&mut reply.header);
-        Ok(self.reader.memory.hold_anyway(ListResponse::new(reply)))
+        let response = ListResponse::measure(reply).await?;
+        Ok(self.reader.memory.hold_anyway(response))
     }
 
     pub(super) async fn compact(

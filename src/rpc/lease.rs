@@ -103,7 +103,7 @@ impl LeaseService {
         let ask = || async {
             let mut response = self.times.time_to_live(message).await?;
             self.header.fill(&mut response.header);
-            Ok(ListResponse::new(response))
+            ListResponse::measure(response).await
         };
         let answer = self.memory.hold_or_repeat(ask).await;
         if let Some(principal) = principal {

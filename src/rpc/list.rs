@@ -15,7 +15,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::runtime::Handle;
 use tonic::Result;
 
-use super::blocking::spawn_on;
+use super::blocking::{run_blocking, spawn_on};
 use super::grpc::{self, IntoReply, Pipe, Reply, Streaming};
 use super::memory::{LARGE_BYTES, Reservation};
 use crate::mvcc::Unread;
@@ -31,6 +31,9 @@ const SLICE_BYTES: usize = 64 << 10;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
 const BLOCK_BYTES: usize = 1 << 20;
+
+/// A serving thread sums the sizes of at most this many records, in far less than a millisecond.
+const QUICK_RECORDS: usize = 32_000;
 
 /// A view keeps the store from removing old data. It is released when a client needs
 /// longer than this for one block or chunk.
@@ -92,18 +95,21 @@ impl ListResponse<RangeResponse> {
 }
 
 impl<M: Split> ListResponse<M> {
+    /// Like [`ListResponse::new`], but leaves the serving thread if there are many records.
+    pub(super) async fn measure(message: M) -> Result<Self> {
+        match message.records() {
+            ..=QUICK_RECORDS => Ok(ListResponse::new(message)),
+            _ => Box::pin(run_blocking(|| Ok(ListResponse::new(message)))).await,
+        }
+    }
+
     /// Sends the message, and keeps its memory until the connection has taken it.
     pub(super) async fn send(self, pipe: &Pipe) -> Result<()> {
         if self.bytes < LARGE_BYTES {
             pipe.write_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
         } else {
-            let mut parts = Parts {
-                lists: Vec::new(),
-                fields: pipe.begin_long_message(self.bytes)?,
-            };
-            self.message.split(&mut parts);
             // Boxed, to keep idle watch streams small.
-            Box::pin(parts.send(self.deferred, pipe)).await?;
+            Box::pin(send_long(self.message, self.bytes, self.deferred, pipe)).await?;
         }
         pipe.writable().await;
         Ok(())
@@ -125,6 +131,27 @@ impl<M: Split> IntoReply for ListResponse<M> {
     fn message(&self) -> &dyn Any {
         &self.message
     }
+}
+
+async fn send_long(
+    message: impl Split,
+    bytes: usize,
+    deferred: Option<Box<Deferred>>,
+    pipe: &Pipe,
+) -> Result<()> {
+    let (records, fields) = (message.records(), pipe.begin_long_message(bytes)?);
+    // Splitting measures the nested messages.
+    let split = || {
+        let lists = Vec::new();
+        let mut parts = Parts { lists, fields };
+        message.split(&mut parts);
+        Ok(parts)
+    };
+    let parts = match records {
+        ..=QUICK_RECORDS => split()?,
+        _ => run_blocking(split).await?,
+    };
+    parts.send(deferred, pipe).await
 }
 
 /// An encoded message: lists with the fields before each, then the remaining fields.
@@ -240,6 +267,11 @@ fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
 pub(super) trait Split: Message + 'static {
     /// Appends its fields to `parts`, in the order of their numbers.
     fn split(self, parts: &mut Parts);
+
+    /// The number of records. Messages that are measured by the thread that reads them return 0.
+    fn records(&self) -> usize {
+        0
+    }
 }
 
 /// For messages whose last field is the list.
@@ -248,6 +280,10 @@ macro_rules! split_last_field {
         impl Split for $message {
             fn split(mut self, parts: &mut Parts) {
                 parts.list($field, take(&mut self.$list), &self);
+            }
+
+            fn records(&self) -> usize {
+                self.$list.len()
             }
         }
     )*};
@@ -293,6 +329,16 @@ impl Split for LeaseLeasesResponse {
 }
 
 impl Split for TxnResponse {
+    fn records(&self) -> usize {
+        let counts = self.responses.iter().map(|op| match &op.response {
+            Some(OpResponse::ResponseRange(range)) => range.kvs.len(),
+            Some(OpResponse::ResponseDeleteRange(deletion)) => deletion.records(),
+            Some(OpResponse::ResponseTxn(txn)) => txn.records(),
+            Some(OpResponse::ResponsePut(_)) | None => 1,
+        });
+        counts.sum()
+    }
+
     fn split(mut self, parts: &mut Parts) {
         let ops = take(&mut self.responses);
         self.encode_raw(&mut parts.fields);

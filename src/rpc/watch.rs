@@ -115,7 +115,7 @@ impl WatchService {
             let began = (*count == 0).then(Instant::now);
             *count = (*count + 1) % MEASURED_EACH;
             let header = self.header.at(response.revision);
-            let whole = ListResponse::new(to_wire(response, header));
+            let whole = ListResponse::measure(to_wire(response, header)).await?;
             if let Some(began) = began {
                 kind.observe(began.elapsed().as_secs_f64(), whole.message.events.len());
             }

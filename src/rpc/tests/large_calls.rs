@@ -104,6 +104,14 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         let mut long_request = serializable();
         long_request.key = vec![1; 100_000].into();
         assert!(!answer_in_place(kv.range(long_request)).await.1);
+
+        let mut writing = txn(range("b", "c", 0), 128);
+        writing.success[0].request = Some(Op::RequestPut(put()));
+        let mut call = Box::pin(kv.txn(writing));
+        assert!(call.as_mut().now_or_never().is_none());
+        // After a later put, the transaction's reply only needs to be measured and sent.
+        fixture.kv().put(put()).await.unwrap();
+        assert!(!answer_in_place(call).await.1);
     });
 }
 
