@@ -1,17 +1,17 @@
-//! The generated protocol types under short names: a module tree that
-//! `build.rs` fills, and how its services read and write messages ([`codec`]).
+//! The protocol types that `build.rs` generates, and how they are decoded ([`codec`]).
 //!
-//! Two sets of the same messages exist. The one at this level is the server's:
-//! four fields that carry stored records (`RangeResponse.kvs`,
-//! `PutResponse.prev_kv`, `DeleteRangeResponse.prev_kvs`,
-//! `WatchResponse.events`) are `Bytes` there, holding the encoded message, so
-//! that a response is put together without decoding what is stored. An empty
-//! `prev_kv` is an absent one, since no record encodes to nothing. [`client`]
-//! holds the plain messages and the clients.
+//! There are two sets of the same messages. [`client`] has the plain ones and the clients. In the
+//! server's set, four fields that carry stored records are `Bytes`, so that a response needs no
+//! decoding: `RangeResponse.kvs`, `PutResponse.prev_kv`, `DeleteRangeResponse.prev_kvs` and
+//! `WatchResponse.events`. An empty `prev_kv` means none, since a record is never empty.
 
 pub mod codec;
 pub mod cost;
-mod misfits;
+mod wire_types;
+
+use std::sync::LazyLock;
+
+use prost_reflect::DescriptorPool;
 
 /// Includes one generated package from the named set.
 macro_rules! package {
@@ -50,7 +50,7 @@ pub mod v3electionpb {
     package!("server", "v3electionpb");
 }
 
-/// Our own log entry.
+/// The commands in the raft log.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
 pub mod command {
     package!("server", "stele");
@@ -62,7 +62,7 @@ pub mod command {
 }
 pub use command::space;
 
-/// What members say to each other: messages, client and server trait.
+/// The service between members: messages, client and server trait.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
 pub mod peer {
     package!("peer", "stele.peer");
@@ -103,8 +103,14 @@ pub mod client {
 /// The public descriptors (an encoded `FileDescriptorSet`), for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Those of the health service.
+/// The descriptors of the health service.
 pub const HEALTH_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
+
+/// Both sets of descriptors, decoded.
+pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    let both = [DESCRIPTORS, HEALTH_DESCRIPTORS].concat();
+    DescriptorPool::decode(&*both).expect("descriptors are compiled in")
+});
 
 impl etcdserverpb::RangeRequest {
     /// Whether the request filters keys by their create or mod revision.

@@ -11,7 +11,7 @@ use prost::{DecodeError, Message, Name};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, EncodeBuf};
 
-use super::misfits;
+use super::wire_types;
 
 /// The initial size of a call's buffers.
 const BUFFER_BYTES: usize = 1 << 10;
@@ -22,21 +22,12 @@ pub const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
 /// The error text for a larger message. Its size and the limit follow.
 pub const TOO_LARGE: &str = "trying to send message larger than max";
 
-/// A stream's messages are put together into frames of about this size while
-/// more of them are ready (tonic's default).
+/// Messages that are ready together are sent in frames of about this size (tonic's default).
 const FRAME_BYTES: usize = 32 << 10;
 
-pub struct Codec<Encode, Decode> {
-    messages: PhantomData<(Encode, Decode)>,
-}
-
-impl<Encode, Decode> Default for Codec<Encode, Decode> {
-    fn default() -> Self {
-        Codec {
-            messages: PhantomData,
-        }
-    }
-}
+/// Has no state, and serves as its own encoder and decoder.
+#[derive(Default)]
+pub struct Codec<Encode, Decode>(PhantomData<(Encode, Decode)>);
 
 impl<Encode, Decode> tonic::codec::Codec for Codec<Encode, Decode>
 where
@@ -45,27 +36,19 @@ where
 {
     type Encode = Encode;
     type Decode = Decode;
-    type Encoder = Encoder<Encode>;
-    type Decoder = Decoder<Decode>;
+    type Encoder = Self;
+    type Decoder = Self;
 
-    fn encoder(&mut self) -> Self::Encoder {
-        Encoder {
-            message: PhantomData,
-        }
+    fn encoder(&mut self) -> Self {
+        Codec(PhantomData)
     }
 
-    fn decoder(&mut self) -> Self::Decoder {
-        Decoder {
-            message: PhantomData,
-        }
+    fn decoder(&mut self) -> Self {
+        Codec(PhantomData)
     }
 }
 
-pub struct Encoder<Encode> {
-    message: PhantomData<Encode>,
-}
-
-impl<Encode: Message> tonic::codec::Encoder for Encoder<Encode> {
+impl<Encode: Message, Decode> tonic::codec::Encoder for Codec<Encode, Decode> {
     type Item = Encode;
     type Error = Status;
 
@@ -81,15 +64,11 @@ impl<Encode: Message> tonic::codec::Encoder for Encoder<Encode> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffer_settings()
+        BufferSettings::new(BUFFER_BYTES, FRAME_BYTES)
     }
 }
 
-pub struct Decoder<Decode> {
-    message: PhantomData<Decode>,
-}
-
-impl<Decode: Message + Name + Default> tonic::codec::Decoder for Decoder<Decode> {
+impl<Encode, Decode: Message + Name + Default> tonic::codec::Decoder for Codec<Encode, Decode> {
     type Item = Decode;
     type Error = Status;
 
@@ -102,7 +81,7 @@ impl<Decode: Message + Name + Default> tonic::codec::Decoder for Decoder<Decode>
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffer_settings()
+        BufferSettings::new(BUFFER_BYTES, FRAME_BYTES)
     }
 }
 
@@ -127,23 +106,17 @@ impl From<DecodeError> for DecodeFailure {
 /// prost's errors have no public kind, so every failure gets a second try without the
 /// fields of a wrong wire type.
 pub fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
-    let error = match M::decode(encoded.clone()) {
-        Ok(message) => return Ok(message),
-        Err(error) => error,
-    };
-    let Some(fitting) = misfits::without(&M::full_name(), &encoded) else {
-        return Err(error);
-    };
-    M::decode(Bytes::from(fitting)).map_err(|_| error)
+    M::decode(encoded.clone()).or_else(|error| {
+        let repaired = wire_types::repair(&M::full_name(), &encoded).map(Bytes::from);
+        repaired
+            .and_then(|bytes| M::decode(bytes).ok())
+            .ok_or(error)
+    })
 }
 
 fn too_large(encoded_bytes: usize) -> Status {
     let text = format!("{TOO_LARGE} ({encoded_bytes} vs. {MAX_MESSAGE_BYTES})");
     Status::resource_exhausted(text)
-}
-
-fn buffer_settings() -> BufferSettings {
-    BufferSettings::new(BUFFER_BYTES, FRAME_BYTES)
 }
 
 #[cfg(test)]
@@ -152,7 +125,7 @@ mod tests {
     use crate::proto::etcdserverpb::PutRequest;
 
     #[test]
-    fn a_field_that_does_not_fit_is_not_there() {
+    fn a_field_of_a_wrong_wire_type_is_skipped() {
         let put: PutRequest = decode(Bytes::from_static(&[0x08, 5, 0x12, 1, b'v'])).unwrap();
         assert_eq!((&put.key[..], &put.value[..]), (&b""[..], &b"v"[..]));
         for nonsense in [&[0x08, 5, 0x0a, 9][..], &[0x0a, 9], &[0x0e, 1]] {
@@ -162,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_not_encoded() {
+    fn the_error_for_a_large_message_names_both_sizes() {
         let refusal = too_large(MAX_MESSAGE_BYTES + 1);
         assert_eq!(
             refusal.message(),
