@@ -5,7 +5,6 @@
 //! happens when the disk falls behind.
 
 use std::any::Any;
-use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -22,49 +21,18 @@ use crate::mvcc::prefix_range;
 use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
-    AuthenticateRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest,
-};
-use crate::proto::space::{ChildrenRequest, QuotaRemoveRequest, QuotaSetRequest, UsageRequest};
-use crate::proto::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderRequest, ProclaimRequest, ProclaimResponse,
-    ResignRequest, ResignResponse,
-};
-use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use crate::proto::{etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock};
 
-/// Methods that change nothing. `Snapshot` copies the whole database out, so it is logged as
-/// admin instead.
-const READS: [&str; 14] = [
-    "Range",
-    "RangeStream",
-    "Watch",
-    "LeaseTimeToLive",
-    "LeaseLeases",
-    "Leader",
-    "Observe",
-    "MemberList",
-    "Status",
-    "Hash",
-    "HashKV",
-    "Usage",
-    "Children",
-    "QuotaList",
-];
-
+/// `Snapshot` copies the whole database out, so it is logged as admin and not as a read.
 fn class(path: &str) -> AuditClass {
-    let (service, method) = path[1..].split_once('/').unwrap_or_default();
-    match service {
-        "etcdserverpb.Auth" => AuditClass::Auth,
-        _ if READS.contains(&method) => AuditClass::Read,
-        "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" | "stele.space.Space" => {
-            AuditClass::Admin
-        }
+    match path[1..].split_once('/').unwrap_or_default() {
+        ("etcdserverpb.Auth", _) => AuditClass::Auth,
+        (_, "Range" | "RangeStream" | "Watch" | "Leader" | "Observe")
+        | (_, "LeaseTimeToLive" | "LeaseLeases" | "MemberList")
+        | (_, "Usage" | "Children" | "QuotaList")
+        | (_, "Status" | "Hash" | "HashKV") => AuditClass::Read,
+        ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => AuditClass::Admin,
+        ("stele.space.Space", _) => AuditClass::Admin,
         _ => AuditClass::Write,
     }
 }
@@ -90,28 +58,19 @@ impl Auditor {
         if path.starts_with("/grpc.") || !self.log.has_class(class(path)) {
             return None;
         }
-        let mut subject = AuditedFields::default();
-        describe(message, &mut subject);
-        let log = &self.log;
-        let is_chosen = |(_, key, range_end): &KeyUse<'_>| log.has_keys_in(key, range_end);
-        if log.asks_for_keys() && !subject.keys.is_empty() && !subject.keys.iter().any(is_chosen) {
+        let mut line = Line::default();
+        describe(message, &mut line);
+        let is_chosen = |keys: &AuditedKeys| self.log.has_keys_in(&keys.key, &keys.range_end);
+        if self.log.asks_for_keys() && !line.keys.is_empty() && !line.keys.iter().any(is_chosen) {
             return None;
         }
-        let keys = subject.keys.into_iter();
+        line.user = self.authorizer.name(caller);
+        line.remote = caller.remote();
+        line.method = &path[1..];
+        line.code = code_name(Code::Cancelled);
         Some(Box::new(AuditEntry {
             auditor: self.clone(),
-            line: Line {
-                ts: String::new(),
-                user: self.authorizer.name(caller),
-                remote: caller.remote(),
-                method: &path[1..],
-                keys: keys.map(AuditedKeys::from).collect(),
-                account: subject.account.map(str::to_owned),
-                role: subject.role.map(str::to_owned),
-                id: subject.id.map(|id| format!("{id:x}")),
-                revision: None,
-                code: code_name(Code::Cancelled),
-            },
+            line,
             caller: caller.clone(),
         }))
     }
@@ -147,12 +106,11 @@ impl Drop for AuditEntry {
 }
 
 /// A line of the log, in the order of its fields.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Line {
     ts: String,
     /// From the token or the certificate. `None` for an anonymous call.
-    #[serde(serialize_with = "as_text")]
-    user: Option<Arc<str>>,
+    user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<SocketAddr>,
     method: &'static str,
@@ -169,34 +127,21 @@ struct Line {
     /// The revision in the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<i64>,
-    code: &'static str,
-}
-
-fn as_text<S: Serializer>(name: &Option<Arc<str>>, serializer: S) -> Result<S::Ok, S::Error> {
-    name.as_deref().serialize(serializer)
+    code: String,
 }
 
 #[derive(Serialize)]
 struct AuditedKeys {
     access: &'static str,
-    key: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    range_end: String,
-}
-
-impl From<KeyUse<'_>> for AuditedKeys {
-    fn from((access, key, range_end): KeyUse<'_>) -> AuditedKeys {
-        AuditedKeys {
-            access,
-            key: text(&key),
-            range_end: text(&range_end),
-        }
-    }
+    #[serde(serialize_with = "as_text")]
+    key: Bytes,
+    #[serde(serialize_with = "as_text", skip_serializing_if = "Bytes::is_empty")]
+    range_end: Bytes,
 }
 
 /// Formats a key. Bytes that are invalid UTF-8 are escaped like `\xff`, and backslashes are
 /// doubled.
-fn text(key: &[u8]) -> String {
+fn as_text<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     let mut text = String::with_capacity(key.len());
     for chunk in key.utf8_chunks() {
         text += &chunk.valid().replace('\\', r"\\");
@@ -204,47 +149,34 @@ fn text(key: &[u8]) -> String {
             text += &format!(r"\x{byte:02x}");
         }
     }
-    text
+    text.serialize(serializer)
 }
 
-/// The access as the log names it, the key and the range end.
-type KeyUse<'a> = (&'static str, Cow<'a, [u8]>, Cow<'a, [u8]>);
-
-/// The fields of a request that are safe to log.
-#[derive(Default)]
-struct AuditedFields<'a> {
-    keys: Vec<KeyUse<'a>>,
-    account: Option<&'a str>,
-    role: Option<&'a str>,
-    id: Option<u64>,
-}
-
-impl<'a> AuditedFields<'a> {
-    fn uses(&mut self, access: &'static str, key: &'a [u8], range_end: &'a [u8]) {
-        self.keys.push((access, key.into(), range_end.into()));
+impl Line {
+    fn uses(&mut self, access: &'static str, key: &Bytes, range_end: &Bytes) {
+        self.keys.push(AuditedKeys {
+            access,
+            key: key.clone(),
+            range_end: range_end.clone(),
+        });
     }
 
     /// The keys of a lock or an election begin with `name/`.
     fn uses_keys_below(&mut self, access: &'static str, name: &Bytes) {
         let (key, range_end) = contenders::range(name);
-        self.keys
-            .push((access, Cow::Owned(key.into()), Cow::Owned(range_end.into())));
+        self.uses(access, &key, &range_end);
     }
 
     fn uses_prefix(&mut self, access: &'static str, prefix: &[u8]) {
         let (key, range_end) = prefix_range(prefix);
-        self.keys.push((access, key.into(), range_end.into()));
+        self.uses(access, &key.into(), &range_end.into());
     }
 
-    fn reads(&mut self, key: &'a [u8], range_end: &'a [u8]) {
-        self.uses("read", key, range_end);
+    fn writes(&mut self, key: &Bytes) {
+        self.uses("write", key, &Bytes::new());
     }
 
-    fn writes(&mut self, key: &'a [u8], range_end: &'a [u8]) {
-        self.uses("write", key, range_end);
-    }
-
-    fn grants(&mut self, permission: &'a Permission) {
+    fn grants(&mut self, permission: &Permission) {
         let access = match PermissionType::try_from(permission.perm_type) {
             Ok(PermissionType::Read) => "read",
             Ok(PermissionType::Write) => "write",
@@ -254,15 +186,15 @@ impl<'a> AuditedFields<'a> {
         self.uses(access, &permission.key, &permission.range_end);
     }
 
-    fn txn(&mut self, txn: &'a TxnRequest) {
+    fn txn(&mut self, txn: &pb::TxnRequest) {
         for compare in &txn.compare {
-            self.reads(&compare.key, &compare.range_end);
+            self.uses("read", &compare.key, &compare.range_end);
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
-                Some(Op::RequestRange(range)) => self.reads(&range.key, &range.range_end),
-                Some(Op::RequestPut(put)) => self.writes(&put.key, b""),
-                Some(Op::RequestDeleteRange(range)) => self.writes(&range.key, &range.range_end),
+                Some(Op::RequestRange(range)) => describe(range, self),
+                Some(Op::RequestPut(put)) => describe(put, self),
+                Some(Op::RequestDeleteRange(range)) => describe(range, self),
                 Some(Op::RequestTxn(nested)) => self.txn(nested),
                 None => {}
             }
@@ -270,88 +202,72 @@ impl<'a> AuditedFields<'a> {
     }
 }
 
-/// Each line names a request type and records its fields.
-macro_rules! subjects {
-    ($message:ident; $($request:ident($each:ident) => $telling:expr;)*) => {$(
-        if let Some($each) = $message.downcast_ref::<$request>() {
-            $telling;
+/// A `match` on the type of a `&dyn Any`. Every arm for that type runs.
+macro_rules! match_type {
+    ($message:ident; $($package:ident::$type:ident($name:ident) => $action:expr;)*) => {$(
+        if let Some($name) = $message.downcast_ref::<$package::$type>() {
+            $action;
         }
     )*};
 }
 
 /// Requests that are not listed here are logged without fields.
-fn describe<'a>(message: &'a dyn Any, subject: &mut AuditedFields<'a>) {
-    subjects! { message;
-        RangeRequest(range) => subject.reads(&range.key, &range.range_end);
-        PutRequest(put) => subject.writes(&put.key, b"");
-        DeleteRangeRequest(range) => subject.writes(&range.key, &range.range_end);
-        TxnRequest(txn) => subject.txn(txn);
-        WatchCreateRequest(watch) => subject.reads(&watch.key, &watch.range_end);
-        LockRequest(lock) => subject.uses_keys_below("write", &lock.name);
-        UnlockRequest(unlock) => subject.writes(&unlock.key, b"");
-        CampaignRequest(campaign) => subject.uses_keys_below("write", &campaign.name);
-        LeaderRequest(election) => subject.uses_keys_below("read", &election.name);
-        ProclaimRequest(proclaim) => if let Some(leader) = &proclaim.leader {
-            subject.writes(&leader.key, b"");
+fn describe(message: &dyn Any, line: &mut Line) {
+    match_type! { message;
+        pb::RangeRequest(range) => line.uses("read", &range.key, &range.range_end);
+        pb::PutRequest(put) => line.writes(&put.key);
+        pb::DeleteRangeRequest(range) => line.uses("write", &range.key, &range.range_end);
+        pb::TxnRequest(txn) => line.txn(txn);
+        pb::WatchCreateRequest(watch) => line.uses("read", &watch.key, &watch.range_end);
+        lock::LockRequest(lock) => line.uses_keys_below("write", &lock.name);
+        lock::UnlockRequest(unlock) => line.writes(&unlock.key);
+        election::CampaignRequest(campaign) => line.uses_keys_below("write", &campaign.name);
+        election::LeaderRequest(election) => line.uses_keys_below("read", &election.name);
+        election::ProclaimRequest(call) => call.leader.iter().for_each(|own| line.writes(&own.key));
+        election::ResignRequest(call) => call.leader.iter().for_each(|own| line.writes(&own.key));
+        space::UsageRequest(usage) => line.uses_prefix("read", &usage.prefix);
+        space::ChildrenRequest(children) => line.uses_prefix("read", &children.prefix);
+        space::QuotaSetRequest(set) => if let Some(quota) = &set.quota {
+            line.uses_prefix("quota", &quota.prefix);
         };
-        ResignRequest(resign) => if let Some(leader) = &resign.leader {
-            subject.writes(&leader.key, b"");
-        };
-        UsageRequest(usage) => subject.uses_prefix("read", &usage.prefix);
-        ChildrenRequest(children) => subject.uses_prefix("read", &children.prefix);
-        QuotaSetRequest(set) => if let Some(quota) = &set.quota {
-            subject.uses_prefix("quota", &quota.prefix);
-        };
-        QuotaRemoveRequest(quota) => subject.uses_prefix("quota", &quota.prefix);
-        LeaseGrantRequest(lease) => subject.id = Some(lease.id as u64);
-        LeaseRevokeRequest(lease) => subject.id = Some(lease.id as u64);
-        LeaseTimeToLiveRequest(lease) => subject.id = Some(lease.id as u64);
-        MemberRemoveRequest(member) => subject.id = Some(member.id);
-        MemberUpdateRequest(member) => subject.id = Some(member.id);
-        MemberPromoteRequest(member) => subject.id = Some(member.id);
-        MoveLeaderRequest(member) => subject.id = Some(member.target_id);
-        AuthenticateRequest(login) => subject.account = Some(&login.name);
-        AuthUserAddRequest(user) => subject.account = Some(&user.name);
-        AuthUserGetRequest(user) => subject.account = Some(&user.name);
-        AuthUserDeleteRequest(user) => subject.account = Some(&user.name);
-        AuthUserChangePasswordRequest(user) => subject.account = Some(&user.name);
-        AuthUserGrantRoleRequest(grant) => {
-            subject.account = Some(&grant.user);
-            subject.role = Some(&grant.role);
-        };
-        AuthUserRevokeRoleRequest(revoke) => {
-            subject.account = Some(&revoke.name);
-            subject.role = Some(&revoke.role);
-        };
-        AuthRoleAddRequest(role) => subject.role = Some(&role.name);
-        AuthRoleGetRequest(role) => subject.role = Some(&role.role);
-        AuthRoleDeleteRequest(role) => subject.role = Some(&role.role);
-        AuthRoleGrantPermissionRequest(grant) => {
-            subject.role = Some(&grant.name);
-            grant.perm.iter().for_each(|permission| subject.grants(permission));
-        };
-        AuthRoleRevokePermissionRequest(revoke) => {
-            subject.role = Some(&revoke.role);
-            subject.uses("none", &revoke.key, &revoke.range_end);
-        };
+        space::QuotaRemoveRequest(quota) => line.uses_prefix("quota", &quota.prefix);
+        pb::LeaseGrantRequest(lease) => line.id = Some(format!("{:x}", lease.id));
+        pb::LeaseRevokeRequest(lease) => line.id = Some(format!("{:x}", lease.id));
+        pb::LeaseTimeToLiveRequest(lease) => line.id = Some(format!("{:x}", lease.id));
+        pb::MemberRemoveRequest(member) => line.id = Some(format!("{:x}", member.id));
+        pb::MemberUpdateRequest(member) => line.id = Some(format!("{:x}", member.id));
+        pb::MemberPromoteRequest(member) => line.id = Some(format!("{:x}", member.id));
+        pb::MoveLeaderRequest(member) => line.id = Some(format!("{:x}", member.target_id));
+        pb::AuthenticateRequest(login) => line.account = Some(login.name.clone());
+        pb::AuthUserAddRequest(user) => line.account = Some(user.name.clone());
+        pb::AuthUserGetRequest(user) => line.account = Some(user.name.clone());
+        pb::AuthUserDeleteRequest(user) => line.account = Some(user.name.clone());
+        pb::AuthUserChangePasswordRequest(user) => line.account = Some(user.name.clone());
+        pb::AuthUserGrantRoleRequest(grant) => line.account = Some(grant.user.clone());
+        pb::AuthUserGrantRoleRequest(grant) => line.role = Some(grant.role.clone());
+        pb::AuthUserRevokeRoleRequest(revoke) => line.account = Some(revoke.name.clone());
+        pb::AuthUserRevokeRoleRequest(revoke) => line.role = Some(revoke.role.clone());
+        pb::AuthRoleAddRequest(role) => line.role = Some(role.name.clone());
+        pb::AuthRoleGetRequest(role) => line.role = Some(role.role.clone());
+        pb::AuthRoleDeleteRequest(role) => line.role = Some(role.role.clone());
+        pb::AuthRoleGrantPermissionRequest(grant) => line.role = Some(grant.name.clone());
+        pb::AuthRoleGrantPermissionRequest(grant) => grant.perm.iter().for_each(|p| line.grants(p));
+        pb::AuthRoleRevokePermissionRequest(revoke) => line.role = Some(revoke.role.clone());
+        pb::AuthRoleRevokePermissionRequest(keys) => line.uses("none", &keys.key, &keys.range_end);
     }
 }
 
 /// The revision in a response's header.
 fn revision(reply: &dyn Any) -> Option<i64> {
-    macro_rules! headers {
-        ($($reply:ident)*) => {
-            None$(.or_else(|| {
-                let header = reply.downcast_ref::<$reply>()?.header.as_ref()?;
-                Some(header.revision)
-            }))*
-        };
+    macro_rules! header_of {
+        ($($type:ty),*) => { None$(.or_else(|| reply.downcast_ref::<$type>()?.header))* };
     }
-    headers! {
-        RangeResponse PutResponse DeleteRangeResponse TxnResponse CompactionResponse
-        LeaseRevokeResponse LockResponse UnlockResponse CampaignResponse ProclaimResponse
-        ResignResponse
-    }
+    let header = header_of! {
+        pb::RangeResponse, pb::PutResponse, pb::DeleteRangeResponse, pb::TxnResponse,
+        pb::CompactionResponse, pb::LeaseRevokeResponse, lock::LockResponse, lock::UnlockResponse,
+        election::CampaignResponse, election::ProclaimResponse, election::ResignResponse
+    };
+    Some(header?.revision)
 }
 
 #[cfg(test)]
@@ -364,18 +280,16 @@ mod tests {
         assert_eq!(class("/etcdserverpb.KV/Txn"), AuditClass::Write);
         assert_eq!(class("/etcdserverpb.Auth/Authenticate"), AuditClass::Auth);
         assert_eq!(class("/etcdserverpb.Maintenance/Status"), AuditClass::Read);
-        assert_eq!(
-            class("/etcdserverpb.Maintenance/Snapshot"),
-            AuditClass::Admin
-        );
+        let snapshot = "/etcdserverpb.Maintenance/Snapshot";
+        assert_eq!(class(snapshot), AuditClass::Admin);
         assert_eq!(class("/v3lockpb.Lock/Lock"), AuditClass::Write);
         assert_eq!(class("/v3electionpb.Election/Observe"), AuditClass::Read);
     }
 
     #[test]
-    fn keys_are_told_apart() {
+    fn different_keys_have_different_texts() {
         let keys: [&[u8]; 4] = [b"a/\xc3\xa9", b"a/\xff", br"a/\xff", b"\0"];
-        let texts = keys.map(text);
+        let texts = keys.map(|key| as_text(key, serde_json::value::Serializer).unwrap());
         assert_eq!(texts, ["a/é", r"a/\xff", r"a/\\xff", "\0"]);
     }
 }

@@ -15,24 +15,13 @@ use zeroize::Zeroizing;
 use super::authorizer::{Authorizer, Principal, Right};
 use super::caller::{Call, Caller};
 use super::header::HeaderSource;
-use super::status;
+use super::status::{self, refuse_if};
 use crate::auth::{Passwords, ROOT, Tokens, table, token};
 use crate::consensus::{Consensus, ProposeError};
 use crate::machine::CommandError;
 use crate::machine::command::{AuthChange, AuthChangeKind, Login, Origin};
 use crate::proto::authpb::{Permission, permission};
-use crate::proto::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
-    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
-    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
-    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse, AuthStatusRequest,
-    AuthStatusResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
-    AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
-    AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
-    AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
-};
+use crate::proto::etcdserverpb as pb;
 use crate::storage::Engine;
 
 pub(super) struct AuthService {
@@ -47,10 +36,9 @@ pub(super) struct AuthService {
 /// Defines the methods that only propose their request as an auth change.
 macro_rules! changes {
     ($($method:ident: $request:ident => $response:ident, $kind:ident;)*) => {$(
-        pub(super) async fn $method(&self, call: Call<$request>) -> Result<$response> {
-            let Call { caller, message } = call;
-            let header = self.change(&caller, AuthChangeKind::$kind(message)).await?;
-            Ok($response { header })
+        pub(super) async fn $method(&self, call: Call<pb::$request>) -> Result<pb::$response> {
+            let header = self.change(&call.caller, AuthChangeKind::$kind(call.message)).await?;
+            Ok(pb::$response { header })
         }
     )*};
 }
@@ -71,8 +59,8 @@ impl AuthService {
     /// Replaces the password with its hash before proposing (AUT-9, AUT-10).
     pub(super) async fn user_add(
         &self,
-        call: Call<AuthUserAddRequest>,
-    ) -> Result<AuthUserAddResponse> {
+        call: Call<pb::AuthUserAddRequest>,
+    ) -> Result<pb::AuthUserAddResponse> {
         let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         let has_password = !message.options.is_some_and(|options| options.no_password);
@@ -82,14 +70,14 @@ impl AuthService {
         };
         let change = AuthChangeKind::UserAdd(message);
         let header = self.change(&caller, change).await?;
-        Ok(AuthUserAddResponse { header })
+        Ok(pb::AuthUserAddResponse { header })
     }
 
     /// As in etcd, an empty password becomes an empty hash, which matches no password (AUT-13).
     pub(super) async fn user_change_password(
         &self,
-        call: Call<AuthUserChangePasswordRequest>,
-    ) -> Result<AuthUserChangePasswordResponse> {
+        call: Call<pb::AuthUserChangePasswordRequest>,
+    ) -> Result<pb::AuthUserChangePasswordResponse> {
         let (caller, mut message) = (call.caller, call.message);
         let password = Zeroizing::new(std::mem::take(&mut message.password));
         message.hashed_password = match password.is_empty() {
@@ -98,17 +86,17 @@ impl AuthService {
         };
         let change = AuthChangeKind::UserChangePassword(message);
         let header = self.change(&caller, change).await?;
-        Ok(AuthUserChangePasswordResponse { header })
+        Ok(pb::AuthUserChangePasswordResponse { header })
     }
 
     /// Needs no credentials, as in etcd 3.7, but rejects invalid ones (AUT-5).
     pub(super) async fn auth_status(
         &self,
-        call: Call<AuthStatusRequest>,
-    ) -> Result<AuthStatusResponse> {
+        call: Call<pb::AuthStatusRequest>,
+    ) -> Result<pb::AuthStatusResponse> {
         self.recognise(&call.caller).await?;
         let permissions = self.authorizer.permissions();
-        Ok(AuthStatusResponse {
+        Ok(pb::AuthStatusResponse {
             header: self.header.current(),
             enabled: permissions.is_enabled(),
             auth_revision: permissions.revision(),
@@ -118,20 +106,17 @@ impl AuthService {
     /// Users may read their own roles. Reading another user's requires root (AUT-16).
     pub(super) async fn user_get(
         &self,
-        call: Call<AuthUserGetRequest>,
-    ) -> Result<AuthUserGetResponse> {
+        call: Call<pb::AuthUserGetRequest>,
+    ) -> Result<pb::AuthUserGetResponse> {
         let (caller, name) = (call.caller, call.message.name);
         let principal = self.recognise(&caller).await?;
-        principal.check(|check| {
-            // An unauthenticated caller has the empty name, which no user has. etcd does the same
-            // (server/etcdserver/apply/auth.go, `UserGet`).
-            match check.user.unwrap_or_default() == name {
-                true => Ok(()),
-                false => check.root(),
-            }
-        })?;
+        // An unauthenticated caller has the empty name, which no user has. etcd does the same
+        // (server/etcdserver/apply/auth.go, `UserGet`).
+        if principal.user().as_deref().unwrap_or_default() != name {
+            principal.require(Right::Root)?;
+        }
         let user = table::user(&self.engine, &name)?;
-        Ok(AuthUserGetResponse {
+        Ok(pb::AuthUserGetResponse {
             header: self.header.current(),
             roles: user.ok_or(status::USER_NOT_FOUND)?.roles,
         })
@@ -139,10 +124,10 @@ impl AuthService {
 
     pub(super) async fn user_list(
         &self,
-        call: Call<AuthUserListRequest>,
-    ) -> Result<AuthUserListResponse> {
+        call: Call<pb::AuthUserListRequest>,
+    ) -> Result<pb::AuthUserListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
-        Ok(AuthUserListResponse {
+        Ok(pb::AuthUserListResponse {
             header: self.header.current(),
             users: table::user_names(&self.engine)?,
         })
@@ -151,8 +136,8 @@ impl AuthService {
     /// Users may read the roles that they have. Reading other roles requires root (AUT-21).
     pub(super) async fn role_get(
         &self,
-        call: Call<AuthRoleGetRequest>,
-    ) -> Result<AuthRoleGetResponse> {
+        call: Call<pb::AuthRoleGetRequest>,
+    ) -> Result<pb::AuthRoleGetResponse> {
         let (caller, name) = (call.caller, call.message.role);
         let principal = self.recognise(&caller).await?;
         principal.check(|check| {
@@ -163,27 +148,24 @@ impl AuthService {
             }
         })?;
         let role = table::role(&self.engine, &name)?;
-        let role = role.ok_or(status::ROLE_NOT_FOUND)?;
-        let everything = || Permission {
-            perm_type: permission::Type::Readwrite.into(),
-            key: Bytes::new(),
-            range_end: Bytes::from_static(&[0]),
-        };
-        Ok(AuthRoleGetResponse {
-            header: self.header.current(),
-            perm: match name == ROOT {
-                true => vec![everything()],
-                false => role.key_permission,
-            },
-        })
+        let mut perm = role.ok_or(status::ROLE_NOT_FOUND)?.key_permission;
+        if name == ROOT {
+            perm = vec![Permission {
+                perm_type: permission::Type::Readwrite.into(),
+                key: Bytes::new(),
+                range_end: Bytes::from_static(&[0]),
+            }];
+        }
+        let header = self.header.current();
+        Ok(pb::AuthRoleGetResponse { header, perm })
     }
 
     pub(super) async fn role_list(
         &self,
-        call: Call<AuthRoleListRequest>,
-    ) -> Result<AuthRoleListResponse> {
+        call: Call<pb::AuthRoleListRequest>,
+    ) -> Result<pb::AuthRoleListResponse> {
         self.recognise(&call.caller).await?.require(Right::Root)?;
-        Ok(AuthRoleListResponse {
+        Ok(pb::AuthRoleListResponse {
             header: self.header.current(),
             roles: table::role_names(&self.engine)?,
         })
@@ -193,14 +175,15 @@ impl AuthService {
     /// but verifies the password again only if this user's hash has changed.
     pub(super) async fn authenticate(
         &self,
-        call: Call<AuthenticateRequest>,
-    ) -> Result<AuthenticateResponse> {
-        let AuthenticateRequest { name, password } = call.message;
+        call: Call<pb::AuthenticateRequest>,
+    ) -> Result<pb::AuthenticateResponse> {
+        let pb::AuthenticateRequest { name, password } = call.message;
         let password = Zeroizing::new(password);
         self.consensus.read_barrier().await?;
         let mut verified = None;
         loop {
-            let revision = self.login_revision()?;
+            let permissions = self.authorizer.permissions();
+            refuse_if(!permissions.is_enabled(), status::AUTH_NOT_ENABLED)?;
             let user = table::user(&self.engine, &name)?;
             if user.as_ref().is_some_and(table::has_no_password) {
                 return Err(status::NO_PASSWORD_USER.into());
@@ -214,19 +197,10 @@ impl AuthService {
                 }
                 verified = hash;
             }
-            if let Some(token) = self.issue(&name, revision).await? {
+            if let Some(token) = self.issue(&name, permissions.revision()).await? {
                 let header = self.header.current();
-                return Ok(AuthenticateResponse { header, token });
+                return Ok(pb::AuthenticateResponse { header, token });
             }
-        }
-    }
-
-    /// Returns the auth revision, or an error if auth is disabled.
-    fn login_revision(&self) -> Result<u64> {
-        let permissions = self.authorizer.permissions();
-        match permissions.is_enabled() {
-            true => Ok(permissions.revision()),
-            false => Err(status::AUTH_NOT_ENABLED.into()),
         }
     }
 
@@ -269,12 +243,11 @@ impl AuthService {
         &self,
         caller: &Caller,
         change: AuthChangeKind,
-    ) -> Result<Option<ResponseHeader>> {
+    ) -> Result<Option<pb::ResponseHeader>> {
         let origin = self.authorizer.origin(caller).await?;
-        let change = AuthChange {
-            change: Some(change),
-        };
-        self.consensus.propose(origin, change).await?;
+        let change = Some(change);
+        let command = AuthChange { change };
+        self.consensus.propose(origin, command).await?;
         Ok(self.header.current())
     }
 }

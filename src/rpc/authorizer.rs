@@ -64,25 +64,21 @@ impl Authorizer {
         if !self.published.permissions().is_enabled() {
             return Ok(Principal(None));
         }
-        let signed = match caller.token() {
-            None => None,
-            Some(token) => {
-                let revision = || self.published.permissions().revision();
-                // Boxed, to keep the futures of calls without a token small.
-                let identity = Box::pin(self.tokens.identify(token, revision)).await;
-                Some(identity.ok_or(status::INVALID_AUTH_TOKEN)?)
-            }
-        };
+        let mut identity = None;
+        if let Some(token) = caller.token() {
+            let revision = || self.published.permissions().revision();
+            // Boxed, to keep the futures of calls without a token small.
+            let signed = Box::pin(self.tokens.identify(token, revision)).await;
+            identity = Some(signed.ok_or(status::INVALID_AUTH_TOKEN)?);
+        }
         // Loaded again, since identifying the token may have waited.
-        let permissions = Arc::clone(&self.published.permissions());
-        let certified = || {
-            let name = caller.common_name()?;
-            Some(AuthInfo {
+        let permissions = self.permissions();
+        if let Some(name) = caller.common_name() {
+            identity.get_or_insert_with(|| AuthInfo {
                 user: name.into(),
                 auth_revision: permissions.revision(),
-            })
-        };
-        let identity = signed.or_else(certified);
+            });
+        }
         Ok(Principal(Some(Box::new(Recognised {
             identity,
             permissions,
@@ -91,10 +87,10 @@ impl Authorizer {
     }
 
     /// The caller's name for logs, if it is known without waiting.
-    pub(super) fn name(&self, caller: &Caller) -> Option<Arc<str>> {
+    pub(super) fn name(&self, caller: &Caller) -> Option<String> {
         match caller.token() {
-            Some(token) => self.tokens.user(token),
-            None => caller.common_name().map(Arc::from),
+            Some(token) => self.tokens.user(token).as_deref().map(String::from),
+            None => caller.common_name().map(String::from),
         }
     }
 
@@ -144,11 +140,8 @@ impl Authorizer {
         let Err(denied) = self.recognise(caller).await?.require(right) else {
             return Ok(());
         };
-        let caught_up = Box::pin(tokio::time::timeout(
-            CATCH_UP,
-            self.consensus.read_barrier(),
-        ));
-        if !matches!(caught_up.await, Ok(Ok(()))) {
+        let catch_up = || tokio::time::timeout(CATCH_UP, self.consensus.read_barrier());
+        if !matches!(Box::pin(catch_up()).await, Ok(Ok(()))) {
             return Err(denied.into());
         }
         Ok(self.recognise(caller).await?.require(right)?)
@@ -208,25 +201,19 @@ impl Principal {
     /// [`Principal::confirm`] it accepts a JWT from before the last change, as etcd
     /// does for leases (`checkLeaseRenew` in etcdserver/v3_server.go).
     pub(super) fn confirm_unchanged(&self) -> Result<(), Denied> {
-        match &self.0 {
-            Some(known)
-                if known.permissions.revision() != known.published.permissions().revision() =>
-            {
-                Err(Denied::OldRevision)
-            }
-            _ => Ok(()),
-        }
+        self.confirm_revision(|known| Some(known.permissions.revision()))
     }
 
     /// Fails if users or roles have changed since the caller was recognised. Must pass
     /// before the result of a read is sent (GEN-25).
     pub(super) fn confirm(&self) -> Result<(), Denied> {
-        if let Some(known) = &self.0
-            && let Some(identity) = &known.identity
-            && identity.auth_revision != known.published.permissions().revision()
-        {
-            return Err(Denied::OldRevision);
-        }
-        Ok(())
+        self.confirm_revision(|known| Some(known.identity.as_ref()?.auth_revision))
+    }
+
+    fn confirm_revision(&self, seen: fn(&Recognised) -> Option<u64>) -> Result<(), Denied> {
+        let Some(known) = &self.0 else { return Ok(()) };
+        let is_current =
+            seen(known).is_none_or(|seen| seen == known.published.permissions().revision());
+        is_current.then_some(()).ok_or(Denied::OldRevision)
     }
 }

@@ -62,7 +62,7 @@ mod tests {
         let turn = Arc::new(Semaphore::new(1));
         let (end, has_ended) = sync_channel::<()>(1);
         let long = in_turn(&turn, move || {
-            // Until the other side is dropped.
+            // Blocks until the sender is dropped.
             let _ = has_ended.recv();
             Ok(())
         });

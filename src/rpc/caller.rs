@@ -26,9 +26,9 @@ pub struct Caller {
 
 impl Caller {
     /// A caller that has only a token.
-    pub fn with_token(token: http::HeaderValue) -> Caller {
+    pub fn with_token(token: impl AsRef<[u8]>) -> Caller {
         Caller {
-            token: Some(token.as_bytes().into()),
+            token: Some(token.as_ref().into()),
             ..Caller::default()
         }
     }
@@ -55,25 +55,17 @@ impl Caller {
 mod tests {
     use super::*;
 
-    fn caller(token: &'static str) -> Caller {
-        Caller::with_token(token.parse().unwrap())
-    }
-
     #[test]
     fn the_bearer_prefix_is_optional() {
         assert_eq!(Caller::default().token(), None);
-        assert_eq!(caller("a.1").token(), Some("a.1"));
-        assert_eq!(caller("Bearer a.1").token(), Some("a.1"));
-        assert_eq!(caller("bearer a.1").token(), Some("bearer a.1"));
-        let bytes = Caller {
-            token: Some([0xff].into()),
-            ..Caller::default()
-        };
-        assert_eq!(bytes.token(), Some(""));
+        assert_eq!(Caller::with_token("a.1").token(), Some("a.1"));
+        assert_eq!(Caller::with_token("Bearer a.1").token(), Some("a.1"));
+        assert_eq!(Caller::with_token("bearer a.1").token(), Some("bearer a.1"));
+        assert_eq!(Caller::with_token([0xff]).token(), Some(""));
     }
 
     #[test]
-    fn a_proxys_certificate_names_nobody() {
+    fn the_certificate_of_a_proxy_names_no_user() {
         let connection = ClientInfo {
             common_name: Some("alice".into()),
             ..ClientInfo::default()

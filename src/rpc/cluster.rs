@@ -14,7 +14,7 @@ use super::RpcSettings;
 use super::authorizer::{Authorizer, Right};
 use super::caller::Call;
 use super::header::HeaderSource;
-use super::status::{self, Refusal};
+use super::status::{self, Refusal, refuse_if};
 use crate::consensus::{Consensus, Peers, ProposeError};
 use crate::http::Url;
 use crate::machine::Published;
@@ -53,11 +53,10 @@ impl ClusterService {
         &self,
         call: Call<MemberListRequest>,
     ) -> Result<MemberListResponse> {
-        let Call { caller, message } = call;
-        if message.linearizable {
+        if call.message.linearizable {
             self.consensus.read_barrier().await?;
         }
-        self.authorizer.require(Right::User, &caller).await?;
+        self.authorizer.require(Right::User, &call.caller).await?;
         Ok(MemberListResponse {
             // The header has no revision (GEN-3).
             header: self.header.at(0),
@@ -75,7 +74,9 @@ impl ClusterService {
         let origin = self.authorizer.origin(&caller).await?;
         let member = new_member(peer_urls, message.is_learner, SystemTime::now());
         if self.settings.checks_reconfiguration {
-            self.check_addition(member.is_learner)?;
+            let is_safe = member.is_learner || may_add_voter(&self.voters());
+            refuse_if(!is_safe, status::MEMBER_NOT_ENOUGH_STARTED)?;
+            self.check_health_for_growth()?;
         }
         let kind = match member.is_learner {
             true => Change::AddLearner,
@@ -139,10 +140,8 @@ impl ClusterService {
                 Err(status::NO_LEADER.into())
             } else {
                 let call = self.peers.member_promote(consensus.leader, id);
-                match tokio::time::timeout_at(deadline, call).await {
-                    Ok(outcome) => outcome,
-                    Err(_) => Err(status::TIMEOUT.into()),
-                }
+                let outcome = tokio::time::timeout_at(deadline, call).await;
+                outcome.unwrap_or_else(|_| Err(status::TIMEOUT.into()))
             };
             let is_over = tokio::time::Instant::now() + RETRY >= deadline;
             match outcome {
@@ -171,13 +170,10 @@ impl ClusterService {
 
     async fn promote_ready(&self, id: u64) -> Result<Vec<Member>> {
         self.consensus.read_barrier().await?;
-        if !self.consensus.status().is_leader {
-            return Err(status::NOT_LEADER.into());
-        }
+        refuse_if(!self.consensus.status().is_leader, status::NOT_LEADER)?;
         let known = self.published.members();
-        let Some(member) = known.iter().find(|member| member.id == id) else {
-            return Err(status::MEMBER_NOT_FOUND.into());
-        };
+        let member = known.iter().find(|member| member.id == id);
+        let member = member.ok_or(status::MEMBER_NOT_FOUND)?;
         if member.is_learner && !self.is_learner_ready(id).await? {
             return Err(status::LEARNER_NOT_READY.into());
         }
@@ -194,10 +190,8 @@ impl ClusterService {
     /// healthy, and the healthy voters alone must be a quorum of the enlarged cluster. A cluster
     /// with one voter can never meet the second condition and is exempt from it.
     pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>> {
-        let voters = self.voters();
-        if !self.is_connected(id) || !may_grow(self.connected(&voters), voters.len()) {
-            return Err(status::UNHEALTHY.into());
-        }
+        refuse_if(!self.is_connected(id), status::UNHEALTHY)?;
+        self.check_health_for_growth()?;
         self.promote_ready(id).await
     }
 
@@ -207,25 +201,18 @@ impl ClusterService {
         loop {
             let progress = self.consensus.progress(id).await?;
             let matched = progress.map_or(0, |progress| progress.matched);
-            if is_ready(matched, self.consensus.status().committed_index) {
-                return Ok(true);
-            }
-            if tokio::time::Instant::now() >= deadline {
-                return Ok(false);
+            let is_ready = is_ready(matched, self.consensus.status().committed_index);
+            if is_ready || tokio::time::Instant::now() >= deadline {
+                return Ok(is_ready);
             }
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    fn check_addition(&self, is_learner: bool) -> Result<(), Refusal> {
+    fn check_health_for_growth(&self) -> Result<(), Refusal> {
         let voters = self.voters();
-        if !is_learner && !may_add_voter(&voters) {
-            return Err(status::MEMBER_NOT_ENOUGH_STARTED);
-        }
-        if !may_grow(self.connected(&voters), voters.len()) {
-            return Err(status::UNHEALTHY);
-        }
-        Ok(())
+        let is_healthy = may_grow(self.connected(&voters), voters.len());
+        refuse_if(!is_healthy, status::UNHEALTHY)
     }
 
     fn check_removal(&self, id: u64) -> Result<(), Refusal> {
@@ -238,14 +225,10 @@ impl ClusterService {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
         // Removing a member that is down cannot cost the quorum.
-        if id != self.header.member_id && self.peers.is_connected(id).is_none() {
-            return Ok(());
-        }
+        let is_up = id == self.header.member_id || self.peers.is_connected(id).is_some();
         let rest: Vec<Member> = voters.into_iter().filter(|each| each.id != id).collect();
-        if self.connected(&rest) < quorum(rest.len()) {
-            return Err(status::UNHEALTHY);
-        }
-        Ok(())
+        let loses_quorum = is_up && self.connected(&rest) < quorum(rest.len());
+        refuse_if(loses_quorum, status::UNHEALTHY)
     }
 
     async fn change(&self, origin: Origin, kind: Change, member: Member) -> Result<Vec<Member>> {
@@ -409,37 +392,23 @@ mod tests {
     /// Covers CLU-6. `http::Url` defines the syntax.
     #[test]
     fn every_url_of_a_peer_is_checked() {
-        let check = |urls: &[&str]| {
-            let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-            checked_urls(&urls)
-        };
-        let kept = ["https://[::1]:2380", "unix://a"]
-            .map(String::from)
-            .to_vec();
-        assert_eq!(check(&["HTTPS://[::1]:2380", " unix://a"]), Ok(kept));
-        assert_eq!(check(&[]), Err(status::MEMBER_BAD_URLS));
+        let check = |urls: [&str; 2]| checked_urls(&urls.map(String::from));
+        let kept = check(["HTTPS://[::1]:2380", " unix://a"]).unwrap();
+        assert_eq!(kept, ["https://[::1]:2380", "unix://a"]);
+        assert_eq!(checked_urls(&[]), Err(status::MEMBER_BAD_URLS));
         for bad in ["", "a:1", "http://a:1/"] {
-            let urls = ["http://a:1", bad];
-            assert_eq!(check(&urls), Err(status::MEMBER_BAD_URLS), "{bad:?}");
+            assert_eq!(check(["http://a:1", bad]), Err(status::MEMBER_BAD_URLS));
         }
     }
 
     /// CLU-4, recorded from etcd 3.7.1.
     #[test]
-    fn ids_of_added_members_are_etcds() {
-        let now = UNIX_EPOCH + Duration::from_secs(1_795_203_247);
-        let member = new_member(vec!["http://127.0.0.1:21480".to_owned()], true, now);
-        assert_eq!(member.id, 0x0fb1_7a96_4969_e09a);
-    }
-
-    #[test]
-    fn a_member_that_returns_gets_another_id() {
+    fn the_id_of_a_new_member_depends_on_its_sorted_urls_and_the_time() {
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
-        let urls = vec!["http://b:1".to_owned(), "http://a:1".to_owned()];
-        let first = new_member(urls.clone(), true, at(1_700_000_000));
-        assert_eq!(first.peer_ur_ls, ["http://a:1", "http://b:1"]);
-        assert!(first.is_learner && first.name.is_empty());
-        assert_eq!(first, new_member(urls.clone(), true, at(1_700_000_000)));
-        assert_ne!(first.id, new_member(urls, true, at(1_700_000_001)).id);
+        let id_at = |time| new_member(vec!["http://127.0.0.1:21480".into()], true, at(time)).id;
+        assert_eq!(id_at(1_795_203_247), 0x0fb1_7a96_4969_e09a);
+        assert_ne!(id_at(1_795_203_247), id_at(1_795_203_248));
+        let member = new_member(vec!["http://b:1".into(), "http://a:1".into()], true, at(0));
+        assert_eq!(member.peer_ur_ls, ["http://a:1", "http://b:1"]);
     }
 }

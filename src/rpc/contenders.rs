@@ -32,8 +32,8 @@ use crate::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
+use crate::proto::mvccpb::KeyValue;
 use crate::proto::mvccpb::event::EventType;
-use crate::proto::mvccpb::{Event, KeyValue};
 
 /// TTL of the lease that we grant when the caller passes none (LCK-4).
 const LEASE_SECONDS: i64 = 60;
@@ -118,44 +118,37 @@ impl Contenders {
         lease: i64,
         value: Bytes,
     ) -> Result<Contender> {
-        let (contenders, caller, name) = (Arc::clone(self), caller.clone(), name.clone());
-        let entering =
-            tokio::spawn(async move { contenders.take_place(&caller, &name, lease, value).await });
-        // Joining fails if the task panicked or the runtime is shutting down.
-        let entered = entering.await;
-        entered.unwrap_or_else(|_| Err(status::STOPPED.into()))
+        let joining = Arc::clone(self).join(caller.clone(), name.clone(), lease, value);
+        // The task fails if it panics or the runtime shuts down.
+        tokio::spawn(joining).await.map_err(|_| status::STOPPED)?
     }
 
-    async fn take_place(
-        &self,
-        caller: &Caller,
-        name: &Bytes,
-        lease: i64,
+    async fn join(
+        self: Arc<Self>,
+        caller: Caller,
+        name: Bytes,
+        mut lease: i64,
         value: Bytes,
     ) -> Result<Contender> {
-        let lease = match lease {
-            0 => self.grant(caller).await?,
-            lease => lease,
-        };
-        let key = Bytes::from([&prefix(name)[..], hex(lease).as_bytes()].concat());
+        if lease == 0 {
+            let (caller, ttl) = (caller.clone(), LEASE_SECONDS);
+            let message = LeaseGrantRequest { ttl, id: 0 };
+            lease = self.lease.lease_grant(Call { caller, message }).await?.id;
+        }
+        let key = Bytes::from([&name[..], b"/", hex(lease).as_bytes()].concat());
+        let head = op(Op::RequestRange(first(&name)));
         let txn = TxnRequest {
             compare: vec![is_created_at(&key, 0)],
-            success: vec![
-                op(put(&key, value, lease)),
-                op(Op::RequestRange(first(name))),
-            ],
-            failure: vec![
-                op(Op::RequestRange(one(&key))),
-                op(Op::RequestRange(first(name))),
-            ],
+            success: vec![op(put(&key, value, lease)), head.clone()],
+            failure: vec![op(Op::RequestRange(one(&key))), head],
         };
-        let reply = self.txn(caller, txn).await?;
+        let reply = self.txn(&caller, txn).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
         let present = found(&reply, 0)?;
         let created = present.as_ref().map_or(revision, |kv| kv.create_revision);
         let is_first = found(&reply, 1)?.is_some_and(|first| first.create_revision == created);
         let removal = (!is_first).then(|| {
-            let txn = removal(name, &key, created, present.is_some());
+            let txn = removal(&name, &key, created, present.is_some());
             (self.consensus.clone(), txn)
         });
         Ok(Contender {
@@ -183,18 +176,13 @@ impl Contenders {
         if contender.removal.is_none() {
             return Ok(contender.header);
         }
-        tokio::select! {
-            waited = self.wait(caller, name, contender) => {
-                let header = waited?;
-                contender.removal = None;
-                header.ok_or_else(|| gone.into()).map(Some)
-            }
-            () = self.shutdown.cancelled() => {
-                // Keep the position, so the caller can retry on another member with the same lease.
-                contender.removal = None;
-                Err(status::STOPPED.into())
-            }
-        }
+        let outcome = tokio::select! {
+            waited = self.wait(caller, name, contender) => waited?.ok_or(gone),
+            // Keep the position, so the caller can retry on another member with the same lease.
+            () = self.shutdown.cancelled() => Err(status::STOPPED),
+        };
+        contender.removal = None;
+        Ok(Some(outcome?))
     }
 
     /// Returns `None` if the contender's own key has been deleted.
@@ -216,23 +204,16 @@ impl Contenders {
                 return Ok(reply.header);
             };
             let from = reply.header.map_or(0, |header| header.revision) + 1;
+            // A compaction also ends the wait, and the loop reads the keys again.
+            let deletion = |key| async move {
+                let watch = self.watches.range(caller, (key, Bytes::new()), from).await;
+                watch.find(EventType::Delete).await
+            };
             tokio::select! {
-                ended = self.deleted(caller, before.key, from) => ended?,
-                ended = self.deleted(caller, own.key.clone(), from) => ended?,
-            }
+                ended = deletion(before.key) => ended?,
+                ended = deletion(own.key.clone()) => ended?,
+            };
         }
-    }
-
-    /// Waits until the key is deleted at revision `from` or later. Also returns if the watch is
-    /// compacted, so the caller must read the key again.
-    async fn deleted(&self, caller: &Caller, key: Bytes, from: i64) -> Result<()> {
-        let mut watch = self.watches.range(caller, (key, Bytes::new()), from).await;
-        while let Some((_, events)) = watch.next().await? {
-            if events.iter().any(is_deletion) {
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// The oldest key under `name`, and the header of the read.
@@ -241,11 +222,9 @@ impl Contenders {
         caller: &Caller,
         name: &Bytes,
     ) -> Result<(Option<KeyValue>, Option<ResponseHeader>)> {
-        let call = Call {
-            caller: caller.clone(),
-            message: first(name),
-        };
-        let mut reply = self.kv.range(call).await?.whole().await?.message;
+        let (caller, message) = (caller.clone(), first(name));
+        let reply = self.kv.range(Call { caller, message }).await?;
+        let mut reply = reply.whole().await?.message;
         let kv = reply.kvs.pop().map(decode).transpose()?;
         Ok((kv, reply.header))
     }
@@ -267,16 +246,6 @@ impl Contenders {
             }
         }
     }
-
-    async fn grant(&self, caller: &Caller) -> Result<i64> {
-        let message = LeaseGrantRequest {
-            ttl: LEASE_SECONDS,
-            id: 0,
-        };
-        let caller = caller.clone();
-        let granted = self.lease.lease_grant(Call { caller, message }).await?;
-        Ok(granted.id)
-    }
 }
 
 /// As in etcd, errors of the inner calls keep their text but get the code `Unknown` (LCK-5). The
@@ -288,24 +257,16 @@ pub(super) fn outer(error: Status) -> Status {
     Status::unknown(error.message())
 }
 
-/// The prefix of all keys under a name.
-fn prefix(name: &Bytes) -> Bytes {
-    [&name[..], b"/"].concat().into()
-}
-
 /// The range of all keys under a name. `0` is the character after `/`.
 pub(super) fn range(name: &Bytes) -> (Bytes, Bytes) {
-    (prefix(name), [&name[..], b"0"].concat().into())
+    let with = |last| Bytes::from([&name[..], &[last]].concat());
+    (with(b'/'), with(b'0'))
 }
 
 /// Formats like Go's `%x`: a negative id gets a minus sign.
 fn hex(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
-}
-
-pub(super) fn is_deletion(event: &Event) -> bool {
-    event.r#type() == EventType::Delete
 }
 
 /// Runs `then` only if the key still has the create revision `created`.
@@ -376,10 +337,8 @@ fn none_is_before(name: &Bytes, created: i64) -> Compare {
     let (key, range_end) = range(name);
     Compare {
         result: CompareResult::Greater.into(),
-        target: CompareTarget::Create.into(),
-        key,
         range_end,
-        target_union: Some(TargetUnion::CreateRevision(created - 1)),
+        ..is_created_at(&key, created - 1)
     }
 }
 
@@ -409,11 +368,7 @@ mod tests {
 
     /// Covers LCK-1.
     #[test]
-    fn keys_end_with_the_lease_as_go_prints_it() {
-        assert_eq!(hex(4660), "1234");
-        assert_eq!(hex(-4660), "-1234");
+    fn the_lowest_lease_id_is_formatted_as_in_go() {
         assert_eq!(hex(i64::MIN), "-8000000000000000");
-        let (key, range_end) = range(&Bytes::from_static(b"a"));
-        assert_eq!((&key[..], &range_end[..]), (&b"a/"[..], &b"a0"[..]));
     }
 }

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tonic::{Code, Result};
 
 use super::caller::{Call, Caller};
-use super::contenders::{Contenders, RETRY, delete, if_created_at, is_deletion, outer, put, range};
+use super::contenders::{Contenders, RETRY, delete, if_created_at, outer, put, range};
 use super::grpc::{Pipe, Streaming};
-use super::status;
+use super::status::{self, refuse_if};
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::mvccpb::KeyValue;
+use crate::proto::mvccpb::event::EventType;
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
@@ -64,19 +64,15 @@ impl Contenders {
         let put = put(&leader.key, value, leader.lease);
         let txn = if_created_at(&leader.key, leader.rev, put);
         let reply = self.txn(caller, txn).await.map_err(outer)?;
-        match reply.succeeded {
-            true => Ok(reply.header),
-            false => Err(status::NOT_ELECTED.into()),
-        }
+        refuse_if(!reply.succeeded, status::NOT_ELECTED)?;
+        Ok(reply.header)
     }
 
     /// Returns the leader's key and value (ELE-5).
     pub(super) async fn leader(&self, call: Call<LeaderRequest>) -> Result<LeaderResponse> {
         let Call { caller, message } = call;
         let (kv, header) = self.first(&caller, &message.name).await.map_err(outer)?;
-        if kv.is_none() {
-            return Err(status::NOBODY_ELECTED.into());
-        }
+        refuse_if(kv.is_none(), status::NOBODY_ELECTED)?;
         Ok(LeaderResponse { header, kv })
     }
 
@@ -117,7 +113,8 @@ impl Contenders {
         let after = |header: Option<ResponseHeader>| header.unwrap_or_default().revision + 1;
         let headers = &self.kv.reader.header;
         if kv.is_none() {
-            kv = self.next_candidate(caller, name, after(header)).await?;
+            let watch = self.watches.range(caller, range(name), after(header)).await;
+            kv = watch.find(EventType::Put).await?;
             header = kv.as_ref().and_then(|kv| headers.at(kv.mod_revision));
         }
         let Some(leader) = &kv else { return Ok(()) };
@@ -126,7 +123,7 @@ impl Contenders {
         let mut watch = self.watches.range(caller, key, after(header)).await;
         while let Some((revision, events)) = watch.next().await? {
             for event in events {
-                if is_deletion(&event) {
+                if event.r#type() == EventType::Delete {
                     return Ok(());
                 }
                 let (header, kv) = (headers.at(revision), event.kv);
@@ -134,21 +131,5 @@ impl Contenders {
             }
         }
         Ok(())
-    }
-
-    /// Waits for the first key in an empty queue. Returns `None` if the watch was compacted.
-    async fn next_candidate(
-        &self,
-        caller: &Caller,
-        name: &Bytes,
-        from: i64,
-    ) -> Result<Option<KeyValue>> {
-        let mut watch = self.watches.range(caller, range(name), from).await;
-        while let Some((_, events)) = watch.next().await? {
-            if let Some(put) = events.into_iter().find(|event| !is_deletion(event)) {
-                return Ok(put.kv);
-            }
-        }
-        Ok(None)
     }
 }

@@ -25,22 +25,19 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
     read: impl FnOnce(R) -> Reading,
 ) -> Result<(Reading::Output, Principal), ReadRefusal> {
     if !request.is_serializable() {
-        consensus
-            .read_barrier()
-            .await
-            .map_err(ReadRefusal::Barrier)?;
+        let passed = consensus.read_barrier().await;
+        passed.map_err(ReadRefusal::Barrier)?;
         CallStep::LeaderConfirmed.done();
     }
     // After the barrier, so that every acknowledged change of permissions counts.
-    let principal = authorizer
-        .recognise(caller)
-        .await
-        .map_err(ReadRefusal::Token)?;
-    principal.check(|check| request.check(check))?;
+    let recognised = authorizer.recognise(caller).await;
+    let principal = recognised.map_err(ReadRefusal::Token)?;
+    let checked = principal.check(|check| request.check(check));
+    checked.map_err(ReadRefusal::Denied)?;
     let outcome = read(request).await;
     CallStep::Read.done();
     // The read may have seen a value that was written after the permission was revoked.
-    principal.confirm()?;
+    principal.confirm().map_err(ReadRefusal::Denied)?;
     Ok((outcome, principal))
 }
 
@@ -79,12 +76,6 @@ pub enum ReadRefusal {
     Barrier(ProposeError),
     Token(Refusal),
     Denied(Denied),
-}
-
-impl From<Denied> for ReadRefusal {
-    fn from(denied: Denied) -> ReadRefusal {
-        ReadRefusal::Denied(denied)
-    }
 }
 
 impl From<ReadRefusal> for Status {

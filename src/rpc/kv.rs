@@ -33,7 +33,7 @@ pub(super) struct KvService {
     pub(super) authorizer: Arc<Authorizer>,
     /// The target size of RangeStream's chunks (RST-5).
     pub(super) chunk_bytes: usize,
-    /// TXN-20.
+    /// The limit on a transaction's operations (TXN-20).
     pub(super) max_txn_ops: usize,
 }
 

@@ -35,8 +35,7 @@ pub(super) struct LeaseService {
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) memory: Arc<MemoryBudget>,
-    /// For `LeaseLeases`, whose work grows with the number of leases. Renewals never
-    /// wait for these.
+    /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals need no turn.
     pub(super) list_turns: Arc<Semaphore>,
 }
 
@@ -84,7 +83,7 @@ impl LeaseService {
     }
 
     async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse> {
-        // Before the renewal (LEA-20).
+        // The header shows the revision before the renewal (LEA-20).
         let header = self.header.current();
         self.check_lease(caller, Access::Write, id).await?;
         let ttl = self.times.renew(id).await?;

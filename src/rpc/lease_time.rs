@@ -17,6 +17,7 @@
 //! etcd runs such a round only if it has seen no recent heartbeats (`ensureLeadership`). Otherwise
 //! it trusts its clock.
 
+use std::num::NonZero;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,46 +71,37 @@ impl LeaseTimes {
     }
 
     /// Retries until the current leader responds or the request times out (LEA-23, LEA-24a).
-    async fn ask_leader<T, Here, There>(
+    async fn ask_leader<T, Here: Future<Output = Result<T>>, There: Future<Output = Result<T>>>(
         &self,
         here: impl Fn() -> Here,
         there: impl Fn(u64) -> There,
-    ) -> Result<T>
-    where
-        Here: Future<Output = Result<T>>,
-        There: Future<Output = Result<T>>,
-    {
+    ) -> Result<T> {
         let deadline = Instant::now() + self.request_timeout;
         loop {
             let consensus = self.consensus.status();
             let attempt = async {
+                // `None`: ask again.
                 if consensus.is_leader {
                     return match here().await {
-                        Err(error) if error.message() == status::NOT_LEADER.text => Ok(None),
-                        outcome => outcome.map(Some),
+                        Err(error) if error.message() == status::NOT_LEADER.text => None,
+                        outcome => Some(outcome),
                     };
                 }
-                if consensus.leader == 0 {
-                    return Ok(None);
-                }
-                match there(consensus.leader).await {
-                    Ok(answer) => Ok(Some(answer)),
-                    Err(status) if is_too_large(&status) => Err(status),
-                    Err(status) => {
-                        // The peer is unreachable or has lost leadership.
+                match there(NonZero::new(consensus.leader)?.get()).await {
+                    // The peer is unreachable or has lost leadership.
+                    Err(status) if !is_too_large(&status) => {
                         tracing::debug!(%status, "the leader did not answer a lease request");
-                        Ok(None)
+                        None
                     }
+                    outcome => Some(outcome),
                 }
             };
             let attempt = async { timeout_at(deadline, pin!(attempt)).await };
             tokio::select! {
                 // An attempt that succeeds at once registers no waker.
                 biased;
-                answer = attempt => match answer {
-                    Some(Ok(Some(answer))) => return Ok(answer),
-                    Some(Err(status)) => return Err(status),
-                    Some(Ok(None)) | None => {}
+                answer = attempt => if let Some(Some(outcome)) = answer {
+                    return outcome;
                 },
                 // A call to a leader that has gone silent would hang for seconds.
                 () = self.consensus.leader_changed(consensus.leader) => {}
@@ -191,10 +183,8 @@ impl LeaseTimes {
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {
                 let engine = self.engine.clone();
-                let keys = in_turn(&self.key_turns, move || {
-                    Ok(table::attached_keys(&engine, id)?)
-                });
-                response.keys = keys.await?;
+                let read = move || Ok(table::attached_keys(&engine, id)?);
+                response.keys = in_turn(&self.key_turns, read).await?;
             }
         }
         Ok(response)
@@ -215,11 +205,8 @@ impl LeaseTimes {
     /// a term, so it has led without interruption.
     fn confirm(&self, term: u64) -> Result<()> {
         let consensus = self.consensus.status();
-        if consensus.is_leader && consensus.term == term {
-            Ok(())
-        } else {
-            Err(status::NOT_LEADER.into())
-        }
+        let still_leads = consensus.is_leader && consensus.term == term;
+        Ok(status::refuse_if(!still_leads, status::NOT_LEADER)?)
     }
 }
 

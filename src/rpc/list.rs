@@ -13,6 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tonic::Result;
 
 use super::blocking::{run_blocking, spawn_on};
@@ -25,8 +26,8 @@ use crate::proto::etcdserverpb::{
     RangeStreamResponse, TxnResponse, WatchResponse,
 };
 
-/// Records are copied into slices of this size, to avoid small frames. A record's bytes
-/// beyond its first slice are not copied if they would fill another one.
+/// Records are copied into slices of this size, to avoid small frames. The rest of a large
+/// record is sent without a copy.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
@@ -227,10 +228,7 @@ impl Deferred {
         while let Some(reading) = next {
             let (block, rest) = reading.await?;
             next = (!rest.is_empty()).then(|| read(rest));
-            is_slow = is_slow
-                || tokio::time::timeout(MAX_VIEW_WAIT, pipe.writable())
-                    .await
-                    .is_err();
+            is_slow = is_slow || timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err();
             pipe.write(block);
         }
         Ok(())
@@ -358,9 +356,9 @@ impl Split for TxnResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{LeaseStatus, RangeRequest, ResponseHeader, ResponseOp};
-    use crate::rpc::reader::stop_if;
-    use crate::rpc::tests::filled_store;
+    use crate::proto::etcdserverpb::{LeaseStatus, ResponseHeader, ResponseOp};
+    use crate::rpc::metered::stop_if;
+    use crate::rpc::tests::{filled_range, filled_store};
 
     async fn assert_sends<M: Split>(response: ListResponse<M>, expected: &M) {
         let sent = grpc::capture(true, async |pipe| response.send(pipe).await).await;
@@ -423,11 +421,7 @@ mod tests {
     #[tokio::test]
     async fn large_values_are_read_while_sending_or_at_once_for_a_slow_client() {
         let (_dir, store) = filled_store(2000, 2000);
-        let request = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..RangeRequest::default()
-        };
+        let request = filled_range(0);
         let respond = |kvs, count| RangeResponse {
             kvs,
             count,

@@ -55,7 +55,14 @@ pub(super) fn read_txn(
     })
 }
 
-/// Once stopped, it finds no keys.
+pub(super) fn stop_if(condition: bool) -> ControlFlow<()> {
+    match condition {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
+    }
+}
+
+/// A view that counts its reads. After it has reached the limit, it finds no keys.
 struct MeteredView<F> {
     view: View,
     is_too_much: F,
@@ -65,13 +72,10 @@ struct MeteredView<F> {
 
 impl<F: Fn(Usage) -> bool> MeteredView<F> {
     fn check(&self, usage: Usage) -> ControlFlow<()> {
-        if self.stopped_at.get().is_none() {
-            if !(self.is_too_much)(usage) {
-                return ControlFlow::Continue(());
-            }
+        if self.stopped_at.get().is_none() && (self.is_too_much)(usage) {
             self.stopped_at.set(Some(usage));
         }
-        ControlFlow::Break(())
+        stop_if(self.stopped_at.get().is_some())
     }
 }
 

@@ -111,9 +111,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 pub struct RpcSettings {
-    /// LIM-1.
+    /// `--max-request-bytes` (LIM-1).
     pub max_request_bytes: usize,
-    /// TXN-20.
+    /// `--max-txn-ops` (TXN-20).
     pub max_txn_ops: usize,
     /// The memory budget for large responses.
     pub max_inflight_bytes: usize,
@@ -121,11 +121,11 @@ pub struct RpcSettings {
     pub quota_bytes: Option<u64>,
     /// Also determines how long a request waits for a leader (GEN-12, GEN-19).
     pub election_timeout: Duration,
-    /// WAT-37.
+    /// How often idle watchers get a progress notification (WAT-37).
     pub progress_notify_interval: Duration,
-    /// CLU-7.
+    /// `--strict-reconfig-check` (CLU-7).
     pub checks_reconfiguration: bool,
-    /// CLU-6.
+    /// `--max-learners` (CLU-6).
     pub max_learners: u32,
     /// A call that takes longer is logged with its steps.
     pub slow_request: Duration,
@@ -133,7 +133,7 @@ pub struct RpcSettings {
 }
 
 impl RpcSettings {
-    /// GEN-12.
+    /// How long a request may wait for the cluster (GEN-12).
     fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.election_timeout
     }
@@ -167,138 +167,81 @@ pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
         method.seconds();
     }
     tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let shared = Wiring::new(handles);
-    let api = Arc::new(shared.api());
+    let api = Arc::new(handles.api());
     let for_peers = LocalPeerCalls {
-        times: shared.times,
-        cluster: shared.cluster,
-        hashing: shared.hashing,
+        times: api.lease.times.clone(),
+        cluster: api.cluster.clone(),
+        hashing: api.maintenance.hashing.clone(),
     };
     (GrpcServices { api }, Arc::new(for_peers))
 }
 
-/// The parts that several services use.
-struct Wiring {
-    handles: Handles,
-    header: HeaderSource,
-    authorizer: Arc<Authorizer>,
-    memory: Arc<MemoryBudget>,
-    quota: Arc<Quota>,
-    times: Arc<LeaseTimes>,
-    cluster: Arc<ClusterService>,
-    hashing: Hashing,
-}
-
-impl Wiring {
-    fn new(handles: Handles) -> Wiring {
-        let settings = &handles.settings;
-        let header = HeaderSource {
-            cluster_id: handles.cluster_id,
-            member_id: handles.member_id,
-            consensus: handles.consensus.clone(),
-            store: handles.store.clone(),
-        };
-        let authorizer = Arc::new(Authorizer::new(
-            handles.published.clone(),
-            handles.tokens.clone(),
-            handles.consensus.clone(),
-        ));
-        Wiring {
-            hashing: Hashing {
-                store: handles.store.clone(),
-                header: header.clone(),
-                turn: Arc::new(Semaphore::new(1)),
-            },
-            quota: Arc::new(Quota {
-                limit_bytes: settings.quota_bytes,
-                member_id: handles.member_id,
-                store: handles.store.clone(),
-                consensus: handles.consensus.clone(),
-                published: handles.published.clone(),
-            }),
-            times: Arc::new(LeaseTimes {
-                consensus: handles.consensus.clone(),
-                lessor: handles.lessor.clone(),
-                engine: handles.engine.clone(),
-                peers: handles.peers.clone(),
-                request_timeout: settings.request_timeout(),
-                key_turns: Arc::new(Semaphore::new(max_readers())),
-            }),
-            cluster: Arc::new(ClusterService {
-                consensus: handles.consensus.clone(),
-                published: handles.published.clone(),
-                peers: handles.peers.clone(),
-                header: header.clone(),
-                authorizer: authorizer.clone(),
-                settings: settings.clone(),
-            }),
-            header,
-            authorizer,
-            memory: Arc::new(MemoryBudget::new(
-                settings.max_inflight_bytes,
-                settings.request_timeout(),
-            )),
-            handles,
-        }
-    }
-
+impl Handles {
     fn api(&self) -> Api {
-        let handles = &self.handles;
-        let settings = &handles.settings;
+        let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
             .saturating_add(MESSAGE_OVERHEAD_BYTES);
-        let auditor = handles.audit_log.clone().map(|log| Auditor {
+        let auditor = self.audit_log.clone().map(|log| Auditor {
             log,
-            authorizer: self.authorizer.clone(),
+            authorizer: self.authorizer(),
         });
+        let memory = MemoryBudget::new(settings.max_inflight_bytes, settings.request_timeout());
+        let memory = Arc::new(memory);
         let contenders = Arc::new(Contenders {
-            kv: Arc::new(self.kv()),
-            lease: Arc::new(self.lease()),
+            kv: Arc::new(self.kv(memory.clone())),
+            lease: Arc::new(self.lease(memory)),
             watches: Watches {
-                hub: handles.hub.clone(),
-                authorizer: self.authorizer.clone(),
+                hub: self.hub.clone(),
+                authorizer: self.authorizer(),
             },
-            consensus: handles.consensus.clone(),
-            shutdown: handles.shutdown.clone(),
+            consensus: self.consensus.clone(),
+            shutdown: self.shutdown.clone(),
         });
         Api {
             kv: contenders.kv.clone(),
             watch: Arc::new(WatchService {
                 watches: contenders.watches.clone(),
-                header: self.header.clone(),
+                header: self.header(),
                 auditor: auditor.clone(),
                 fragment_bytes: max_message_bytes,
                 progress_interval: settings.progress_notify_interval,
             }),
             lease: contenders.lease.clone(),
-            cluster: self.cluster.clone(),
+            cluster: Arc::new(ClusterService {
+                consensus: self.consensus.clone(),
+                published: self.published.clone(),
+                peers: self.peers.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
+                settings: settings.clone(),
+            }),
             maintenance: self.maintenance(),
             auth: AuthService {
-                consensus: handles.consensus.clone(),
-                engine: handles.engine.clone(),
-                header: self.header.clone(),
-                authorizer: self.authorizer.clone(),
-                passwords: handles.passwords.clone(),
-                tokens: handles.tokens.clone(),
+                consensus: self.consensus.clone(),
+                engine: self.engine.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
+                passwords: self.passwords.clone(),
+                tokens: self.tokens.clone(),
             },
             contenders,
             space: SpaceService {
-                consensus: handles.consensus.clone(),
-                store: handles.store.clone(),
-                header: self.header.clone(),
-                authorizer: self.authorizer.clone(),
+                consensus: self.consensus.clone(),
+                store: self.store.clone(),
+                header: self.header(),
+                authorizer: self.authorizer(),
                 turns: Arc::new(Semaphore::new(max_readers())),
                 samples: Default::default(),
             },
             health: HealthService {
-                shutdown: handles.shutdown.clone(),
+                shutdown: self.shutdown.clone(),
             },
             reflection: ReflectionService::new(Builder::build_v1),
             alpha_reflection: ReflectionService::new(Builder::build_v1alpha),
-            consensus: handles.consensus.clone(),
-            leadership: Leadership::follow(handles.consensus.clone(), settings.election_timeout),
-            authorizer: self.authorizer.clone(),
+            consensus: self.consensus.clone(),
+            leadership: Leadership::follow(self.consensus.clone(), settings.election_timeout),
+            authorizer: self.authorizer(),
             auditor,
             tracer: settings.traces.clone().map(Tracer::start),
             slow_request: settings.slow_request,
@@ -306,53 +249,85 @@ impl Wiring {
         }
     }
 
-    fn kv(&self) -> KvService {
-        let handles = &self.handles;
+    fn kv(&self, memory: Arc<MemoryBudget>) -> KvService {
         KvService {
-            consensus: handles.consensus.clone(),
+            consensus: self.consensus.clone(),
             reader: KvReader {
-                store: handles.store.clone(),
-                header: self.header.clone(),
-                memory: self.memory.clone(),
-                long_reads: handles.long_reads.clone(),
+                store: self.store.clone(),
+                header: self.header(),
+                memory,
+                long_reads: self.long_reads.clone(),
             },
-            quota: self.quota.clone(),
-            authorizer: self.authorizer.clone(),
-            chunk_bytes: handles.settings.max_request_bytes,
-            max_txn_ops: handles.settings.max_txn_ops,
+            quota: self.quota(),
+            authorizer: self.authorizer(),
+            chunk_bytes: self.settings.max_request_bytes,
+            max_txn_ops: self.settings.max_txn_ops,
         }
     }
 
-    fn lease(&self) -> LeaseService {
-        let handles = &self.handles;
+    fn lease(&self, memory: Arc<MemoryBudget>) -> LeaseService {
         LeaseService {
-            consensus: handles.consensus.clone(),
-            engine: handles.engine.clone(),
-            lessor: handles.lessor.clone(),
-            times: self.times.clone(),
-            header: self.header.clone(),
-            quota: self.quota.clone(),
-            authorizer: self.authorizer.clone(),
-            memory: self.memory.clone(),
+            consensus: self.consensus.clone(),
+            engine: self.engine.clone(),
+            lessor: self.lessor.clone(),
+            times: Arc::new(LeaseTimes {
+                consensus: self.consensus.clone(),
+                lessor: self.lessor.clone(),
+                engine: self.engine.clone(),
+                peers: self.peers.clone(),
+                request_timeout: self.settings.request_timeout(),
+                key_turns: Arc::new(Semaphore::new(max_readers())),
+            }),
+            header: self.header(),
+            quota: self.quota(),
+            authorizer: self.authorizer(),
+            memory,
             list_turns: Arc::new(Semaphore::new(max_readers())),
         }
     }
 
     fn maintenance(&self) -> MaintenanceService {
-        let handles = &self.handles;
-        let quota_bytes = quota::shown(handles.settings.quota_bytes);
+        let quota_bytes = quota::shown(self.settings.quota_bytes);
         crate::metrics::SERVER_QUOTA_BACKEND_BYTES.set(quota_bytes);
         MaintenanceService {
-            consensus: handles.consensus.clone(),
-            store: handles.store.clone(),
-            published: handles.published.clone(),
-            header: self.header.clone(),
-            authorizer: self.authorizer.clone(),
-            hashing: self.hashing.clone(),
-            snapshots: Snapshots::new(handles.store.clone(), handles.shutdown.clone()),
-            engine: handles.engine.clone(),
+            consensus: self.consensus.clone(),
+            store: self.store.clone(),
+            published: self.published.clone(),
+            header: self.header(),
+            authorizer: self.authorizer(),
+            hashing: Hashing {
+                store: self.store.clone(),
+                header: self.header(),
+                turn: Arc::new(Semaphore::new(1)),
+            },
+            snapshots: Snapshots::new(self.store.clone(), self.shutdown.clone()),
+            engine: self.engine.clone(),
             defragmenting: Arc::default(),
             quota_bytes,
         }
+    }
+
+    fn quota(&self) -> Arc<Quota> {
+        Arc::new(Quota {
+            limit_bytes: self.settings.quota_bytes,
+            member_id: self.member_id,
+            store: self.store.clone(),
+            consensus: self.consensus.clone(),
+            published: self.published.clone(),
+        })
+    }
+
+    fn header(&self) -> HeaderSource {
+        HeaderSource {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            consensus: self.consensus.clone(),
+            store: self.store.clone(),
+        }
+    }
+
+    fn authorizer(&self) -> Arc<Authorizer> {
+        let (published, tokens) = (self.published.clone(), self.tokens.clone());
+        Arc::new(Authorizer::new(published, tokens, self.consensus.clone()))
     }
 }

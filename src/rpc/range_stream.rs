@@ -15,14 +15,15 @@ use super::blocking::{run_blocking, spawn_on};
 use super::grpc::{Pipe, Streaming};
 use super::list::{ListResponse, MAX_VIEW_WAIT};
 use super::memory::Reservation;
-use super::reader::{KvReader, stop_if};
+use super::metered::stop_if;
+use super::reader::KvReader;
 use super::status;
 use crate::mvcc::{Progress, RangeResult, ReadError, Reads as _, View};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::proto::mvccpb::KeyValue;
 
-/// RST-5.
+/// As in etcd (RST-5).
 const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// Only the last chunk has a header.
@@ -131,11 +132,8 @@ impl RangeCursor {
     }
 
     fn advance(&mut self, sent: &RangeResponse) -> Result<()> {
-        let last = sent
-            .kvs
-            .last()
-            .and_then(|record| KeyValue::decode(record.clone()).ok());
-        let last = last.ok_or(status::RECORD_DAMAGED)?;
+        let last = sent.kvs.last().ok_or(status::RECORD_DAMAGED)?;
+        let last = KeyValue::decode(last.clone()).map_err(|_| status::RECORD_DAMAGED)?;
         self.rest.key = [&last.key[..], &[0]].concat().into();
         self.sent_keys += sent.kvs.len() as i64;
         if self.rest.limit > 0 {
@@ -225,7 +223,8 @@ fn to_chunk(range: RangeResponse) -> Chunk {
     ListResponse::new(RangeStreamResponse { range_response })
 }
 
-/// RST-5. A key takes at least one byte, so the target also bounds the number of keys.
+/// Adapts the number of keys to the size of the last chunk (RST-5).
+/// A key takes at least one byte, so the target also bounds the number of keys.
 fn next_chunk_keys(keys: i64, chunk_bytes: usize, target_bytes: usize) -> i64 {
     if chunk_bytes < target_bytes / 2 {
         (keys * 2).min(target_bytes.try_into().unwrap_or(i64::MAX / 2))
@@ -242,7 +241,7 @@ mod tests {
 
     /// RST-5, RST-11.
     #[test]
-    fn chunks_follow_their_size() {
+    fn the_number_of_keys_adapts_to_the_size_of_a_chunk() {
         assert_eq!(next_chunk_keys(10, 400, 1000), 20);
         assert_eq!(next_chunk_keys(10, 500, 1000), 10);
         assert_eq!(next_chunk_keys(10, 2000, 1000), 10);

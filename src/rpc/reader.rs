@@ -19,7 +19,7 @@ use super::blocking::{run_blocking, spawn_on};
 use super::header::HeaderSource;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
-use super::metered::{Usage, read_txn};
+use super::metered::{Usage, read_txn, stop_if};
 use super::status;
 use super::timing::{Timer, read_clock};
 use crate::mvcc::{Progress, RangeResult, ReadError, Store};
@@ -63,7 +63,7 @@ pub(super) struct KvReader {
     pub(super) store: Store,
     pub(super) header: HeaderSource,
     pub(super) memory: Arc<MemoryBudget>,
-    /// It has few threads, so its work must wait only for the disk.
+    /// The pool for long reads. It has few threads, so its work must wait only for the disk.
     pub(super) long_reads: Handle,
 }
 
@@ -216,13 +216,6 @@ impl KvReader {
     }
 }
 
-pub(super) fn stop_if(condition: bool) -> ControlFlow<()> {
-    match condition {
-        true => ControlFlow::Break(()),
-        false => ControlFlow::Continue(()),
-    }
-}
-
 /// Whether a range touches few keys, as far as the request tells. At an old
 /// revision even the count of a short range may take reading the whole range.
 fn is_short(request: &RangeRequest, store_revision: impl FnOnce() -> i64) -> bool {
@@ -243,7 +236,7 @@ fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_order == 0 && request.sort_target == 0 && !request.has_filters()
 }
 
-/// No old revision is short here, since there may be many ranges.
+/// A read at an old revision never counts as short here, since there may be many of them.
 fn is_short_txn(request: &TxnRequest) -> bool {
     let mut compares = request.compare.iter();
     let mut ranges = ranges(&request.success).chain(ranges(&request.failure));
@@ -267,11 +260,9 @@ fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, Read
         };
         let mut sample = None;
         let (_, unread) = store.view()?.range_unread(&range, &mut |so_far| {
-            if so_far.records < SAMPLE_RECORDS && so_far.bytes < IN_POOL.free_bytes {
-                return ControlFlow::Continue(());
-            }
-            sample = Some(so_far);
-            ControlFlow::Break(())
+            let is_enough = so_far.records >= SAMPLE_RECORDS || so_far.bytes >= IN_POOL.free_bytes;
+            sample = is_enough.then_some(so_far);
+            stop_if(is_enough)
         })?;
         match sample {
             Some(sample) => expected_bytes(store, &range, sample),
@@ -308,9 +299,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::rpc::tests::{Fixture, filled_store};
+    use crate::rpc::tests::{Fixture, filled_range, filled_store};
 
-    /// Also LIM-4.
+    /// Also covers the size limit of a response (LIM-4).
     #[tokio::test(flavor = "multi_thread")]
     async fn attempts_give_up_at_their_limits_and_without_memory() {
         let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(6000, 1000));
@@ -319,13 +310,7 @@ mod tests {
             memory: Arc::new(MemoryBudget::new(4 << 20, Duration::ZERO)),
             ..fixture.services.api.kv.reader.clone()
         };
-        let request = |limit| RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            limit,
-            ..RangeRequest::default()
-        };
-        let read = |limit, limits| match reader.try_range(&request(limit), limits).unwrap() {
+        let read = |limit, limits| match reader.try_range(&filled_range(limit), limits).unwrap() {
             Ok(response) => Ok(response.message.kvs.len()),
             Err(expected_bytes) => Err(expected_bytes / 1_000_000),
         };
@@ -337,7 +322,7 @@ mod tests {
         assert_eq!(read(900, IN_POOL), Ok(900));
         assert_eq!(read(3000, IN_POOL), Err(3));
 
-        let refusal = reader.long_range(request(0), 100).await.err().unwrap();
+        let refusal = reader.long_range(filled_range(0), 100).await.err().unwrap();
         let after_one_record = "grpc: trying to send message larger than max (1017 vs. 2147483647)";
         assert_eq!(refusal.message(), after_one_record);
         assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);

@@ -2,9 +2,8 @@
 //!
 //! A few snapshots run at a time, and further callers wait. Each shows one revision while
 //! writes continue. A snapshot is aborted if the client leaves or is too slow (see
-//! [`next_patience`]), or if the server stops.
+//! [`next_timeout`]), or if the server stops.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,15 +26,16 @@ const PIECES_AHEAD: usize = 16;
 /// How long a client may pause.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// Time that a client earns with each piece. This makes the lowest pace 1 MiB/s.
+/// Each piece extends the client's timeout by this much, so it must read at least 1 MiB/s.
 const TIME_PER_PIECE: Duration = Duration::from_millis(31);
 
 const TOO_SLOW: &str = "stele: the snapshot was read too slowly; try again, without pauses \
                         of 60 s and at 1 MiB/s or more";
 
-/// Snapshots at a time. Each takes a thread and tens of megabytes.
+/// The number of concurrent snapshots. Each takes a thread and tens of megabytes.
 const TURNS: usize = 3;
 
+#[derive(Clone)]
 pub(super) struct Snapshots {
     store: Store,
     turn: Arc<Semaphore>,
@@ -53,28 +53,18 @@ impl Snapshots {
 
     /// Waits for a turn, then starts a snapshot of the current revision.
     pub(super) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
-        let turn = tokio::select! {
-            turn = Arc::clone(&self.turn).acquire_owned() => turn,
-            () = self.shutdown.cancelled() => return Err(status::STOPPED.into()),
-        };
-        let turn = turn.map_err(|_| Status::from(status::STOPPED))?;
+        let waiting = Arc::clone(&self.turn).acquire_owned();
+        let turn = self.shutdown.run_until_cancelled(waiting).await;
+        let turn = turn.and_then(Result::ok).ok_or(status::STOPPED)?;
         let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
-        // Reserve a slot for the error. Otherwise a failure with a full queue would end with
-        // OK.
+        // Reserve a slot for the error, or a failure with a full queue would end with OK.
         let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
-        let client = PieceSender {
-            responses,
-            patience: Cell::new(STALL_LIMIT),
-            turn: Arc::clone(&self.turn),
-            shutdown: self.shutdown.clone(),
-            runtime: Handle::current(),
-        };
-        let store = self.store.clone();
+        let (snapshots, runtime) = (self.clone(), Handle::current());
         // Not a blocking task, because the runtime would wait for that when it stops.
         let work = move || {
             let _turn = turn;
-            if let Err(status) = send(&store, &client) {
+            if let Err(status) = snapshots.send(&responses, &runtime) {
                 failure.send(Err(status));
             }
         };
@@ -87,85 +77,56 @@ impl Snapshots {
             }
         }
     }
-}
-
-fn send(store: &Store, client: &PieceSender) -> Result<()> {
-    let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
-    let mut pace = CpuThrottle::new();
-    let go_on = || {
-        pace.rest(store);
-        !client.is_gone()
-    };
-    let sent = match store.changes() {
-        Ok(changes) => {
+    /// Blocks while the queue is full.
+    fn send(&self, queue: &mpsc::Sender<Result<SnapshotResponse>>, runtime: &Handle) -> Result<()> {
+        let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
+        let (mut throttle, mut timeout) = (CpuThrottle::new(), STALL_LIMIT);
+        let is_cancelled = || queue.is_closed() || self.shutdown.is_cancelled();
+        let go_on = || {
+            throttle.rest(&self.store);
+            !is_cancelled()
+        };
+        let send_piece = |piece: Piece| {
+            let response = SnapshotResponse {
+                header: None,
+                remaining_bytes: piece.remaining_bytes,
+                blob: piece.bytes,
+                version: STORAGE_VERSION.to_owned(),
+            };
+            let (began, sending) = (Instant::now(), queue.send_timeout(Ok(response), timeout));
+            let sent = runtime.block_on(self.shutdown.run_until_cancelled(sending));
+            timeout = next_timeout(timeout, began.elapsed(), self.turn.available_permits() > 0);
+            matches!(sent, Some(Ok(())))
+        };
+        let changes = self.store.changes().map_err(SaveError::from);
+        let sent = changes.and_then(|changes| {
             info!(revision = changes.revision(), "sending a snapshot");
-            snapshot::stream(&changes, go_on, |piece| client.send(piece))
+            snapshot::stream(&changes, go_on, send_piece)
+        });
+        let seconds = timer.stop_and_record();
+        match sent {
+            Ok(()) => {
+                info!(seconds, "the snapshot is sent");
+                Ok(())
+            }
+            Err(SaveError::GivenUp) => {
+                info!(seconds, "the snapshot was given up");
+                Err(match is_cancelled() {
+                    true => status::STOPPED.into(),
+                    false => Status::unavailable(TOO_SLOW),
+                })
+            }
+            Err(error) => {
+                warn!(%error, "the snapshot has failed");
+                Err(Status::internal(error.to_string()))
+            }
         }
-        Err(error) => Err(error.into()),
-    };
-    let seconds = timer.stop_and_record();
-    match sent {
-        Ok(()) => {
-            info!(seconds, "the snapshot is sent");
-            Ok(())
-        }
-        Err(SaveError::GivenUp) => {
-            info!(seconds, "the snapshot was given up");
-            Err(match client.is_gone() {
-                true => status::STOPPED.into(),
-                false => Status::unavailable(TOO_SLOW),
-            })
-        }
-        Err(error) => {
-            warn!(%error, "the snapshot has failed");
-            Err(Status::internal(error.to_string()))
-        }
-    }
-}
-
-/// The snapshot thread's handle to the client.
-struct PieceSender {
-    responses: mpsc::Sender<Result<SnapshotResponse>>,
-    patience: Cell<Duration>,
-    turn: Arc<Semaphore>,
-    shutdown: CancellationToken,
-    runtime: Handle,
-}
-
-impl PieceSender {
-    fn is_gone(&self) -> bool {
-        self.responses.is_closed() || self.shutdown.is_cancelled()
-    }
-
-    /// Blocks until the piece is queued. Returns false if the snapshot must stop.
-    fn send(&self, piece: Piece) -> bool {
-        let response = SnapshotResponse {
-            header: None,
-            remaining_bytes: piece.remaining_bytes,
-            blob: piece.bytes,
-            version: STORAGE_VERSION.to_owned(),
-        };
-        let (began, limit) = (Instant::now(), self.patience.get());
-        let is_sent = match self.responses.try_send(Ok(response)) {
-            Ok(()) => true,
-            Err(mpsc::error::TrySendError::Closed(_)) => false,
-            Err(mpsc::error::TrySendError::Full(response)) => self.runtime.block_on(async {
-                tokio::select! {
-                    sent = self.responses.send_timeout(response, limit) => sent.is_ok(),
-                    () = self.shutdown.cancelled() => false,
-                }
-            }),
-        };
-        let has_free_turn = self.turn.available_permits() > 0;
-        let left = next_patience(limit, began.elapsed(), has_free_turn);
-        self.patience.set(left);
-        is_sent
     }
 }
 
 /// How long a client may take for the next piece. While a turn is free, that is
-/// [`STALL_LIMIT`]. Otherwise it shrinks as the client falls behind the lowest pace.
-fn next_patience(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
+/// [`STALL_LIMIT`]. Otherwise it shrinks as the client falls behind the minimum rate.
+fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
     match has_free_turn {
         true => STALL_LIMIT,
         false => (left.saturating_sub(waited) + TIME_PER_PIECE).min(STALL_LIMIT),
@@ -222,7 +183,7 @@ mod tests {
         let lasts = |waited: Duration, has_free_turn| {
             let mut left = STALL_LIMIT;
             (0..10_000).all(|_| {
-                left = next_patience(left, waited, has_free_turn);
+                left = next_timeout(left, waited, has_free_turn);
                 left >= waited
             })
         };

@@ -152,6 +152,10 @@ pub const QUOTAS_NOT_SUPPORTED: Refusal = Refusal {
     text: "stele: not every member supports quotas; start or upgrade all members first",
 };
 
+pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if condition { Err(refusal) } else { Ok(()) }
+}
+
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Status {
         Status::new(refusal.code, refusal.text)
@@ -323,25 +327,11 @@ pub fn too_large(bytes: usize) -> Status {
 
 /// The code's name as Go's gRPC library spells it; dashboards and alerts
 /// select on it.
-pub fn code_name(code: Code) -> &'static str {
+pub fn code_name(code: Code) -> String {
     match code {
-        Code::Ok => "OK",
-        Code::Cancelled => "Canceled",
-        Code::Unknown => "Unknown",
-        Code::InvalidArgument => "InvalidArgument",
-        Code::DeadlineExceeded => "DeadlineExceeded",
-        Code::NotFound => "NotFound",
-        Code::AlreadyExists => "AlreadyExists",
-        Code::PermissionDenied => "PermissionDenied",
-        Code::ResourceExhausted => "ResourceExhausted",
-        Code::FailedPrecondition => "FailedPrecondition",
-        Code::Aborted => "Aborted",
-        Code::OutOfRange => "OutOfRange",
-        Code::Unimplemented => "Unimplemented",
-        Code::Internal => "Internal",
-        Code::Unavailable => "Unavailable",
-        Code::DataLoss => "DataLoss",
-        Code::Unauthenticated => "Unauthenticated",
+        Code::Ok => "OK".to_owned(),
+        Code::Cancelled => "Canceled".to_owned(),
+        _ => format!("{code:?}"),
     }
 }
 
@@ -349,27 +339,13 @@ pub fn code_name(code: Code) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Every refusal is in etcd's table with the same code and text.
     #[test]
-    fn refusals_are_those_of_etcd() {
+    fn refusals_have_unique_texts_and_are_in_the_table_of_etcd() {
         let table = include_str!("../../tests/data/errors.tsv");
-        for refusal in ALL {
-            let is_listed = table.lines().any(|line| {
-                let cells: Vec<&str> = line.split('\t').collect();
-                cells.len() > 3
-                    && cells[1] == code_name(refusal.code)
-                    && cells[2] == (refusal.code as i32).to_string()
-                    && cells[3] == refusal.text
-            });
-            assert!(is_listed, "{refusal:?} is not in errors.tsv");
-        }
-    }
-
-    #[test]
-    fn texts_are_unique() {
-        for (index, refusal) in ALL.iter().enumerate() {
-            let twin = ALL[..index].iter().find(|other| other.text == refusal.text);
-            assert_eq!(twin, None);
+        for &Refusal { code, text } in ALL {
+            let cells = format!("\t{}\t{}\t{text}\t", code_name(code), code as i32);
+            assert!(table.contains(&cells), "{text:?} is not in errors.tsv");
+            assert_eq!(ALL.iter().filter(|other| other.text == text).count(), 1);
         }
     }
 }

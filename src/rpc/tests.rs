@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tonic::{Code, Response, Result, Status};
 
+use super::grpc::Cardinality;
 use super::status::Refusal;
 use super::*;
 use crate::auth::Passwords;
@@ -23,22 +24,13 @@ use crate::machine::command::{self, Origin};
 use crate::machine::members::{Identity, Start};
 use crate::machine::version::Version;
 use crate::proto::client::authpb::{Permission, permission};
-use crate::proto::client::etcdserverpb::auth_client::AuthClient;
-use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::client::etcdserverpb::kv_client::KvClient;
-use crate::proto::client::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::client::etcdserverpb::watch_client::WatchClient;
 use crate::proto::client::etcdserverpb::{
-    AuthEnableRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthenticateRequest,
-    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
-    WatchRequest,
+    auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
+    lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient, *,
 };
 use crate::proto::client::v3lockpb::LockRequest;
 use crate::proto::client::v3lockpb::lock_client::LockClient;
-use crate::proto::etcdserverpb::Member;
+use crate::proto::etcdserverpb::{self as server, Member};
 use crate::storage;
 
 /// Short, so that a test of waiting for a leader takes seconds.
@@ -68,6 +60,16 @@ pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDi
     staged.finish();
     writer.commit(1, 1).unwrap();
     (dir, store)
+}
+
+/// Requests the keys of [`filled_store`].
+pub(super) fn filled_range(limit: i64) -> server::RangeRequest {
+    server::RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        limit,
+        ..Default::default()
+    }
 }
 
 fn member(id: u64, is_learner: bool) -> Member {
@@ -225,9 +227,10 @@ fn serializable() -> RangeRequest {
     }
 }
 
-fn put() -> PutRequest {
+fn put(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> PutRequest {
     PutRequest {
-        key: b"a".to_vec().into(),
+        key: key.into(),
+        value: value.into(),
         ..PutRequest::default()
     }
 }
@@ -241,27 +244,21 @@ fn assert_refused<T: std::fmt::Debug>(outcome: Result<T>, refusal: Refusal) {
 
 #[test]
 fn every_declared_method_has_a_row_with_its_cardinality() {
-    for descriptors in [crate::proto::DESCRIPTORS, crate::proto::HEALTH_DESCRIPTORS] {
-        let pool = prost_reflect::DescriptorPool::decode(descriptors).unwrap();
-        for service in pool.services() {
-            for method in service.methods() {
-                let path = format!("/{}/{}", service.full_name(), method.name());
-                let row = api::METHODS.iter().find(|row| row.path == path);
-                let streams = [method.is_client_streaming(), method.is_server_streaming()];
-                let expected = match row.expect(&path).cardinality {
-                    grpc::Cardinality::Unary => [false, false],
-                    grpc::Cardinality::ServerStream => [false, true],
-                    grpc::Cardinality::BidiStream => [true, true],
-                };
-                assert_eq!(streams, expected, "{path}");
-            }
+    for service in crate::proto::POOL.services() {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            let row = api::METHODS.iter().find(|row| row.path == path);
+            let streams = [method.is_client_streaming(), method.is_server_streaming()];
+            let kind = row.expect(&path).cardinality;
+            let expected = [kind == Cardinality::BidiStream, kind != Cardinality::Unary];
+            assert_eq!(streams, expected, "{path}");
         }
     }
 }
 
 /// CLU-11.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_answers_only_what_needs_no_vote() {
+async fn a_learner_serves_only_serializable_reads_and_status() {
     let fixture = Fixture::new(&[member(1, true), member(2, false)]);
     fixture.kv().range(serializable()).await.unwrap();
     let status = fixture.maintenance().status(StatusRequest {}).await;
@@ -270,12 +267,9 @@ async fn a_learner_answers_only_what_needs_no_vote() {
     assert_eq!(status.errors, ["etcdserver: no leader"]);
 
     let no = status::NOT_SUPPORTED_FOR_LEARNER;
-    let mut kv = fixture.kv();
-    let linearizable = RangeRequest {
-        serializable: false,
-        ..serializable()
-    };
-    assert_refused(kv.range(linearizable).await, no);
+    let mut linearizable = serializable();
+    linearizable.serializable = false;
+    assert_refused(fixture.kv().range(linearizable).await, no);
     let served = ["Range", "Status", "Snapshot", "ServerReflectionInfo"];
     for method in api::METHODS.iter() {
         let name = method.path.rsplit('/').next().unwrap();
@@ -289,7 +283,7 @@ async fn a_learner_answers_only_what_needs_no_vote() {
 
 /// GEN-11, GEN-18, GEN-19, MNT-2.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_calls_that_need_one_fail_at_once_if_they_say_so() {
+async fn calls_that_require_a_leader_fail_at_once_without_one() {
     let fixture = Fixture::new(&[member(1, false), member(2, false)]);
     fixture.kv().range(serializable()).await.unwrap();
     for path in [raw::RANGE, raw::WATCH] {
@@ -302,10 +296,8 @@ async fn without_a_leader_calls_that_need_one_fail_at_once_if_they_say_so() {
     let target = MoveLeaderRequest { target_id: 2 };
     let moved = fixture.maintenance().move_leader(target).await;
     assert_refused(moved, status::NOT_LEADER);
-    let unlinearized = MemberListRequest {
-        linearizable: false,
-    };
-    let members = fixture.cluster().member_list(unlinearized).await.unwrap();
+    let local = MemberListRequest::default();
+    let members = fixture.cluster().member_list(local).await.unwrap();
     assert_eq!(members.into_inner().members.len(), 2);
 }
 
@@ -434,7 +426,7 @@ async fn a_single_member_grows_only_as_far_as_is_safe() {
 }
 
 async fn lock(services: GrpcServices, lease: i64) -> Result<Vec<u8>> {
-    let name = b"a".to_vec().into();
+    let name = "locks/db".into();
     let mut client = LockClient::new(services);
     let locked = client.lock(LockRequest { name, lease }).await?;
     Ok(locked.into_inner().key.to_vec())
@@ -490,17 +482,10 @@ async fn calls_are_logged_without_values_and_passwords() {
     });
     let fixture = Fixture::with_audit_log(&[member(1, false)], Some(Arc::new(log.unwrap())));
     let secret = "hidden";
-    let value = PutRequest {
-        value: secret.as_bytes().to_vec().into(),
-        ..put()
-    };
-    let elsewhere = PutRequest {
-        key: b"b".to_vec().into(),
-        ..value.clone()
-    };
-    fixture.kv().put(value).await.unwrap();
-    fixture.kv().put(elsewhere).await.unwrap();
-    let lost = PutRequest { lease: 9, ..put() };
+    fixture.kv().put(put("a", secret)).await.unwrap();
+    fixture.kv().put(put("b", secret)).await.unwrap();
+    let mut lost = put("a", "");
+    lost.lease = 9;
     fixture.kv().put(lost).await.unwrap_err();
     fixture.kv().range(serializable()).await.unwrap();
     let publish = command::Publish {
@@ -531,12 +516,7 @@ async fn calls_are_logged_without_values_and_passwords() {
     };
     auth.authenticate(login).await.unwrap_err();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap_err();
-    let request = LockRequest {
-        name: "locks/db".into(),
-        lease: 0,
-    };
-    let mut locks = LockClient::new(fixture.services.clone());
-    locks.lock(request).await.unwrap();
+    lock(fixture.services.clone(), 0).await.unwrap();
     // The lines are queued before the responses are sent, but written later.
     let expected = [
         r#""user":null,"method":"etcdserverpb.KV/Put","keys":[{"access":"write","key":"a"}],"revision":2,"code":"OK"}"#,

@@ -125,7 +125,7 @@ macro_rules! request_kinds {
 
 request_kinds!(Range ReadonlyTxn Put DeleteRange Txn Compaction LeaseGrant LeaseRevoke Alarm);
 
-/// Failure, success.
+/// The histograms of failed and of successful calls.
 type Outcomes = [Histogram; 2];
 
 static REQUESTS: LazyLock<Vec<Outcomes>> = LazyLock::new(|| {

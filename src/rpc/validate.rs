@@ -6,12 +6,12 @@
 //!
 //! Most of this file detects duplicate keys in a transaction; see [`Footprint`].
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use rangemap::RangeSet;
 
-use super::status::{self, Refusal};
+use super::status::{self, Refusal, refuse_if};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
@@ -27,51 +27,32 @@ use crate::proto::etcdserverpb::{
 const MAX_TXN_DEPTH: usize = 48;
 
 pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
-    if request.key.is_empty() {
-        return Err(status::EMPTY_KEY);
-    }
+    refuse_if(request.key.is_empty(), status::EMPTY_KEY)?;
     let is_known = SortOrder::try_from(request.sort_order).is_ok()
         && SortTarget::try_from(request.sort_target).is_ok();
-    if is_known {
-        Ok(())
-    } else {
-        Err(status::INVALID_SORT_OPTION)
-    }
+    refuse_if(!is_known, status::INVALID_SORT_OPTION)
 }
 
 /// A stream is cut into chunks in key order, so it can neither sort nor filter
 /// (RST-3). Order NONE with a target other than KEY passes, as in etcd (RST-4).
 pub fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     range(request)?;
-    let is_ascending_by_key = request.sort_order == SortOrder::Ascend as i32
-        && request.sort_target == SortTarget::Key as i32;
-    if request.sort_order != SortOrder::None as i32 && !is_ascending_by_key {
-        return Err(status::STREAM_SORT);
+    match (request.sort_order(), request.sort_target()) {
+        (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key) => {}
+        _ => return Err(status::STREAM_SORT),
     }
-    if request.has_filters() {
-        return Err(status::STREAM_FILTERS);
-    }
-    Ok(())
+    refuse_if(request.has_filters(), status::STREAM_FILTERS)
 }
 
-pub fn put(request: &PutRequest) -> Result<(), Refusal> {
-    if request.key.is_empty() {
-        return Err(status::EMPTY_KEY);
-    }
-    if request.ignore_value && !request.value.is_empty() {
-        return Err(status::VALUE_PROVIDED);
-    }
-    if request.ignore_lease && request.lease != 0 {
-        return Err(status::LEASE_PROVIDED);
-    }
-    Ok(())
+pub fn put(put: &PutRequest) -> Result<(), Refusal> {
+    refuse_if(put.key.is_empty(), status::EMPTY_KEY)?;
+    let has_value = !put.value.is_empty();
+    refuse_if(put.ignore_value && has_value, status::VALUE_PROVIDED)?;
+    refuse_if(put.ignore_lease && put.lease != 0, status::LEASE_PROVIDED)
 }
 
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
-    if request.key.is_empty() {
-        return Err(status::EMPTY_KEY);
-    }
-    Ok(())
+    refuse_if(request.key.is_empty(), status::EMPTY_KEY)
 }
 
 /// Checks sizes, compares and operations at every depth, then looks for
@@ -79,8 +60,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     txn_shape(request, max_ops, 1)?;
     for branch in [&request.success, &request.failure] {
-        // A single put, the usual case, needs no set of keys.
-        if !matches!(&branch[..], [op] if matches!(op.request, Some(Op::RequestPut(_)))) {
+        // A single plain operation, the usual case, has no duplicates.
+        if !matches!(&branch[..], [op] if !matches!(op.request, Some(Op::RequestTxn(_)))) {
             Footprint::of_branch(branch)?;
         }
     }
@@ -90,17 +71,11 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
 /// A nested transaction's budget is its parent's budget minus the parent's own operations (TXN-20,
 /// TXN-21).
 fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), Refusal> {
-    let ops = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
-    if ops > max_ops || depth > MAX_TXN_DEPTH {
-        return Err(status::TOO_MANY_OPS);
-    }
-    if request.compare.iter().any(|compare| compare.key.is_empty()) {
-        return Err(status::EMPTY_KEY);
-    }
+    let longer_branch = request.success.len().max(request.failure.len());
+    let ops = longer_branch.max(request.compare.len());
+    refuse_if(ops > max_ops || depth > MAX_TXN_DEPTH, status::TOO_MANY_OPS)?;
+    let lacks_key = request.compare.iter().any(|compare| compare.key.is_empty());
+    refuse_if(lacks_key, status::EMPTY_KEY)?;
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Op::RequestRange(request)) => range(request)?,
@@ -127,8 +102,10 @@ fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), R
 /// number of operations, even for a hostile request.
 #[derive(Default)]
 struct Footprint<'a> {
-    puts: BTreeSet<&'a [u8]>,
-    deletes: DeletedRanges<'a>,
+    puts: BTreeSet<&'a Bytes>,
+    /// The range end `\0` is an ordinary key here and does not mean "open". This copies a bug in
+    /// etcd's check, where a delete of an open range never collides (TXN-24).
+    deletes: RangeSet<Bytes>,
 }
 
 impl<'a> Footprint<'a> {
@@ -136,128 +113,49 @@ impl<'a> Footprint<'a> {
         let mut whole = Footprint::default();
         for op in ops {
             if let Some(Op::RequestDeleteRange(delete)) = &op.request {
-                whole.deletes.insert_request(&delete.key, &delete.range_end);
+                let end = match delete.range_end.is_empty() {
+                    true => [&delete.key[..], &[0]].concat().into(),
+                    false => delete.range_end.clone(),
+                };
+                if delete.key < end {
+                    whole.deletes.insert(delete.key.clone()..end);
+                }
             }
         }
         for op in ops {
             if let Some(Op::RequestTxn(nested)) = &op.request {
-                whole.add_nested(nested)?;
+                let mut either = Footprint::of_branch(&nested.success)?;
+                either.merge(Footprint::of_branch(&nested.failure)?);
+                refuse_if(whole.collides(&either.puts), status::DUPLICATE_KEY)?;
+                whole.merge(either);
             }
         }
         for op in ops {
             if let Some(Op::RequestPut(put)) = &op.request {
-                let key = put.key.as_ref();
-                if whole.deletes.contains(key) || !whole.puts.insert(key) {
-                    return Err(status::DUPLICATE_KEY);
-                }
+                let collides = whole.deletes.contains(&put.key) || !whole.puts.insert(&put.key);
+                refuse_if(collides, status::DUPLICATE_KEY)?;
             }
         }
         Ok(whole)
     }
 
-    fn add_nested(&mut self, nested: &'a TxnRequest) -> Result<(), Refusal> {
-        let mut either = Footprint::of_branch(&nested.success)?;
-        let failure = Footprint::of_branch(&nested.failure)?;
-        merge(&mut either.puts, failure.puts);
-        if self.collides(&either.puts) {
-            return Err(status::DUPLICATE_KEY);
-        }
-        merge(&mut self.puts, either.puts);
-        self.deletes.merge(either.deletes);
-        self.deletes.merge(failure.deletes);
-        Ok(())
+    fn collides(&self, puts: &BTreeSet<&Bytes>) -> bool {
+        let has_put = |range| puts.range::<Bytes, _>(range).next().is_some();
+        let is_deleted = match puts.len() <= self.deletes.len() {
+            true => puts.iter().any(|key| self.deletes.contains(key)),
+            false => self.deletes.iter().cloned().any(has_put),
+        };
+        is_deleted || !self.puts.is_disjoint(puts)
     }
 
-    fn collides(&self, puts: &BTreeSet<&[u8]>) -> bool {
-        !self.puts.is_disjoint(puts) || self.deletes.contain_any(puts)
-    }
-}
-
-fn merge<'a>(into: &mut BTreeSet<&'a [u8]>, mut from: BTreeSet<&'a [u8]>) {
-    if into.len() < from.len() {
-        std::mem::swap(into, &mut from);
-    }
-    into.extend(from);
-}
-
-/// A union of key ranges.
-///
-/// Maps the start of each range to its exclusive end. Ranges are disjoint and not empty. Here the
-/// end `\0` is an ordinary key and does not mean "open". This copies a bug in etcd's check, where a
-/// delete of an open range never collides (TXN-24).
-#[derive(Default)]
-struct DeletedRanges<'a> {
-    ends: BTreeMap<&'a [u8], UpperBound<'a>>,
-}
-
-/// An exclusive bound: `prefix` itself or, with `is_after`, the next greater key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct UpperBound<'a> {
-    prefix: &'a [u8],
-    is_after: bool,
-}
-
-impl<'a> DeletedRanges<'a> {
-    fn insert_request(&mut self, key: &'a Bytes, range_end: &'a Bytes) {
-        let is_after = range_end.is_empty();
-        let prefix = if is_after { key } else { range_end };
-        self.insert(key, UpperBound { prefix, is_after });
-    }
-
-    fn insert(&mut self, mut start: &'a [u8], mut end: UpperBound<'a>) {
-        if !end.is_above(start) {
-            return;
-        }
-        // Of the ranges that start earlier, only the last can overlap the new one.
-        let below = self.ends.range(..start).next_back();
-        if let Some((&other_start, &other_end)) = below
-            && other_end.is_above(start)
-        {
-            start = other_start;
-        }
-        // Absorb the ranges that start inside the new one.
-        while let Some((&other_start, &other_end)) = self.ends.range(start..).next() {
-            if !end.is_above(other_start) {
-                break;
-            }
-            end = end.max(other_end);
-            self.ends.remove(other_start);
-        }
-        self.ends.insert(start, end);
-    }
-
-    fn merge(&mut self, mut other: DeletedRanges<'a>) {
-        if self.ends.len() < other.ends.len() {
+    fn merge(&mut self, mut other: Footprint<'a>) {
+        if self.puts.len() + self.deletes.len() < other.puts.len() + other.deletes.len() {
             std::mem::swap(self, &mut other);
         }
-        for (start, end) in other.ends {
-            self.insert(start, end);
-        }
-    }
-
-    fn contains(&self, key: &[u8]) -> bool {
-        let at_or_below = self.ends.range(..=key).next_back();
-        at_or_below.is_some_and(|(_, end)| end.is_above(key))
-    }
-
-    fn contain_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
-        if keys.len() <= self.ends.len() {
-            return keys.iter().any(|key| self.contains(key));
-        }
-        self.ends.iter().any(|(&start, end)| {
-            let from = (Bound::Included(start), Bound::Unbounded);
-            let first = keys.range::<[u8], _>(from).next();
-            first.is_some_and(|key| end.is_above(key))
-        })
-    }
-}
-
-impl UpperBound<'_> {
-    fn is_above(&self, key: &[u8]) -> bool {
-        key < self.prefix || (self.is_after && key == self.prefix)
+        self.puts.extend(other.puts);
+        self.deletes.extend(other.deletes);
     }
 }
 
 #[cfg(test)]
-#[path = "validate_tests.rs"]
 mod tests;

@@ -15,7 +15,7 @@ use super::caller::{Call, Caller};
 use super::grpc::{IntoReply, Pipe, Streaming};
 use super::header::HeaderSource;
 use super::list::{ListResponse, field_bytes};
-use super::watches::{Watches, Watching, end_status};
+use super::watches::{Watches, end_status, reason};
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
@@ -35,7 +35,7 @@ pub(super) struct WatchService {
     pub(super) watches: Watches,
     pub(super) header: HeaderSource,
     pub(super) auditor: Option<Auditor>,
-    /// WAT-31.
+    /// Larger responses are split, if the client allows it (WAT-31).
     pub(super) fragment_bytes: usize,
     /// Zero means the default.
     pub(super) progress_interval: Duration,
@@ -43,11 +43,11 @@ pub(super) struct WatchService {
 
 impl WatchService {
     pub(super) async fn watch(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
-        let (watching, responses) = self.watches.open(call.caller.clone());
+        let (handle, responses) = self.watches.hub.open_stream();
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
             let receiving = async {
-                if let Err(error) = service.receive_all(&watching, &call.caller, &pipe).await {
+                if let Err(error) = service.receive_all(&handle, &call.caller, &pipe).await {
                     tracing::debug!(%error, "failed to receive a watch request");
                     let failures = &metrics::NETWORK_SERVER_STREAM_FAILURES_TOTAL;
                     failures.with_label_values(&["receive", "watch"]).inc();
@@ -59,28 +59,29 @@ impl WatchService {
                 // Sending comes last, so a request is answered in the same poll.
                 biased;
                 never = receiving => never,
-                never = service.tick(&watching.handle) => never,
+                never = service.tick(&handle) => never,
                 ended = service.send_all(responses, &pipe) => ended,
             }
         }))
     }
 
-    async fn receive_all(&self, watching: &Watching, caller: &Caller, pipe: &Pipe) -> Result<()> {
+    async fn receive_all(&self, handle: &StreamHandle, caller: &Caller, pipe: &Pipe) -> Result<()> {
         let auditor = self.auditor.as_ref();
-        let handle = &watching.handle;
         while let Some(WatchRequest { request_union }) = pipe.receive().await? {
             handle.room().await;
             match request_union {
                 Some(RequestUnion::CreateRequest(request)) => {
                     let entry = auditor.and_then(|auditor| auditor.begin(PATH, caller, &request));
-                    let outcome = watching.create(request).await.map_err(Status::from);
+                    let outcome = self.watches.create(handle, caller, request).await;
+                    let outcome = outcome.inspect_err(|&refusal| handle.refuse(reason(refusal)));
                     if let Some(entry) = entry {
+                        let outcome = outcome.map_err(Status::from);
                         entry.finish(outcome.as_ref().map(IntoReply::message));
                     }
                 }
                 Some(RequestUnion::CancelRequest(request)) => handle.cancel(request.watch_id),
                 Some(RequestUnion::ProgressRequest(_)) => handle.progress(),
-                // WAT-12.
+                // An empty request is ignored (WAT-12).
                 None => {}
             }
         }
@@ -104,12 +105,12 @@ impl WatchService {
         let mut counts = [0; 3];
         loop {
             let response = responses.recv().await.map_err(end_status)?;
-            let (kind, may_cut) = match response.body {
-                Body::Events { fragment, .. } => (SendKind::Events, fragment),
-                // etcd sends it on the channel for events.
-                Body::Compacted { .. } => (SendKind::Events, false),
-                Body::Progress => (SendKind::Progress, false),
-                _ => (SendKind::Control, false),
+            let may_cut = matches!(response.body, Body::Events { fragment: true, .. });
+            let kind = match response.body {
+                // etcd sends a compaction on the channel for events.
+                Body::Events { .. } | Body::Compacted { .. } => SendKind::Events,
+                Body::Progress => SendKind::Progress,
+                _ => SendKind::Control,
             };
             let count = &mut counts[kind as usize];
             let began = (*count == 0).then(Instant::now);
@@ -190,24 +191,18 @@ fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchRe
 
 /// Cuts a response into fragments below `limit_bytes`, each with at least one event
 /// (WAT-31, WAT-32).
-fn cut(response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
+fn cut(mut response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
     if response.events.len() < 2 || response.encoded_len() < limit_bytes {
         return vec![response];
     }
-    let events = response.events;
-    let empty = WatchResponse {
-        events: Vec::new(),
-        fragment: true,
-        ..response
-    };
-    let empty_bytes = empty.encoded_len();
-    let mut parts = Vec::new();
-    let mut part = empty.clone();
-    let mut part_bytes = empty_bytes;
+    let events = std::mem::take(&mut response.events);
+    response.fragment = true;
+    let (mut parts, empty_bytes) = (Vec::new(), response.encoded_len());
+    let (mut part, mut part_bytes) = (response.clone(), empty_bytes);
     for event in events {
         let event_bytes = field_bytes(event.len());
         if !part.events.is_empty() && part_bytes + event_bytes >= limit_bytes {
-            parts.push(std::mem::replace(&mut part, empty.clone()));
+            parts.push(std::mem::replace(&mut part, response.clone()));
             part_bytes = empty_bytes;
         }
         part_bytes += event_bytes;
@@ -220,23 +215,14 @@ fn cut(response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
 
     fn response(sizes: &[usize]) -> WatchResponse {
         WatchResponse {
-            header: Some(ResponseHeader {
-                cluster_id: u64::MAX,
-                member_id: u64::MAX,
-                revision: 1 << 40,
-                raft_term: 2,
-            }),
+            header: Some(ResponseHeader::default()),
             watch_id: 7,
-            events: sizes
-                .iter()
-                .map(|size| Bytes::from(vec![1; *size]))
-                .collect(),
+            events: sizes.iter().map(|size| vec![1; *size].into()).collect(),
             ..WatchResponse::default()
         }
     }

@@ -18,7 +18,7 @@ use super::status::{self, Refusal};
 use crate::auth::{Access, Check, Permissions, no_leases};
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
-use crate::proto::mvccpb::Event;
+use crate::proto::mvccpb::{Event, KeyValue, event::EventType};
 use crate::watch::{Body, CreateRequest, Filters, Hub, Responses, StreamEnd, StreamHandle};
 
 /// A watch waits this many ticks for a lost permission to return. That is long enough for a script
@@ -47,68 +47,44 @@ impl Watches {
         (key, range_end): (Bytes, Bytes),
         start_revision: i64,
     ) -> RangeWatch {
-        let (watching, responses) = self.open(caller.clone());
+        let (handle, responses) = self.hub.open_stream();
         let request = WatchCreateRequest {
             key,
             range_end,
             start_revision,
             ..WatchCreateRequest::default()
         };
-        // An error also arrives as a response, where `next` reports it.
-        let _ = watching.create(request).await;
+        if let Err(refusal) = self.create(&handle, caller, request).await {
+            // `RangeWatch::next` reports it.
+            handle.refuse(reason(refusal));
+        }
         RangeWatch {
-            _watching: watching,
+            _handle: handle,
             responses,
         }
     }
 
-    /// Opens a stream of the hub for `caller`.
-    pub(super) fn open(&self, caller: Caller) -> (Watching, Responses) {
-        let (handle, responses) = self.hub.open_stream();
-        let watching = Watching {
-            handle,
-            caller,
-            authorizer: self.authorizer.clone(),
-            hub: self.hub.clone(),
-        };
-        (watching, responses)
-    }
-}
-
-/// The requesting side of a stream, for one caller.
-pub(super) struct Watching {
-    pub(super) handle: StreamHandle,
-    caller: Caller,
-    authorizer: Arc<Authorizer>,
-    hub: Arc<Hub>,
-}
-
-impl Watching {
-    /// Creates a watcher if the caller may read the range. Success and failure are both reported on
-    /// the stream.
-    pub(super) async fn create(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
-        let outcome = self.create_if_permitted(request).await;
-        outcome.inspect_err(|&refusal| self.handle.refuse(reason(refusal)))
-    }
-
-    async fn create_if_permitted(&self, request: WatchCreateRequest) -> Result<(), Refusal> {
+    /// Adds a watcher to a stream if the caller may read the range.
+    pub(super) async fn create(
+        &self,
+        handle: &StreamHandle,
+        caller: &Caller,
+        request: WatchCreateRequest,
+    ) -> Result<(), Refusal> {
         let mut request = create_request(request);
         // As in etcd, a negative start revision is reported before a missing permission.
         if request.start_revision < 0 {
-            self.handle.create(request);
+            handle.create(request);
             return Ok(());
         }
-        let principal = self.authorizer.recognise(&self.caller).await?;
-        let key = if request.key.is_empty() {
-            b"\0"
-        } else {
-            &request.key[..]
-        };
+        let principal = self.authorizer.recognise(caller).await?;
+        // The empty key means `\0`, the smallest one.
+        let key = std::cmp::max(&request.key[..], b"\0");
         principal.check(|check| check.keys(Access::Read, key, &request.range_end))?;
         // A certificate names its user even before authentication is on.
-        let certified = || self.caller.common_name().map(Arc::from);
+        let certified = || caller.common_name().map(Arc::from);
         request.owner = principal.user().or_else(certified);
-        self.handle.create(request);
+        handle.create(request);
         // The permission may have been revoked between the check and the watcher's creation.
         if self.authorizer.has_changed_since(&principal) {
             // Loaded under the hub's lock: older permissions could resume a watcher
@@ -122,7 +98,7 @@ impl Watching {
 }
 
 /// Formats the cancel reason as etcd does, like a gRPC error in Go.
-fn reason(refusal: Refusal) -> Arc<str> {
+pub(super) fn reason(refusal: Refusal) -> Arc<str> {
     let code = status::code_name(refusal.code);
     format!("rpc error: code = {code} desc = {}", refusal.text).into()
 }
@@ -137,10 +113,8 @@ pub fn end_denied(hub: &Hub, permissions: &Permissions) {
 pub(super) async fn cancel_suspended(hub: Weak<Hub>) {
     loop {
         tokio::time::sleep(GRACE_TICK).await;
-        match hub.upgrade() {
-            Some(hub) => hub.tick_suspended(GRACE_TICKS),
-            None => return,
-        }
+        let Some(hub) = hub.upgrade() else { return };
+        hub.tick_suspended(GRACE_TICKS);
     }
 }
 
@@ -162,13 +136,22 @@ fn may_watch(
 
 /// The events of one range. Dropping it ends the watch.
 pub(super) struct RangeWatch {
-    _watching: Watching,
+    _handle: StreamHandle,
     responses: Responses,
 }
 
 impl RangeWatch {
-    /// The next events, of whole revisions, and the last of these revisions. `None`: the history
-    /// is compacted.
+    /// Waits for an event of this type and returns its record. `None`: the history is compacted.
+    pub(super) async fn find(mut self, kind: EventType) -> Result<Option<KeyValue>> {
+        while let Some((_, events)) = self.next().await? {
+            if let Some(event) = events.into_iter().find(|event| event.r#type() == kind) {
+                return Ok(event.kv);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a revision and all new events up to it. `None`: the history is compacted.
     ///
     /// # Errors
     /// Fails if the caller may not read the range, or the server stops.

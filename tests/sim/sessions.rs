@@ -4,7 +4,6 @@
 //! One client is root and changes the others' permissions, one change at a time.
 
 use bytes::Bytes;
-use http::HeaderValue;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
@@ -56,9 +55,7 @@ impl Session {
     /// The credentials for a request.
     pub fn caller(&self) -> Caller {
         let token = self.token.as_ref();
-        token.map_or_else(Caller::default, |token| {
-            Caller::with_token(HeaderValue::from_str(&token.text).expect("letters and digits"))
-        })
+        token.map_or_else(Caller::default, |token| Caller::with_token(&token.text))
     }
 
     /// The effective user name, which is empty without a token.

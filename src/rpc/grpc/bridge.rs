@@ -59,23 +59,16 @@ impl BridgedCall {
     fn open(api: Arc<Api>, request: Request<Body>) -> BridgedCall {
         let (mut head, request) = request.into_parts();
         let path = head.uri.path_and_query().map_or("", |path| path.as_str());
-        let fields = head
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_ref(), value.as_bytes()));
+        let fields = head.headers.iter();
+        let fields = fields.map(|(name, value)| (name.as_ref(), value.as_bytes()));
         let mut metadata =
             CallMetadata::read(head.method.as_str().as_bytes(), path.as_bytes(), fields);
         if let Some(CallTimeout(timeout)) = head.extensions.remove() {
             metadata.timeout = Some(timeout);
         }
         let (mut buffers, mut tally) = (Buffers::default(), Tally::default());
-        let call = ActiveCall::open(
-            &api,
-            &metadata,
-            head.extensions.remove(),
-            &mut buffers,
-            &mut tally,
-        );
+        let client = head.extensions.remove();
+        let call = ActiveCall::open(&api, &metadata, client, &mut buffers, &mut tally);
         let deadline = call.as_ref().and_then(ActiveCall::deadline);
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         BridgedCall {
@@ -90,7 +83,7 @@ impl BridgedCall {
 
     fn advance(&mut self, cx: &mut Context<'_>) {
         if let Some(deadline) = &mut self.deadline {
-            // Only for the wake: the call checks the time itself.
+            // This only registers the waker. The call checks the time itself.
             let _ = deadline.as_mut().poll(cx);
         }
         while let Some(call) = &mut self.call {
@@ -108,10 +101,8 @@ impl BridgedCall {
         if buffers.is_request_complete || buffers.received.len() >= buffers.wanted_bytes.max(1) {
             return false;
         }
-        match Pin::new(&mut self.request)
-            .poll_frame(cx)
-            .map_ok(Frame::into_data)
-        {
+        let frame = Pin::new(&mut self.request).poll_frame(cx);
+        match frame.map_ok(Frame::into_data) {
             Poll::Pending => return false,
             Poll::Ready(Some(Ok(Ok(data)))) => buffers.received.unsplit(data.into()),
             // Trailers and a broken body also end the request.
@@ -191,10 +182,8 @@ impl CallIo for Buffers {
     fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>) {
         self.second_copy = memory.duplicate();
         let held = ResponseMemory::new(memory.clone(), deadline);
-        self.head
-            .get_or_insert_default()
-            .extensions_mut()
-            .insert(held);
+        let head = self.head.get_or_insert_default();
+        head.extensions_mut().insert(held);
     }
 
     fn is_writable(&self) -> bool {

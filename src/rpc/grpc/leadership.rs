@@ -1,7 +1,9 @@
 //! Ends the streams of clients that require a leader, once there is none (GEN-19).
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tokio::sync::watch;
 
 use super::BoxFuture;
@@ -19,7 +21,16 @@ impl Leadership {
     /// Spawns a task that checks for a leader until the value is dropped.
     pub(in crate::rpc) fn follow(consensus: Consensus, election_timeout: Duration) -> Leadership {
         let (sender, is_lost) = watch::channel(false);
-        tokio::spawn(check(consensus, election_timeout, sender));
+        let mut interval = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
+        tokio::spawn(async move {
+            let mut misses = 0;
+            while let Either::Left(_) = select(pin!(interval.tick()), pin!(sender.closed())).await {
+                let has_leader = consensus.status().leader != 0;
+                misses = if has_leader { 0 } else { misses + 1 };
+                let is_lost = misses >= CHECKS_WITHOUT_LEADER;
+                sender.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
+            }
+        });
         Leadership { is_lost }
     }
 
@@ -31,22 +42,5 @@ impl Leadership {
                 std::future::pending::<()>().await;
             }
         })
-    }
-}
-
-async fn check(consensus: Consensus, election_timeout: Duration, is_lost: watch::Sender<bool>) {
-    let mut misses = 0;
-    let mut interval = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
-    loop {
-        tokio::select! {
-            _ = interval.tick() => {}
-            () = is_lost.closed() => return,
-        }
-        misses = match consensus.status().leader {
-            0 => misses + 1,
-            _ => 0,
-        };
-        let lost_now = misses >= CHECKS_WITHOUT_LEADER;
-        is_lost.send_if_modified(|is_lost| std::mem::replace(is_lost, lost_now) != lost_now);
     }
 }

@@ -36,7 +36,7 @@ static DECODING_TURNS: LazyLock<Arc<Semaphore>> =
 #[derive(Clone, Copy)]
 pub(super) struct MessageReader {
     pub(super) method: &'static Method,
-    /// LIM-2.
+    /// The size limit of one message (LIM-2).
     pub(super) max_bytes: usize,
     pub(super) is_gzip: bool,
 }

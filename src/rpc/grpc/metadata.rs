@@ -35,7 +35,7 @@ pub(super) struct CallMetadata<'h> {
     /// The call fails if this member knows no leader (GEN-18).
     pub(super) requires_leader: bool,
     pub(super) timeout: Option<Duration>,
-    /// GEN-21.
+    /// From the header `token`, or else from `authorization` (GEN-21).
     pub(super) token: Option<&'h [u8]>,
     /// A JSON gateway calls on behalf of its client.
     pub(super) is_proxied: bool,
@@ -163,10 +163,7 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
 
 fn unknown_path(path: &str) -> String {
     let is_known = |service| METHODS.iter().any(|method| method.service == service);
-    match path
-        .strip_prefix('/')
-        .and_then(|path| path.rsplit_once('/'))
-    {
+    match path.strip_prefix('/').unwrap_or_default().rsplit_once('/') {
         Some((service, name)) if is_known(service) => {
             format!("unknown method {name} for service {service}")
         }

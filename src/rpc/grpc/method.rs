@@ -58,7 +58,7 @@ impl Method {
             run,
             started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
             handled: std::array::from_fn(|code| {
-                let code = status::code_name(Code::from_i32(code as i32));
+                let code = &status::code_name(Code::from_i32(code as i32));
                 metrics::GRPC_SERVER_HANDLED_TOTAL.with_label_values(&[kind, service, name, code])
             }),
             received: metrics::GRPC_SERVER_MSG_RECEIVED_TOTAL.with_label_values(&labels),
@@ -78,7 +78,7 @@ impl Method {
         self.cardinality == Cardinality::Unary
     }
 
-    /// CLU-11. `Range` itself refuses linearizable reads. Reflection shows no data.
+    /// etcd's list (CLU-11), plus reflection. `Range` itself refuses linearizable reads.
     pub(super) fn is_served_by_learners(&self) -> bool {
         let [_, _, name] = self.labels;
         ["Range", "Status", "Snapshot", "ServerReflectionInfo"].contains(&name)

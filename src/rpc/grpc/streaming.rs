@@ -93,7 +93,7 @@ impl Streaming {
         self.state.lock().missing_bytes > 0
     }
 
-    /// See [`Pipe::fail`].
+    /// Ends the call with `status` once the message that is being sent is complete.
     pub(super) fn fail(&self, status: Status) {
         self.state.lock().failure.get_or_insert(status);
     }

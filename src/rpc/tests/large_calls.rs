@@ -1,5 +1,4 @@
-//! Calls that read much: they leave the threads that serve calls, and their answers
-//! are bounded.
+//! Large reads must leave the serving threads, and their responses must be bounded.
 
 use std::sync::mpsc::sync_channel;
 
@@ -9,17 +8,12 @@ use prost::Message as _;
 use super::*;
 use crate::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget};
 use crate::proto::client::etcdserverpb::request_op::Request as Op;
-use crate::proto::client::etcdserverpb::{Compare, RequestOp, SnapshotRequest};
 
 impl Fixture {
     /// Puts `count` keys below `prefix`, each in a revision of its own.
     pub(super) async fn fill(&self, prefix: &str, count: usize, value_bytes: usize) {
         for number in 0..count {
-            let request = PutRequest {
-                key: format!("{prefix}{number}").into(),
-                value: vec![b'v'; value_bytes].into(),
-                ..PutRequest::default()
-            };
+            let request = put(format!("{prefix}{number}"), vec![b'v'; value_bytes]);
             self.kv().put(request).await.unwrap();
         }
     }
@@ -42,7 +36,7 @@ fn txn(range: RangeRequest, times: usize) -> TxnRequest {
     }
 }
 
-/// The answer, and whether it came while the only thread for blocking work was taken.
+/// Returns the response, and whether it was ready without the thread for blocking work.
 async fn answer_in_place<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> (T, bool) {
     let (release, released) = sync_channel::<()>(1);
     tokio::task::spawn_blocking(move || released.recv());
@@ -79,12 +73,7 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         };
         for (name, request, is_short, min_bytes) in [
             ("few values", txn(range("a", "b", 2), 2), true, 400_000),
-            (
-                "large ranges",
-                txn(range("a", "b", 10), 5),
-                false,
-                5_000_000,
-            ),
+            ("ranges", txn(range("a", "b", 10), 5), false, 5_000_000),
             ("single keys", txn(at(0), 30), false, 3_000_000),
             ("many records", txn(range("b", "c", 300), 30), false, 90_000),
             ("old revision", txn(at(2), 1), false, 100_000),
@@ -92,10 +81,8 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         ] {
             let (answer, is_in_place) = answer_in_place(kv.txn(request)).await;
             assert_eq!(is_in_place, is_short, "{name}");
-            assert!(
-                answer.succeeded && answer.encoded_len() > min_bytes,
-                "{name}"
-            );
+            assert!(answer.succeeded, "{name}");
+            assert!(answer.encoded_len() > min_bytes, "{name}");
         }
         for (revision, is_short) in [(0, true), (300, true), (2, false)] {
             let (answer, is_in_place) = answer_in_place(kv.range(at(revision))).await;
@@ -106,11 +93,11 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         assert!(!answer_in_place(kv.range(long_request)).await.1);
 
         let mut writing = txn(range("b", "c", 0), 128);
-        writing.success[0].request = Some(Op::RequestPut(put()));
+        writing.success[0].request = Some(Op::RequestPut(put("c", "")));
         let mut call = Box::pin(kv.txn(writing));
         assert!(call.as_mut().now_or_never().is_none());
         // After a later put, the transaction's reply only needs to be measured and sent.
-        fixture.kv().put(put()).await.unwrap();
+        fixture.kv().put(put("c", "")).await.unwrap();
         assert!(!answer_in_place(call).await.1);
     });
 }
@@ -178,11 +165,7 @@ async fn a_long_list_of_leases_holds_memory() {
     }
     let listed = fixture.lease().lease_leases(LeaseLeasesRequest {}).await;
     let memory = &fixture.services.api.kv.reader.memory;
-    let free_mib = || {
-        std::iter::from_fn(|| memory.try_reserve(1 << 20))
-            .collect::<Vec<_>>()
-            .len()
-    };
+    let free_mib = || Vec::from_iter(std::iter::from_fn(|| memory.try_reserve(1 << 20))).len();
     let while_held = free_mib();
     assert_eq!(listed.unwrap().into_inner().leases.len(), 9999);
     assert_eq!(free_mib(), while_held + 1);

@@ -45,8 +45,6 @@ async fn calls_time_out_by_the_clock_of_their_connection() {
     assert_eq!(poll_at(began), Some(timeout));
     assert_eq!(poll_at(timeout - ELECTION_TIMEOUT), Some(timeout));
     assert_eq!(poll_at(timeout), None);
-    assert!(matches!(
-        polled,
-        Poll::Ready((Err(_), Err(ProposeError::Timeout)))
-    ));
+    let outcomes = polled.map(|(put, read)| (put.is_err(), read));
+    assert_eq!(outcomes, Poll::Ready((true, Err(ProposeError::Timeout))));
 }

@@ -34,6 +34,8 @@ pub(super) fn message(flag: u8, content: &[u8]) -> Vec<u8> {
 
 type Headers<'a> = [(&'a str, &'a str)];
 
+const GZIPPED: &Headers<'_> = &[("grpc-encoding", "gzip")];
+
 struct Outcome {
     http: u16,
     head: http::HeaderMap,
@@ -68,10 +70,7 @@ impl Fixture {
         body: impl tokio_stream::Stream<Item = Vec<u8>> + Send + 'static,
     ) -> http::Response<Body> {
         let mut request = http::Request::post(format!("http://a{path}"));
-        for &header in headers
-            .iter()
-            .chain(&[("content-type", "application/grpc")])
-        {
+        for header in [headers, &[("content-type", "application/grpc")]].concat() {
             request = match header {
                 (":method", verb) => request.method(verb),
                 (name, value) => request.header(name, value),
@@ -223,9 +222,8 @@ async fn an_open_request_ends_with_its_unary_response_or_its_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn gzip_is_answered_with_gzip_and_has_limits() {
     let fixture = Fixture::alone();
-    let gzipped = [("grpc-encoding", "gzip")];
     let good = gzip(&KEY.repeat(10));
-    let answered = fixture.send(RANGE, &gzipped, &message(1, &gzip(KEY))).await;
+    let answered = fixture.send(RANGE, GZIPPED, &message(1, &gzip(KEY))).await;
     assert_eq!(answered.status.code(), Code::Ok);
     assert_eq!(answered.head["grpc-encoding"], "gzip");
     assert_eq!(answered.body[0], 1);
@@ -237,17 +235,17 @@ async fn gzip_is_answered_with_gzip_and_has_limits() {
     let mut bad_checksum = good.clone();
     bad_checksum[good.len() - 8] ^= 1;
     for bad in [GARBAGE, &good[..15], &good[..good.len() - 1], &bad_checksum] {
-        let outcome = fixture.send(RANGE, &gzipped, &message(1, bad)).await;
+        let outcome = fixture.send(RANGE, GZIPPED, &message(1, bad)).await;
         assert_eq!(outcome.status.code(), Code::Internal);
     }
     let bomb = message(1, &gzip(&vec![0; 5 << 20]));
     let text = "grpc: received message after decompression larger than max 1572864";
-    let status = fixture.status_of(RANGE, &gzipped, &bomb).await;
+    let status = fixture.status_of(RANGE, GZIPPED, &bomb).await;
     assert_eq!(status, (Code::ResourceExhausted, text.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_is_of_the_whole_server_only() {
+async fn only_the_whole_server_has_a_health_status() {
     let fixture = Fixture::alone();
     let mut health = HealthClient::new(fixture.services.clone());
     let of = |service: &str| HealthCheckRequest {
@@ -256,24 +254,17 @@ async fn health_is_of_the_whole_server_only() {
     let serving = health.check(of("")).await.unwrap().into_inner();
     assert_eq!(serving.status, 1);
     let unknown = health.check(of("etcdserverpb.KV")).await.unwrap_err();
-    assert_eq!(
-        (unknown.code(), unknown.message()),
-        (Code::NotFound, "unknown service")
-    );
-    let list = health
-        .list(HealthListRequest {})
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(list.statuses.len(), 1);
-    assert_eq!(list.statuses[""], serving);
+    assert_eq!(unknown.code(), Code::NotFound);
+    assert_eq!(unknown.message(), "unknown service");
+    let list = health.list(HealthListRequest {}).await.unwrap();
+    assert_eq!(list.get_ref().statuses, [("".into(), serving)].into());
 
     for (service, status) in [("", 1), ("etcdserverpb.KV", 3)] {
         let watch = health.watch(of(service)).await.unwrap();
         let mut watch = watch.into_inner();
         assert_eq!(watch.message().await.unwrap().unwrap().status, status);
         let next = tokio::time::timeout(Duration::from_millis(50), watch.message());
-        assert!(next.await.is_err(), "nothing changes");
+        assert!(next.await.is_err(), "the status must not change");
         if status == 3 {
             // etcd just closes the connection.
             fixture.shutdown.cancel();
@@ -283,7 +274,7 @@ async fn health_is_of_the_whole_server_only() {
     }
 }
 
-/// Unlike etcd's: compressing them would stop the thread that serves other calls.
+/// etcd compresses them, but here that would block a serving thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_answers_are_not_compressed() {
     let fixture = Fixture::alone();
@@ -292,9 +283,7 @@ async fn large_answers_are_not_compressed() {
     let put_with_prev_kv = &[get, &[0x20, 1]].concat()[..];
     for (path, request) in [(RANGE, get), (RANGE_STREAM, get), (PUT, put_with_prev_kv)] {
         let body = message(1, &gzip(request));
-        let answered = fixture
-            .send(path, &[("grpc-encoding", "gzip")], &body)
-            .await;
+        let answered = fixture.send(path, GZIPPED, &body).await;
         assert_eq!(answered.status.code(), Code::Ok, "{path}");
         assert_eq!(answered.body[0], 0, "{path}");
         assert!(answered.body.len() > 100_000, "{path}");

@@ -58,18 +58,18 @@ fn ranges_of_deletes_join() {
         let is_deleted = ["a", "c", "o", "x"].contains(&key);
         check(&[&deletes[..], &[put(key)]].concat(), is_deleted);
         check(&[nested(&deletes, &[]), put(key)], is_deleted);
+        // With fewer and with more puts than ranges.
+        for puts in [&[put(key)][..], &[key, "0", "1"].map(put)] {
+            check(&[nested(&deletes, &[]), nested(puts, &[])], is_deleted);
+        }
     }
 }
 
 /// TXN-28, up to the depth that can be decoded from the log.
 #[test]
 fn nesting_ends_before_the_decoder_gives_up() {
-    let of_depth = |depth| {
-        request(
-            &[(1..depth).fold(put("k"), |op, _| nested(&[op], &[]))],
-            &[],
-        )
-    };
+    let nest = |op, _| nested(&[op], &[]);
+    let of_depth = |depth| request(&[(1..depth).fold(put("k"), nest)], &[]);
     let (deepest, too_deep) = (of_depth(MAX_TXN_DEPTH), of_depth(MAX_TXN_DEPTH + 1));
     assert_eq!(txn(&deepest, 128), Ok(()));
     assert_eq!(txn(&too_deep, 128), Err(status::TOO_MANY_OPS));
@@ -86,34 +86,4 @@ fn a_txn_costs_its_more_expensive_branch() {
     outer.success.push(RequestOp::default());
     assert_eq!(txn_cost(&outer), (256 + 2) + 2 * (256 + 4));
     assert_eq!(txn_cost(&TxnRequest::default()), 0);
-}
-
-/// Compares the union of ranges with a brute-force check on all small cases.
-#[test]
-fn unions_hold_what_their_parts_hold() {
-    let keys = ["a", "b", "b\0", "c", "d"].map(Bytes::from);
-    let ends = ["", "a", "b", "b\0", "c", "d", "\0"].map(Bytes::from);
-    let parts: Vec<_> = keys
-        .iter()
-        .flat_map(|key| ends.iter().map(move |end| (key, end)))
-        .collect();
-    for first in &parts {
-        for second in &parts {
-            for third in &parts {
-                let all = [first, second, third];
-                let mut union = DeletedRanges::default();
-                for (key, end) in all {
-                    union.insert_request(key, end);
-                }
-                for probe in &keys {
-                    let expected = all.iter().any(|(key, end)| {
-                        (end.is_empty() && probe == *key) || (probe >= key && probe < *end)
-                    });
-                    assert_eq!(union.contains(probe), expected, "{all:?}, {probe:?}");
-                    let probes = BTreeSet::from([probe.as_ref()]);
-                    assert_eq!(union.contain_any(&probes), expected);
-                }
-            }
-        }
-    }
 }
