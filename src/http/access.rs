@@ -102,7 +102,7 @@ fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
-/// The value of `AllowLists-Control-Allow-Origin` for a request.
+/// The value of `Access-Control-Allow-Origin` for a request.
 fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
     if allows(origins, "*") {
         return Some(HeaderValue::from_static("*"));

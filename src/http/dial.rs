@@ -7,7 +7,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::BoxError;
@@ -19,7 +18,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use thiserror::Error;
 use tokio::net::{TcpStream, UnixStream, lookup_host};
-use tower::Service;
+use tower::util::BoxCloneSyncService;
 
 use super::Url;
 use super::connection::ByteStream;
@@ -66,13 +65,7 @@ pub struct Dialer {
 
 /// Sends requests over one connection. Cheap to clone; a request on a broken
 /// connection fails.
-pub struct Link<B> {
-    requests: http2::SendRequest<B>,
-    scheme: UriScheme,
-    authority: Authority,
-    /// Added to every request.
-    headers: Arc<HeaderMap>,
-}
+pub type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Error>;
 
 /// Drives a connection until it closes. Dropping the future closes the connection.
 pub type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
@@ -142,19 +135,27 @@ impl Dialer {
             .keep_alive_timeout(self.settings.ping_timeout)
             .handshake(TokioIo::new(stream))
             .await;
-        let (requests, connection) = handshake.map_err(|source| DialError::Http {
+        let (mut requests, connection) = handshake.map_err(|source| DialError::Http {
             url: url.clone(),
             source,
         })?;
-        let link = Link {
-            requests,
-            scheme: match url.scheme().is_tls() {
-                true => UriScheme::HTTPS,
-                false => UriScheme::HTTP,
-            },
-            authority: authority(url),
-            headers: Arc::new(headers),
+        let scheme = match url.scheme().is_tls() {
+            true => UriScheme::HTTPS,
+            false => UriScheme::HTTP,
         };
+        // A socket file has no host or port.
+        let authority = url.authority().and_then(|text| text.parse().ok());
+        let authority = authority.unwrap_or_else(|| Authority::from_static("localhost"));
+        let headers = Arc::new(headers);
+        let link = Link::new(tower::service_fn(move |mut request: Request<B>| {
+            let mut parts = std::mem::take(request.uri_mut()).into_parts();
+            parts.scheme = Some(scheme.clone());
+            parts.authority = Some(authority.clone());
+            // A request without a path asks for the root.
+            *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+            request.headers_mut().extend(HeaderMap::clone(&headers));
+            requests.send_request(request)
+        }));
         Ok((link, Box::pin(connection)))
     }
 }
@@ -164,14 +165,10 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
     let Some(local) = local else {
         return TcpStream::connect((host, port)).await;
     };
-    let mut failure = io::Error::new(
-        io::ErrorKind::AddrNotAvailable,
-        format!("{host} has no address of the kind of {local}"),
-    );
-    for remote in lookup_host((host, port)).await? {
-        if remote.is_ipv4() != local.is_ipv4() {
-            continue;
-        }
+    let text = format!("{host} has no address of the kind of {local}");
+    let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, text);
+    let remotes = lookup_host((host, port)).await?;
+    for remote in remotes.filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
         let socket = tcp_socket(remote)?;
         socket.bind(SocketAddr::new(local, 0))?;
         match socket.connect(remote).await {
@@ -180,48 +177,6 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
         }
     }
     Err(failure)
-}
-
-/// The host and port of a URL; a socket file has neither.
-fn authority(url: &Url) -> Authority {
-    let text = url.authority();
-    text.and_then(|text| text.parse().ok())
-        .unwrap_or_else(|| Authority::from_static("localhost"))
-}
-
-impl<B> Clone for Link<B> {
-    fn clone(&self) -> Link<B> {
-        Link {
-            requests: self.requests.clone(),
-            scheme: self.scheme.clone(),
-            authority: self.authority.clone(),
-            headers: Arc::clone(&self.headers),
-        }
-    }
-}
-
-impl<B: SendableBody> Service<Request<B>> for Link<B> {
-    type Response = Response<Incoming>;
-    type Error = hyper::Error;
-    type Future = BoxFuture<'static, Result<Response<Incoming>, hyper::Error>>;
-
-    /// Always ready: if the connection is broken, the call itself fails with a more useful
-    /// error.
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let mut parts = std::mem::take(request.uri_mut()).into_parts();
-        parts.scheme = Some(self.scheme.clone());
-        parts.authority = Some(self.authority.clone());
-        // A request without a path asks for the root.
-        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
-        for (name, value) in &*self.headers {
-            request.headers_mut().insert(name, value.clone());
-        }
-        Box::pin(self.requests.send_request(request))
-    }
 }
 
 #[cfg(test)]

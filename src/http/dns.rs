@@ -9,11 +9,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use axum::BoxError;
 use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
 
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const HOSTS_FILE: &str = "/etc/hosts";
@@ -35,21 +37,14 @@ pub struct SrvRecord {
 
 #[derive(Debug, Error)]
 pub enum DnsError {
-    #[error("cannot read {path}: {source}")]
-    File {
-        path: &'static str,
-        source: io::Error,
-    },
+    #[error("cannot read {0}: {1}")]
+    File(&'static str, #[source] io::Error),
     #[error("lookup {0}: no such host")]
     NotFound(String),
     #[error("lookup {0}: not a domain name")]
     BadName(String),
-    #[error("lookup {name} on {server}: {problem}")]
-    Failed {
-        name: String,
-        server: SocketAddr,
-        problem: String,
-    },
+    #[error("lookup {0} on {1}: {2}")]
+    Failed(String, SocketAddr, String),
 }
 
 /// The name servers and the retry policy.
@@ -135,28 +130,17 @@ impl Resolver {
         let bad_name = |_| DnsError::BadName(name.to_owned());
         let mut packet = Packet::new_query(id);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        packet.questions.push(Question::new(
-            Name::new(name).map_err(bad_name)?,
-            QTYPE::TYPE(kind),
-            QCLASS::CLASS(CLASS::IN),
-            false,
-        ));
+        let qname = Name::new(name).map_err(bad_name)?;
+        packet.questions = vec![Question::new(qname, kind.into(), CLASS::IN.into(), false)];
         let query = packet.build_bytes_vec().map_err(bad_name)?;
         let mut failure = DnsError::NotFound(name.to_owned());
-        for _ in 0..self.attempts {
-            for server in &self.servers {
-                let asking = ask_server(*server, id, &query);
-                let problem = match tokio::time::timeout(self.timeout, asking).await {
-                    Ok(Ok(records)) => return Ok(records),
-                    Ok(Err(problem)) => problem,
-                    Err(_) => "i/o timeout".to_owned(),
-                };
-                failure = DnsError::Failed {
-                    name: name.to_owned(),
-                    server: *server,
-                    problem,
-                };
-            }
+        for server in self.servers.repeat(self.attempts as usize) {
+            let problem = match timeout(self.timeout, ask_server(server, id, &query)).await {
+                Ok(Ok(records)) => return Ok(records),
+                Ok(Err(problem)) => problem.to_string(),
+                Err(_) => "i/o timeout".to_owned(),
+            };
+            failure = DnsError::Failed(name.to_owned(), server, problem);
         }
         Err(failure)
     }
@@ -166,20 +150,15 @@ impl Resolver {
 fn read_file(path: &'static str) -> Result<Vec<u8>, DnsError> {
     match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        read => read.map_err(|source| DnsError::File { path, source }),
+        read => read.map_err(|source| DnsError::File(path, source)),
     }
 }
 
-async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<DnsRecord>, String> {
-    let text = |error: io::Error| error.to_string();
-    let answer = by_datagram(server, id, query).await.map_err(text)?;
-    match read(&answer, id)? {
-        Some(records) => Ok(records),
-        None => {
-            let answer = by_stream(server, query).await.map_err(text)?;
-            read(&answer, id)?.ok_or_else(|| "the answer has no end".to_owned())
-        }
+async fn ask_server(server: SocketAddr, id: u16, query: &[u8]) -> Result<Vec<DnsRecord>, BoxError> {
+    if let Some(records) = read(&by_datagram(server, id, query).await?, id)? {
+        return Ok(records);
     }
+    Ok(read(&by_stream(server, query).await?, id)?.ok_or("the answer has no end")?)
 }
 
 async fn by_datagram(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -205,33 +184,26 @@ async fn by_datagram(server: SocketAddr, id: u16, query: &[u8]) -> io::Result<Ve
 async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let len = u16::try_from(query.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let mut stream = TcpStream::connect(server).await?;
-    stream
-        .write_all(&[&len.to_be_bytes(), query].concat())
-        .await?;
-    let len = stream.read_u16().await?;
-    let mut answer = vec![0; len.into()];
+    let message = [&len.to_be_bytes(), query].concat();
+    stream.write_all(&message).await?;
+    let mut answer = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut answer).await?;
     Ok(answer)
 }
 
 /// Returns the records of a response, or `None` if it is truncated.
-fn read(answer: &[u8], id: u16) -> Result<Option<Vec<DnsRecord>>, String> {
-    let packet = Packet::parse(answer).map_err(|error| error.to_string())?;
+fn read(answer: &[u8], id: u16) -> Result<Option<Vec<DnsRecord>>, BoxError> {
+    let packet = Packet::parse(answer)?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
-        return Err("the answer is to another question".to_owned());
+        return Err("the answer is to another question".into());
     }
-    if packet.has_flags(PacketFlag::TRUNCATION) {
-        return Ok(None);
-    }
+    let records = packet.answers.iter().map(|record| record.rdata.clone());
     match packet.rcode() {
-        RCODE::NoError => {}
-        RCODE::NameError => return Ok(Some(Vec::new())),
-        code => return Err(format!("the server answers {code:?}")),
+        _ if packet.has_flags(PacketFlag::TRUNCATION) => Ok(None),
+        RCODE::NoError => Ok(Some(records.map(RData::into_owned).collect())),
+        RCODE::NameError => Ok(Some(Vec::new())),
+        code => Err(format!("the server answers {code:?}").into()),
     }
-    let records = packet.answers.into_iter();
-    Ok(Some(
-        records.map(|record| record.rdata.into_owned()).collect(),
-    ))
 }
 
 fn offer(record: &DnsRecord) -> Option<SrvRecord> {
@@ -254,12 +226,7 @@ fn reverse_name(address: IpAddr) -> String {
         }
         IpAddr::V6(address) => {
             let digits = format!("{:032x}", address.to_bits());
-            let labels: String = digits
-                .chars()
-                .rev()
-                .flat_map(|digit| [digit, '.'])
-                .collect();
-            labels + "ip6.arpa"
+            String::from_iter(digits.chars().rev().flat_map(|digit| [digit, '.'])) + "ip6.arpa"
         }
     }
 }
@@ -291,7 +258,7 @@ mod tests {
         let record = |data| ResourceRecord::new(qname.clone(), CLASS::IN, 60, data);
         let mut answer = Packet::new_reply(query.id());
         if name == "1.2.0.192.in-addr.arpa" {
-            for host in ["m1.clients.example", "m1.peers.example"] {
+            for host in ["m1.clients", "m1.peers"] {
                 let data = RData::PTR(PTR(Name::new(host).unwrap()));
                 answer.answers.push(record(data));
             }
@@ -314,7 +281,7 @@ mod tests {
     }
 
     /// Starts a name server. If `is_cut`, it truncates its UDP responses.
-    async fn server(is_cut: bool) -> SocketAddr {
+    async fn resolver(is_cut: bool) -> Resolver {
         // Find a port that is free for both TCP and UDP.
         let (streams, datagrams) = loop {
             let streams = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -340,45 +307,33 @@ mod tests {
                 stream.write_all(&answer).await.unwrap();
             }
         });
-        address
-    }
-
-    fn offer(priority: u16, host: &str) -> SrvRecord {
-        SrvRecord {
-            priority,
-            host: host.to_owned(),
-            port: 2380,
-        }
+        Resolver::of_server(address, Duration::from_secs(60))
     }
 
     #[tokio::test]
-    async fn records_come_in_order_by_datagram_or_stream() {
+    async fn records_are_sorted_and_fetched_over_tcp_if_truncated() {
         for is_cut in [false, true] {
-            let patience = Duration::from_secs(60);
-            let mut resolver = Resolver::of_server(server(is_cut).await, patience);
-            let expected = [offer(0, "m1.example.com"), offer(1, "m2.example.com")];
-            let offers = resolver.offers("etcd-server", "example.com").await;
-            assert_eq!(offers.unwrap(), expected);
+            let mut resolver = resolver(is_cut).await;
             let missing = resolver.offers("etcd-server", "example").await.unwrap_err();
-            assert_eq!(
-                missing.to_string(),
-                "lookup _etcd-server._tcp.example: no such host"
-            );
+            let text = "lookup _etcd-server._tcp.example: no such host";
+            assert_eq!(missing.to_string(), text);
             resolver.search = vec!["org".to_owned(), "com".to_owned()];
-            let offers = resolver.offers("etcd-server", "example").await;
-            assert_eq!(offers.unwrap(), expected);
+            for domain in ["example.com", "example"] {
+                let offers = resolver.offers("etcd-server", domain).await.unwrap();
+                let found = offers
+                    .iter()
+                    .map(|srv| (srv.priority, &*srv.host, srv.port));
+                assert!(found.eq([(0, "m1.example.com", 2380), (1, "m2.example.com", 2380)]));
+            }
         }
     }
 
     #[tokio::test]
     async fn an_address_may_have_several_names() {
-        let mut resolver = Resolver::of_server(server(false).await, Duration::from_secs(60));
+        let mut resolver = resolver(false).await;
         resolver.hosts = "192.0.2.2 a b # c\n# 192.0.2.1 d\n\n192.0.2.2\te".to_owned();
         let names = async |address: &str| resolver.names(address.parse().unwrap()).await.unwrap();
-        assert_eq!(
-            names("192.0.2.1").await,
-            ["m1.clients.example", "m1.peers.example"]
-        );
+        assert_eq!(names("192.0.2.1").await, ["m1.clients", "m1.peers"]);
         assert_eq!(names("192.0.2.2").await, ["a", "b", "e"]);
         assert!(names("2001:db8::1").await.is_empty());
         assert_eq!(
@@ -388,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_server_is_named() {
+    async fn a_timeout_names_the_server() {
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
         let resolver = Resolver::of_server(address, Duration::from_millis(1));

@@ -6,13 +6,13 @@
 //! `etcdhttp/health.go`.
 
 use axum::Router;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Query, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use http::{Method, StatusCode, header};
+use http::{StatusCode, header};
 use tracing::{debug, warn};
 
-use super::response::{NOSNIFF, error, method_not_allowed, not_found};
+use super::response::{GetOnly, NOSNIFF, error};
 use super::{Alarm, MemberProbe, RouteState};
 use crate::metrics;
 
@@ -29,37 +29,15 @@ enum HealthCheck {
     NonLearner,
 }
 
-/// A path with its checks.
-struct ProbePath {
-    name: &'static str,
-    checks: &'static [HealthCheck],
-}
-
-const LIVEZ: ProbePath = ProbePath {
-    name: "livez",
-    checks: &[HealthCheck::SerializableRead],
-};
-
-const READYZ: ProbePath = ProbePath {
-    name: "readyz",
-    checks: &[
-        HealthCheck::DataCorruption,
-        HealthCheck::SerializableRead,
-        HealthCheck::LinearizableRead,
-        HealthCheck::NonLearner,
-    ],
-};
+/// Each check with its name. `/readyz` runs all of them, and `/livez` only the serializable read.
+static CHECKS: [(&str, HealthCheck); 4] = [
+    ("data_corruption", HealthCheck::DataCorruption),
+    ("serializable_read", HealthCheck::SerializableRead),
+    ("linearizable_read", HealthCheck::LinearizableRead),
+    ("non_learner", HealthCheck::NonLearner),
+];
 
 impl HealthCheck {
-    fn name(self) -> &'static str {
-        match self {
-            HealthCheck::DataCorruption => "data_corruption",
-            HealthCheck::SerializableRead => "serializable_read",
-            HealthCheck::LinearizableRead => "linearizable_read",
-            HealthCheck::NonLearner => "non_learner",
-        }
-    }
-
     async fn run(self, member: Option<&dyn MemberProbe>) -> Result<(), String> {
         let member = member.ok_or(STARTING)?;
         match self {
@@ -78,54 +56,38 @@ impl HealthCheck {
 
 pub(super) fn routes() -> Router<RouteState> {
     let mut router = Router::new().route("/health", any(health));
-    for probe in [&LIVEZ, &READYZ] {
-        let respond =
-            any(move |state, method, name, query| run_probe(probe, state, method, name, query));
-        router = router
-            .route(&format!("/{}", probe.name), respond.clone())
-            .route(&format!("/{}/{{check}}", probe.name), respond);
+    for (probe, checks) in [("livez", &CHECKS[1..2]), ("readyz", &CHECKS[..])] {
+        let all = move |_: GetOnly, state, query: QueryPairs| {
+            let checks = checks.iter().filter(|(name, _)| !is_excluded(&query, name));
+            run_checks(probe, checks.copied().collect(), state, query)
+        };
+        router = router.route(&format!("/{probe}"), any(all));
+        for &check in checks {
+            let one = move |_: GetOnly, state, query| run_checks(probe, vec![check], state, query);
+            router = router.route(&format!("/{probe}/{}", check.0), any(one));
+        }
     }
     router
 }
 
-/// Runs the check named in the path, or else all checks except those named by `exclude=`.
-async fn run_probe(
-    probe: &'static ProbePath,
+async fn run_checks(
+    path: &'static str,
+    checks: Vec<(&'static str, HealthCheck)>,
     State(state): State<RouteState>,
-    method: Method,
-    name: Option<Path<String>>,
     Query(query): QueryPairs,
 ) -> Response {
-    let mut checks = probe.checks.to_vec();
-    checks.retain(|check| match &name {
-        Some(Path(name)) => name == check.name(),
-        None => !is_excluded(&query, check.name()),
-    });
-    if name.is_some() && checks.is_empty() {
-        return not_found();
-    }
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    let mut lines = String::new();
-    let mut is_good = true;
-    for check in checks {
+    let (mut lines, mut is_good) = (String::new(), true);
+    for (name, check) in checks {
         let result = check.run(state.member()).await;
-        count(probe.name, check.name(), result.is_ok());
-        match result {
-            Ok(()) => lines += &format!("[+]{} ok\n", check.name()),
-            Err(reason) => {
-                is_good = false;
-                lines += &format!("[-]{} failed: {reason}\n", check.name());
-            }
-        }
+        count(path, name, result.is_ok());
+        is_good &= result.is_ok();
+        lines += &match result {
+            Ok(()) => format!("[+]{name} ok\n"),
+            Err(reason) => format!("[-]{name} failed: {reason}\n"),
+        };
     }
     if !is_good {
-        warn!(
-            path = probe.name,
-            result = lines.trim_end(),
-            "health check failed"
-        );
+        warn!(path, result = lines.trim_end(), "health check failed");
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
     if !query.iter().any(|(key, _)| key == "verbose") {
@@ -150,34 +112,20 @@ fn count(kind: &str, check: &str, is_good: bool) {
 }
 
 /// The older probe: 200 or 503 with a JSON object whose values are strings.
-async fn health(
-    State(state): State<RouteState>,
-    method: Method,
-    Query(query): QueryPairs,
-) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
+async fn health(_: GetOnly, state: State<RouteState>, query: QueryPairs) -> Response {
     match examine(state.member(), &query).await {
         Ok(()) => {
             metrics::SERVER_HEALTH_SUCCESS.inc();
             debug!("healthy");
-            health_body(true, "").into_response()
+            r#"{"health":"true","reason":""}"#.into_response()
         }
         Err(reason) => {
             metrics::SERVER_HEALTH_FAILURES.inc();
             warn!(reason, "unhealthy");
-            error(
-                StatusCode::SERVICE_UNAVAILABLE,
-                &health_body(false, &reason),
-            )
+            let body = serde_json::json!({ "health": "false", "reason": reason });
+            error(StatusCode::SERVICE_UNAVAILABLE, &body.to_string())
         }
     }
-}
-
-fn health_body(is_healthy: bool, reason: &str) -> String {
-    let reason = serde_json::Value::from(reason);
-    format!(r#"{{"health":"{is_healthy}","reason":{reason}}}"#)
 }
 
 /// Checks the alarms, the leader and a read, and returns the first failure.
@@ -197,11 +145,8 @@ async fn examine(
             return Err(format!("ALARM {name}"));
         }
     }
-    let is_serializable = query
-        .iter()
-        .find(|(key, _)| key == "serializable")
-        .is_some_and(|(_, value)| value == "true");
-    let read = if is_serializable {
+    let serializable = query.iter().find(|(key, _)| key == "serializable");
+    let read = if serializable.is_some_and(|(_, value)| value == "true") {
         member.read_local()
     } else if member.status().leader == 0 {
         return Err("RAFT NO LEADER".to_owned());

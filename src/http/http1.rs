@@ -89,10 +89,8 @@ pub(super) async fn serve(
     };
     let _slot = guard.into_slot();
     // There is no stream if a WebSocket has taken it over.
-    let stream = connection
-        .into_parts()
-        .map(|parts| parts.io.into_inner().stream);
-    if let Some(stream) = stream {
+    let unwrap = |parts: http1::Parts<TokioIo<TimedStream<_>>, _>| parts.io.into_inner().stream;
+    if let Some(stream) = connection.into_parts().map(unwrap) {
         linger(stream).await;
     }
     Ok(result?)
@@ -111,11 +109,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 
 /// Ties a response's reservation to its chunks, which stay in hyper's queue after the body ends.
 fn hold_reservation(mut response: Response, current: &CurrentReservation) -> Response {
-    let Some(reservation) = response
-        .extensions_mut()
-        .remove::<ResponseMemory>()
-        .map(Arc::new)
-    else {
+    let Some(reservation) = response.extensions_mut().remove().map(Arc::new) else {
         return response;
     };
     *current.lock() = Arc::downgrade(&reservation);

@@ -118,55 +118,47 @@ async fn accept_all<G: GrpcServer>(
     let spawn = |stream, slot| {
         tokio::spawn(Arc::clone(&port).serve(stream, connections.add(slot)));
     };
-    let mut reported_at: Option<Instant> = None;
+    let mut next_report = Instant::now();
     let mut should_report = || {
-        let is_due = reported_at.is_none_or(|at| at.elapsed() > REPORT_INTERVAL);
+        let is_due = Instant::now() >= next_report;
         if is_due {
-            reported_at = Some(Instant::now());
+            next_report = Instant::now() + REPORT_INTERVAL;
         }
         is_due
     };
-    loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => break,
-            accepted = socket.accept() => accepted,
-        };
-        let stream = match accepted {
-            Ok(stream) => stream,
-            // The process is probably out of descriptors, so retrying at once would spin.
-            Err(error) => {
-                if should_report() {
-                    error!(url = %port.url, %error, "cannot accept a connection");
+    let accepting = async {
+        loop {
+            match socket.accept().await {
+                Ok(stream) => {
+                    // The slot is taken second: an idle listener must not hold one.
+                    if let Some(slot) = slots.try_take() {
+                        spawn(stream, slot);
+                        continue;
+                    }
+                    if should_report() {
+                        let advice = "raise the limit on open files (ulimit -n)";
+                        let (url, limit) = (&port.url, slots.total);
+                        warn!(%url, limit, "too many connections, new ones wait; {advice}");
+                    }
+                    spawn(stream, slots.take().await);
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
+                // The process is probably out of descriptors, so retrying at once would spin.
+                Err(error) => {
+                    if should_report() {
+                        error!(url = %port.url, %error, "cannot accept a connection");
+                    }
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
             }
-        };
-        // The slot is taken second: an idle listener must not hold one.
-        if let Some(slot) = slots.try_take() {
-            spawn(stream, slot);
-            continue;
         }
-        if should_report() {
-            warn!(
-                url = %port.url,
-                limit = slots.total,
-                "too many connections, new ones wait; raise the limit on open files (ulimit -n)"
-            );
+    };
+    shutdown.run_until_cancelled(accepting).await;
+    match socket.close() {
+        Ok(backlog) => {
+            let free_slots = std::iter::from_fn(|| slots.try_take());
+            std::iter::zip(backlog, free_slots).for_each(|(stream, slot)| spawn(stream, slot));
         }
-        tokio::select! {
-            () = shutdown.cancelled() => break,
-            slot = slots.take() => spawn(stream, slot),
-        }
-    }
-    let waiting = socket.close().unwrap_or_else(|error| {
-        warn!(url = %port.url, %error, "connections that were just made are lost");
-        Vec::new()
-    });
-    for stream in waiting {
-        if let Some(slot) = slots.try_take() {
-            spawn(stream, slot);
-        }
+        Err(error) => warn!(url = %port.url, %error, "connections that were just made are lost"),
     }
     debug!(url = %port.url, "no more connections are accepted");
     connections.drain().await;

@@ -4,41 +4,29 @@
 
 use axum::Router;
 use axum::extract::Request;
-use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse as _, Response};
-use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tower::ServiceExt as _;
 
 /// Adds the redirects and the decoding to `router`.
 pub(super) fn normalize(router: Router) -> Router {
-    let unescaped = router.map_request(|mut request: Request| {
-        if let Some(uri) = unescape(request.uri()) {
-            *request.uri_mut() = uri;
-        }
-        request
-    });
-    Router::new()
-        .fallback_service(unescaped)
-        .layer(middleware::from_fn(redirect))
+    Router::new().fallback(|request| redirect_or_route(router, request))
 }
 
-async fn redirect(request: Request, next: Next) -> Response {
-    let path = request.uri().path();
-    let clean = clean(path);
-    if clean == path || request.method() == Method::CONNECT {
-        return next.run(request).await;
+async fn redirect_or_route(router: Router, mut request: Request) -> Response {
+    let clean = clean(request.uri().path());
+    if clean != request.uri().path() && request.method() != Method::CONNECT {
+        return redirection(request.method(), &clean, request.uri().query());
     }
-    redirection(request.method(), &clean, request.uri().query())
+    if let Some(uri) = unescape(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    router.oneshot(request).await.into_response()
 }
 
 /// Redirects to another path of this server.
 pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> Response {
-    let mut location = escape(path);
-    if let Some(query) = query {
-        location.push('?');
-        location.push_str(query);
-    }
+    let location = with_query(escape(path), query);
     let Ok(value) = HeaderValue::try_from(&location) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
@@ -82,6 +70,10 @@ fn escape(path: &str) -> String {
     escaped
 }
 
+fn with_query(path: String, query: Option<&str>) -> String {
+    query.map(|query| format!("{path}?{query}")).unwrap_or(path)
+}
+
 fn html_escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
@@ -110,12 +102,8 @@ fn unescape(uri: &Uri) -> Option<Uri> {
     if plain == path {
         return None;
     }
-    if let Some(query) = uri.query() {
-        plain.push('?');
-        plain.push_str(query);
-    }
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(PathAndQuery::try_from(plain).ok()?);
+    parts.path_and_query = Some(with_query(plain, uri.query()).parse().ok()?);
     Uri::from_parts(parts).ok()
 }
 
@@ -124,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_needless_escapes_are_taken_away() {
+    fn only_unreserved_characters_are_decoded() {
         let of = |uri: &'static str| unescape(&Uri::from_static(uri)).map(|uri| uri.to_string());
         assert_eq!(of("/%68ealth?a=%68").as_deref(), Some("/health?a=%68"));
         for uri in ["/health", "/%2Fhealth", "/a%zz", "/a%2", "/a?%68"] {

@@ -1,10 +1,23 @@
 //! Builds simple responses with the headers and texts of Go's `net/http`.
 
 use axum::body::Body;
+use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 
 pub(super) const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+
+/// An extractor that refuses every method but GET. axum's `get` would allow HEAD too.
+pub(super) struct GetOnly;
+
+impl<S: Sync> FromRequestParts<S> for GetOnly {
+    type Rejection = Response;
+
+    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<GetOnly, Response> {
+        let is_get = head.method == Method::GET;
+        is_get.then_some(GetOnly).ok_or_else(method_not_allowed)
+    }
+}
 
 pub(super) fn json(status: StatusCode, body: impl Into<Body>) -> Response {
     let json = HeaderValue::from_static("application/json");

@@ -7,9 +7,8 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, Uri, header};
-use serde::Serialize;
 
-use super::response::{error, json, method_not_allowed, not_found};
+use super::response::{GetOnly, error, json, method_not_allowed, not_found};
 use super::{
     AllowLists, ClientInfo, Gateway, MemberProbe, OwnVersions, RouteState, access, health, paths,
 };
@@ -51,41 +50,24 @@ fn probes() -> Router<RouteState> {
     health::routes().route("/metrics", any(scrape))
 }
 
-async fn version(State(state): State<RouteState>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    #[derive(Serialize)]
-    struct VersionBody<'a> {
-        etcdserver: &'a str,
-        etcdcluster: &'a str,
-        storage: &'a str,
-    }
+async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
     let OwnVersions { server, storage } = &*state.versions;
     let cluster = state.member().and_then(MemberProbe::cluster_version);
-    let body = VersionBody {
-        etcdserver: server,
-        etcdcluster: cluster.as_deref().unwrap_or("not_decided"),
-        storage,
-    };
-    json(StatusCode::OK, to_json(&body))
+    let cluster = cluster.as_deref().unwrap_or("not_decided");
+    // The keys are in etcd's order. Versions need no escaping.
+    let body =
+        format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
+    json(StatusCode::OK, body)
 }
 
-async fn members(State(state): State<RouteState>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
+async fn members(_: GetOnly, State(state): State<RouteState>) -> Response {
     let Some(member) = state.member() else {
         return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
     };
     let cluster = member.cluster();
     let headers = [("X-Etcd-Cluster-ID", format!("{:x}", cluster.id))];
-    let body = to_json(&cluster.members) + "\n";
+    let body = serde_json::to_string(&cluster.members).expect("members are plain data") + "\n";
     (headers, json(StatusCode::OK, body)).into_response()
-}
-
-fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("strings and numbers can be serialised")
 }
 
 async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
@@ -105,10 +87,7 @@ async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
 }
 
 /// A few variables of the process, under the names Go programs publish.
-async fn debug_vars(State(state): State<RouteState>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
+async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
     let status = state.member().map(MemberProbe::status).unwrap_or_default();
     let body = serde_json::json!({
         "cmdline": std::env::args_os()
@@ -133,11 +112,7 @@ async fn gateway_root(method: Method, uri: Uri) -> Response {
 
 /// The gateway ignores client certificates. Like etcd, it refuses a client whose certificate
 /// names a user, instead of treating it as anonymous.
-async fn call_gateway(
-    gateway: Gateway,
-    State(state): State<RouteState>,
-    request: Request,
-) -> Response {
+async fn call_gateway(gateway: Gateway, state: State<RouteState>, request: Request) -> Response {
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let common_name = client.and_then(|client| client.common_name.as_deref());
     if common_name.is_some_and(|name| !name.is_empty())

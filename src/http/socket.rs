@@ -58,7 +58,7 @@ pub(super) enum Accepted {
 }
 
 impl Accepted {
-    fn tcp(stream: TcpStream, mut remote: SocketAddr) -> Accepted {
+    fn tcp((stream, mut remote): (TcpStream, SocketAddr)) -> Accepted {
         // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
         remote.set_ip(remote.ip().to_canonical());
         tune(&stream);
@@ -69,14 +69,8 @@ impl Accepted {
 impl Socket {
     pub(super) async fn accept(&self) -> io::Result<Accepted> {
         match self {
-            Socket::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
-                Ok(Accepted::tcp(stream, peer))
-            }
-            Socket::Unix(listener, _file) => {
-                let (stream, _) = listener.accept().await?;
-                Ok(Accepted::Unix(stream))
-            }
+            Socket::Tcp(listener) => listener.accept().await.map(Accepted::tcp),
+            Socket::Unix(listener, _file) => Ok(Accepted::Unix(listener.accept().await?.0)),
         }
     }
 
@@ -90,7 +84,7 @@ impl Socket {
                 let listener = listener.into_std()?;
                 while let Ok((stream, peer)) = listener.accept() {
                     stream.set_nonblocking(true)?;
-                    waiting.push(Accepted::tcp(TcpStream::from_std(stream)?, peer));
+                    waiting.push(Accepted::tcp((TcpStream::from_std(stream)?, peer)));
                 }
             }
             Socket::Unix(listener, _file) => {
@@ -125,26 +119,20 @@ impl Listener {
     /// If `urls` name the same port with another host, as in `0.0.0.0:2379,[::1]:2379`,
     /// a socket for both IP versions would collide with that one.
     fn bind_among(url: &Url, urls: &[Url], options: &SocketOptions) -> Result<Listener, BindError> {
-        let socket = match (url.host_and_port(), url.socket_file()) {
-            (Some((host, port)), _) => {
+        let socket = match url.host_and_port() {
+            Some((host, port)) => {
                 let mut others = urls.iter().filter_map(Url::host_and_port);
                 let owns_port = !others.any(|other| other.1 == port && other.0 != host);
-                bind_tcp(host, port, owns_port, options).map(Socket::Tcp)
+                options.bind_tcp(host, port, owns_port).map(Socket::Tcp)
             }
-            (None, Some(path)) => bind_unix(path),
-            (None, None) => unreachable!("a URL has a port or a file"),
+            None => bind_unix(url.socket_file().expect("a URL has a port or a file")),
         };
-        match socket {
-            Ok(socket) => Ok(Listener {
-                urls: vec![url.clone()],
-                socket,
-                slots: Slots::for_clients(),
-            }),
-            Err(source) => Err(BindError {
-                url: url.clone(),
-                source,
-            }),
-        }
+        let url = url.clone();
+        Ok(Listener {
+            urls: vec![url.clone()],
+            socket: socket.map_err(|source| BindError { url, source })?,
+            slots: Slots::for_clients(),
+        })
     }
 
     /// Opens the sockets of `urls`. URLs with the same host and port share a socket; the first
@@ -197,44 +185,41 @@ pub(super) fn tune(stream: &TcpStream) {
     }
 }
 
-/// `localhost` is tried as IPv4 first, as Go does.
-fn bind_tcp(
-    host: &str,
-    port: u16,
-    owns_port: bool,
-    options: &SocketOptions,
-) -> io::Result<TcpListener> {
-    if host != "localhost" {
-        let address: IpAddr = host.parse().map_err(|_| io::ErrorKind::AddrNotAvailable)?;
-        let address = SocketAddr::new(address, port);
-        if address.ip().is_unspecified() && owns_port {
-            return bind_dual_stack(address, options);
+impl SocketOptions {
+    fn bind_tcp(&self, host: &str, port: u16, owns_port: bool) -> io::Result<TcpListener> {
+        let listen = |ip: IpAddr, is_dual_stack| self.listen((ip, port).into(), is_dual_stack);
+        match host.parse::<IpAddr>() {
+            // The fallback is for a kernel without IPv6.
+            Ok(ip) if ip.is_unspecified() && owns_port => {
+                listen(Ipv6Addr::UNSPECIFIED.into(), true).or_else(|error| {
+                    let (listener, address) = (listen(ip, false)?, SocketAddr::new(ip, port));
+                    info!(%address, %error, "listening on one IP version only");
+                    Ok(listener)
+                })
+            }
+            Ok(ip) => listen(ip, false),
+            // As in Go, IPv4 is tried first.
+            Err(_) if host == "localhost" => match listen(Ipv4Addr::LOCALHOST.into(), false) {
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+                    listen(Ipv6Addr::LOCALHOST.into(), false)
+                }
+                bound => bound,
+            },
+            Err(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
         }
-        return bind_address(address, options);
     }
-    let bind = |ip: IpAddr| bind_address((ip, port).into(), options);
-    bind(Ipv4Addr::LOCALHOST.into()).or_else(|error| match error.kind() {
-        io::ErrorKind::AddrNotAvailable => bind(Ipv6Addr::LOCALHOST.into()),
-        _ => Err(error),
-    })
-}
 
-/// Falls back to `address` alone, for example on a kernel without IPv6.
-fn bind_dual_stack(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
-    let dual = TcpSocket::new_v6().and_then(|socket| {
-        socket2::SockRef::from(&socket).set_only_v6(false)?;
-        let any = (Ipv6Addr::UNSPECIFIED, address.port());
-        listen(socket, any.into(), options)
-    });
-    dual.or_else(|error| {
-        let listener = bind_address(address, options)?;
-        info!(%address, %error, "listening on one IP version only");
-        Ok(listener)
-    })
-}
-
-fn bind_address(address: SocketAddr, options: &SocketOptions) -> io::Result<TcpListener> {
-    listen(tcp_socket(address)?, address, options)
+    fn listen(&self, address: SocketAddr, is_dual_stack: bool) -> io::Result<TcpListener> {
+        let socket = tcp_socket(address)?;
+        if is_dual_stack {
+            socket2::SockRef::from(&socket).set_only_v6(false)?;
+        }
+        // A restart must not wait for the previous process's connections to leave TIME_WAIT.
+        socket.set_reuseaddr(true)?;
+        socket.set_reuseport(self.reuses_port)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    }
 }
 
 pub(super) fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -244,23 +229,10 @@ pub(super) fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     }
 }
 
-fn listen(
-    socket: TcpSocket,
-    address: SocketAddr,
-    options: &SocketOptions,
-) -> io::Result<TcpListener> {
-    // A restart must not wait for the previous process's connections to leave TIME_WAIT.
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(options.reuses_port)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
 fn bind_unix(path: PathBuf) -> io::Result<Socket> {
     // A killed process leaves its socket file behind.
     match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(Socket::Unix(UnixListener::bind(&path)?, SocketFile(path))),
     }
-    Ok(Socket::Unix(UnixListener::bind(&path)?, SocketFile(path)))
 }

@@ -4,6 +4,7 @@
 //! the scheme is normalised, because member ids are computed from the text and clients see it.
 //! A user name or a query is kept but has no effect.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scheme {
     Http,
     Https,
@@ -20,15 +21,6 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    fn name(self) -> &'static str {
-        match self {
-            Scheme::Http => "http",
-            Scheme::Https => "https",
-            Scheme::Unix => "unix",
-            Scheme::Unixs => "unixs",
-        }
-    }
-
     pub fn is_tls(self) -> bool {
         matches!(self, Scheme::Https | Scheme::Unixs)
     }
@@ -42,6 +34,7 @@ impl Scheme {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Url {
     text: String,
+    scheme: Scheme,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -64,28 +57,22 @@ impl FromStr for Url {
     type Err = UrlError;
 
     fn from_str(text: &str) -> Result<Url, UrlError> {
-        let text = text.trim();
-        let (scheme, rest) = split_scheme(text).ok_or_else(|| UrlError::Scheme(text.to_owned()))?;
-        let text = format!("{}://{rest}", scheme.name());
-        if scheme.is_unix() {
-            return match rest {
-                "" => Err(UrlError::NoFile(text)),
-                _ => Ok(Url { text }),
-            };
-        }
-        let url = Url { text };
-        let (_, rest) = url.parts();
-        if rest
-            .split(['?', '#'])
-            .next()
-            .is_some_and(|text| text.contains('/'))
-        {
-            return Err(UrlError::Path(url.text));
-        }
-        match split_port(host_part(rest)) {
-            // An IPv6 address must be in brackets.
-            Some((host, _)) if !host.contains(':') || bracketed(host).is_some() => Ok(url),
-            _ => Err(UrlError::NoPort(url.text)),
+        let (name, rest) = text.trim().split_once("://").unwrap_or_default();
+        let name = name.to_ascii_lowercase();
+        let scheme = match &*name {
+            "http" => Scheme::Http,
+            "https" => Scheme::Https,
+            "unix" => Scheme::Unix,
+            "unixs" => Scheme::Unixs,
+            _ => return Err(UrlError::Scheme(text.trim().to_owned())),
+        };
+        let text = format!("{name}://{rest}");
+        let url = Url { text, scheme };
+        match scheme.is_unix() {
+            true if rest.is_empty() => Err(UrlError::NoFile(url.text)),
+            false if without_query(rest).contains('/') => Err(UrlError::Path(url.text)),
+            false if url.host_and_port().is_none() => Err(UrlError::NoPort(url.text)),
+            _ => Ok(url),
         }
     }
 }
@@ -105,29 +92,29 @@ impl Url {
     }
 
     pub fn scheme(&self) -> Scheme {
-        self.parts().0
+        self.scheme
     }
 
     /// The host without brackets, and the port. None for a socket file.
     pub fn host_and_port(&self) -> Option<(&str, u16)> {
-        let (scheme, rest) = self.parts();
-        if scheme.is_unix() {
-            return None;
-        }
-        let (host, port) = split_port(host_part(rest)).expect("a checked URL has a port");
-        Some((bracketed(host).unwrap_or(host), port))
+        let (host, port) = self.authority()?.rsplit_once(':')?;
+        // An IPv6 address must be in brackets.
+        let bracketed = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
+        let host = bracketed.or((!host.contains(':')).then_some(host))?;
+        Some((host, port.parse().ok()?))
     }
 
     /// Host and port as written in the URL. `None` for a socket file.
     pub fn authority(&self) -> Option<&str> {
-        let (scheme, rest) = self.parts();
-        (!scheme.is_unix()).then(|| host_part(rest))
+        let (_, rest) = self.text.split_once("://")?;
+        let after_user = without_query(rest).rsplit('@').next();
+        after_user.filter(|_| !self.scheme.is_unix())
     }
 
     /// The socket file: everything after `://`. etcd's tests write `unix://localhost:name`.
     pub fn socket_file(&self) -> Option<PathBuf> {
-        let (scheme, rest) = self.parts();
-        scheme.is_unix().then(|| PathBuf::from(rest))
+        let (_, rest) = self.text.split_once("://")?;
+        self.scheme.is_unix().then(|| rest.into())
     }
 
     /// Requires an IP address or `localhost`. The address of any other name could change.
@@ -151,23 +138,11 @@ impl Url {
     /// Whether both URLs name the same endpoint. Blocks on the system's resolver if the hosts
     /// differ.
     pub fn is_same_place(&self, other: &Url) -> bool {
-        let (Some((own_host, own_port)), Some((host, port))) =
-            (self.host_and_port(), other.host_and_port())
-        else {
+        let (Some(ours), Some(theirs)) = (self.host_and_port(), other.host_and_port()) else {
             return self == other;
         };
-        if (self.scheme(), own_port) != (other.scheme(), port) {
-            return false;
-        }
-        own_host == host || {
-            let own = addresses(own_host, port);
-            let others = addresses(host, port);
-            own.iter().any(|address| others.contains(address))
-        }
-    }
-
-    fn parts(&self) -> (Scheme, &str) {
-        split_scheme(&self.text).expect("a checked URL has a scheme")
+        (self.scheme, ours.1) == (other.scheme, theirs.1)
+            && (ours == theirs || !addresses(ours).is_disjoint(&addresses(theirs)))
     }
 }
 
@@ -178,32 +153,12 @@ impl fmt::Display for Url {
 }
 
 /// Empty if the name does not resolve.
-fn addresses(host: &str, port: u16) -> Vec<SocketAddr> {
-    let addresses = (host, port).to_socket_addrs();
-    addresses.map_or_else(|_| Vec::new(), Iterator::collect)
+fn addresses(endpoint: (&str, u16)) -> HashSet<SocketAddr> {
+    endpoint.to_socket_addrs().into_iter().flatten().collect()
 }
 
-fn split_scheme(text: &str) -> Option<(Scheme, &str)> {
-    let (name, rest) = text.split_once("://")?;
-    let schemes = [Scheme::Http, Scheme::Https, Scheme::Unix, Scheme::Unixs];
-    let mut schemes = schemes.into_iter();
-    let scheme = schemes.find(|scheme| scheme.name().eq_ignore_ascii_case(name))?;
-    Some((scheme, rest))
-}
-
-/// The part between the user name and the query.
-fn host_part(rest: &str) -> &str {
-    let end = rest.find(['?', '#']).unwrap_or(rest.len());
-    rest[..end].rsplit('@').next().unwrap_or_default()
-}
-
-fn split_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    Some((host, port.parse().ok()?))
-}
-
-fn bracketed(host: &str) -> Option<&str> {
-    host.strip_prefix('[')?.strip_suffix(']')
+fn without_query(text: &str) -> &str {
+    text.split(['?', '#']).next().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -211,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_become_urls_or_say_why_not() {
+    fn urls_are_parsed_or_refused_with_a_reason() {
         let check = |text: &str, error: fn(String) -> UrlError| {
             assert_eq!(text.parse::<Url>(), Err(error(text.into())));
         };

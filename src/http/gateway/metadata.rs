@@ -12,34 +12,15 @@ use crate::http::CallTimeout;
 /// Headers with this prefix become metadata, without the prefix.
 const PREFIX: &str = "grpc-metadata-";
 
-/// The transport owns these fields, so clients cannot set them.
-const RESERVED: &[&str] = &[
-    "connection",
-    "content-length",
-    "content-type",
-    "grpc-accept-encoding",
-    "grpc-encoding",
-    "grpc-message",
-    "grpc-message-type",
-    "grpc-status",
-    "grpc-timeout",
-    "host",
-    "te",
-    "transfer-encoding",
-    "user-agent",
-];
+/// The services take these fields as a description of the transport, so clients cannot set them.
+const RESERVED: [&str; 4] = ["content-type", "grpc-encoding", "grpc-timeout", "host"];
 
 pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap> {
-    let mut metadata = HeaderMap::new();
-    metadata.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
-    metadata.insert(header::TE, HeaderValue::from_static("trailers"));
+    let grpc = HeaderValue::from_static("application/grpc");
+    let mut metadata = HeaderMap::from_iter([(header::CONTENT_TYPE, grpc)]);
     for (name, value) in headers {
         if *name == header::AUTHORIZATION {
             metadata.append(header::AUTHORIZATION, value.clone());
-            continue;
         }
         let Some(own) = name.as_str().strip_prefix(PREFIX) else {
             continue;
@@ -47,10 +28,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap> {
         if own.ends_with("-bin") {
             check_base64(own, value)?;
         }
-        let is_text = value
-            .as_bytes()
-            .iter()
-            .all(|byte| matches!(byte, 0x20..=0x7e));
+        let is_text = value.to_str().is_ok_and(|text| !text.contains('\t'));
         if let Ok(own) = HeaderName::try_from(own)
             && is_text
             && !RESERVED.contains(&own.as_str())
@@ -62,34 +40,24 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap> {
 }
 
 fn check_base64(name: &str, value: &HeaderValue) -> Result<()> {
-    let engine = if value.len().is_multiple_of(4) {
-        BASE64_STANDARD
-    } else {
-        BASE64_STANDARD_NO_PAD
+    let decoded = match value.len() % 4 {
+        0 => BASE64_STANDARD.decode(value),
+        _ => BASE64_STANDARD_NO_PAD.decode(value),
     };
-    match engine.decode(value) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(Status::invalid_argument(format!(
-            "invalid binary header {PREFIX}{name}: {error}"
-        ))),
-    }
+    let invalid = |error| format!("invalid binary header {PREFIX}{name}: {error}");
+    decoded.map_err(invalid).map_err(Status::invalid_argument)?;
+    Ok(())
 }
 
 /// Unlike in gRPC, zero means no timeout, and the number may be negative or longer than eight
 /// digits.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>> {
-    let text = headers
-        .get("grpc-timeout")
-        .map_or(&[][..], HeaderValue::as_bytes);
-    let Some((unit, number)) = text.split_last() else {
+    let value = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
+    let text = String::from_utf8_lossy(value.unwrap_or_default());
+    let Some(unit) = text.bytes().last() else {
         return Ok(None);
     };
-    let invalid = || {
-        Status::invalid_argument(format!(
-            "invalid grpc-timeout: {}",
-            String::from_utf8_lossy(text)
-        ))
-    };
+    let invalid = || Status::invalid_argument(format!("invalid grpc-timeout: {text}"));
     let unit_nanos = match unit {
         b'H' => 3_600_000_000_000,
         b'M' => 60_000_000_000,
@@ -99,9 +67,7 @@ pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>> {
         b'n' => 1,
         _ => return Err(invalid()),
     };
-    let number: i64 = String::from_utf8_lossy(number)
-        .parse()
-        .map_err(|_| invalid())?;
+    let number: i64 = text[..text.len() - 1].parse().map_err(|_| invalid())?;
     let nanos = number.saturating_mul(unit_nanos).max(0).cast_unsigned();
     Ok((number != 0).then_some(CallTimeout(Duration::from_nanos(nanos))))
 }
@@ -111,10 +77,7 @@ mod tests {
     use super::*;
 
     fn headers(fields: &[(&str, &str)]) -> HeaderMap {
-        let field = |(name, value): &(&str, &str)| {
-            let name = HeaderName::try_from(*name).unwrap();
-            (name, HeaderValue::try_from(*value).unwrap())
-        };
+        let field = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
         fields.iter().map(field).collect()
     }
 
@@ -131,7 +94,6 @@ mod tests {
         ]);
         let expected = [
             ("content-type", "application/grpc"),
-            ("te", "trailers"),
             ("authorization", "Bearer a.1"),
             ("hasleader", "true"),
             ("token", "b.2"),

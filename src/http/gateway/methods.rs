@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use http::Uri;
-use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use prost_reflect::MessageDescriptor;
 
 use crate::proto;
 
 /// Each path below `/v3/`, with its service and method.
-const PATHS: &[(&str, &str)] = &[
+pub(super) const PATHS: &[(&str, &str)] = &[
     ("kv/range", "KV.Range"),
     ("kv/put", "KV.Put"),
     ("kv/deleterange", "KV.DeleteRange"),
@@ -79,27 +79,18 @@ pub(super) struct GatewayMethod {
     pub(super) is_server_streaming: bool,
 }
 
-impl GatewayMethod {
-    fn new(method: &MethodDescriptor) -> GatewayMethod {
-        let service = method.parent_service();
-        let uri = format!("/{}/{}", service.full_name(), method.name());
-        GatewayMethod {
-            uri: uri.parse().expect("names are paths"),
+static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
+    let find = |name: &str| {
+        let (service, name) = name.split_once('.')?;
+        let service = proto::POOL.services().find(|each| each.name() == service)?;
+        let method = service.methods().find(|each| each.name() == name)?;
+        Some(GatewayMethod {
+            uri: format!("/{}/{name}", service.full_name()).parse().ok()?,
             input: method.input(),
             output: method.output(),
             is_client_streaming: method.is_client_streaming(),
             is_server_streaming: method.is_server_streaming(),
-        }
-    }
-}
-
-static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(proto::DESCRIPTORS).expect("descriptors are compiled in");
-    let find = |name: &str| {
-        let (service, name) = name.split_once('.')?;
-        let service = pool.services().find(|each| each.name() == service)?;
-        let method = service.methods().find(|each| each.name() == name)?;
-        Some(GatewayMethod::new(&method))
+        })
     };
     let method = |&(path, name)| (path, find(name).expect("the table names existing methods"));
     PATHS.iter().map(method).collect()
@@ -108,28 +99,6 @@ static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|
 /// Looks up a path without its `/v3/` prefix.
 pub(super) fn find(path: &str) -> Option<&'static GatewayMethod> {
     METHODS.get(path)
-}
-
-#[cfg(test)]
-pub(super) fn all() -> impl Iterator<Item = &'static GatewayMethod> {
-    METHODS.values()
-}
-
-/// The scalar and map fields, at any depth, of one side of all methods.
-#[cfg(test)]
-pub(super) fn fields(
-    side: fn(&GatewayMethod) -> &MessageDescriptor,
-) -> Vec<prost_reflect::FieldDescriptor> {
-    let mut unseen: Vec<_> = all().flat_map(|method| side(method).fields()).collect();
-    let mut fields = Vec::new();
-    while let Some(field) = unseen.pop() {
-        if !fields.contains(&field) {
-            unseen.extend(field.kind().as_message().iter().flat_map(|it| it.fields()));
-            fields.push(field);
-        }
-    }
-    fields.retain(|field| field.is_map() || field.kind().as_message().is_none());
-    fields
 }
 
 #[cfg(test)]
@@ -142,22 +111,10 @@ mod tests {
     fn paths_are_those_of_etcd() {
         let mut expected = BTreeSet::new();
         for line in include_str!("../../../tests/data/api.tsv").lines() {
-            let mut cells = line.split('\t');
-            if cells.next() != Some("rpc") {
-                continue;
-            }
-            let name = cells.next().unwrap();
-            let extra = cells.next_back().unwrap();
-            let paths = extra
-                .split(" ; ")
-                .find_map(|each| each.strip_prefix("http="));
-            for path in paths.unwrap().split(" , ") {
-                if path == "none" {
-                    continue;
-                }
-                let path = path.strip_prefix("POST /v3/").unwrap();
-                let path = path.strip_suffix(" body=*").unwrap();
-                expected.insert((path, format!("/{name}")));
+            // An rpc has its name in the second cell, and each path as `POST /v3/kv/put body=*`.
+            for rule in line.split("POST /v3/").skip(1) {
+                let (path, _) = rule.split_once(" body=*").unwrap();
+                expected.insert((path, format!("/{}", line.split('\t').nth(1).unwrap())));
             }
         }
         let found = METHODS

@@ -32,7 +32,6 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
-use http::Version;
 use tonic::{Result, Status};
 use tower::ServiceExt as _;
 
@@ -40,7 +39,6 @@ use super::access::is_websocket;
 use super::{ClientInfo, GrpcChannel};
 use crate::h2::STALL_LIMIT;
 use methods::GatewayMethod;
-use requests::RequestReader;
 
 /// Added to the size limit of JSON. The services then see requests that are slightly too
 /// large, and refuse them with etcd's own error.
@@ -105,14 +103,13 @@ impl Gateway {
         }
         head.headers = metadata::from_headers(&head.headers)?;
         head.method = http::Method::POST;
-        head.version = Version::HTTP_2;
         head.uri = method.uri.clone();
         // As in etcd, a certificate does not authenticate a call through the gateway.
         if let Some(client) = head.extensions.get_mut::<Arc<ClientInfo>>() {
             Arc::make_mut(client).common_name = None;
         }
-        let reader = RequestReader::new(method, body, self);
-        Ok(Request::from_parts(head, reader.into_grpc().await?))
+        let body = requests::to_grpc(method, body, self).await?;
+        Ok(Request::from_parts(head, body))
     }
 }
 

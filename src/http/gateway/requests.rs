@@ -8,8 +8,7 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http_body::Frame;
-use http_body_util::{Full, StreamBody};
+use http_body_util::Full;
 use tonic::body::Body as GrpcBody;
 use tonic::{Result, Status};
 use tracing::debug;
@@ -21,7 +20,41 @@ use super::{Gateway, convert};
 /// One chunk may hold thousands of messages. After this many, the task lets others run.
 const YIELD_MESSAGES: usize = 64;
 
-pub(super) struct RequestReader {
+/// Returns the body of the call, or an error if the first message is invalid.
+pub(super) async fn to_grpc(
+    method: &'static GatewayMethod,
+    body: Body,
+    gateway: &Gateway,
+) -> Result<GrpcBody> {
+    let mut reader = RequestReader {
+        method,
+        body: body.into_data_stream().fuse(),
+        values: ValueSplitter::default(),
+        max_text_bytes: gateway.max_text_bytes,
+        stall_limit: gateway.stall_limit,
+    };
+    if !method.is_client_streaming {
+        let text = reader.next_value().await?.unwrap_or_default();
+        let message = convert::from_json(method, text).await?;
+        // As in etcd, the rest of the body is read and ignored.
+        while reader.next_chunk().await?.is_some() {}
+        return Ok(GrpcBody::new(Full::new(message)));
+    }
+    let first = reader.next_message().await?;
+    let rest = stream::unfold((reader, 1_usize), |(mut reader, count)| async move {
+        if count.is_multiple_of(YIELD_MESSAGES) {
+            tokio::task::yield_now().await;
+        }
+        // As in etcd, the call continues with the messages that it has.
+        let log = |status| debug!(%status, "an invalid request ends a stream of requests");
+        let message = reader.next_message().await.map_err(log).ok()??;
+        Some((message, (reader, count + 1)))
+    });
+    let messages = stream::iter(first).chain(rest).map(Ok::<_, Infallible>);
+    Ok(GrpcBody::new(Body::from_stream(messages.fuse())))
+}
+
+struct RequestReader {
     method: &'static GatewayMethod,
     body: stream::Fuse<BodyDataStream>,
     values: ValueSplitter,
@@ -30,46 +63,6 @@ pub(super) struct RequestReader {
 }
 
 impl RequestReader {
-    pub(super) fn new(
-        method: &'static GatewayMethod,
-        body: Body,
-        gateway: &Gateway,
-    ) -> RequestReader {
-        RequestReader {
-            method,
-            body: body.into_data_stream().fuse(),
-            values: ValueSplitter::default(),
-            max_text_bytes: gateway.max_text_bytes,
-            stall_limit: gateway.stall_limit,
-        }
-    }
-
-    /// Returns the body of the call, or an error if the first message is invalid.
-    pub(super) async fn into_grpc(mut self) -> Result<GrpcBody> {
-        if !self.method.is_client_streaming {
-            let text = self.next_value().await?.unwrap_or_default();
-            let message = convert::from_json(self.method, text).await?;
-            // As in etcd, the rest of the body is read and ignored.
-            while self.next_chunk().await?.is_some() {}
-            return Ok(GrpcBody::new(Full::new(message)));
-        }
-        let first = self.next_message().await?;
-        let rest = stream::unfold((self, 1_usize), |(mut reader, count)| async move {
-            if count.is_multiple_of(YIELD_MESSAGES) {
-                tokio::task::yield_now().await;
-            }
-            // As in etcd, the call continues with the messages that it has.
-            let message = reader.next_message().await.unwrap_or_else(|status| {
-                debug!(%status, "an invalid request ends a stream of requests");
-                None
-            });
-            Some((message?, (reader, count + 1)))
-        });
-        let messages = stream::iter(first).chain(rest).fuse();
-        let frames = messages.map(|message| Ok::<_, Infallible>(Frame::data(message)));
-        Ok(GrpcBody::new(StreamBody::new(frames)))
-    }
-
     async fn next_message(&mut self) -> Result<Option<Bytes>> {
         match self.next_value().await? {
             Some(text) => convert::from_json(self.method, text).await.map(Some),
@@ -105,14 +98,9 @@ impl RequestReader {
             self.body.next().await
         } else {
             let limit = self.stall_limit;
-            let stalled = |_| {
-                Status::deadline_exceeded(format!(
-                    "the request body paused for more than {limit:?}"
-                ))
-            };
-            tokio::time::timeout(limit, self.body.next())
-                .await
-                .map_err(stalled)?
+            let text = || format!("the request body paused for more than {limit:?}");
+            let chunk = tokio::time::timeout(limit, self.body.next()).await;
+            chunk.map_err(|_| Status::deadline_exceeded(text()))?
         };
         chunk
             .transpose()

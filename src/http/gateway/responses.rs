@@ -18,7 +18,7 @@ use super::errors;
 use super::methods::GatewayMethod;
 use crate::http::response;
 
-/// The newline of a longer line is a chunk of its own, as in etcd. nginx holds back
+/// As in etcd, a longer line sends its newline in a separate chunk. nginx holds back
 /// the end of a chunk that exceeds its buffer until more bytes arrive.
 const MAX_WHOLE_LINE_BYTES: usize = 2048;
 
@@ -31,43 +31,35 @@ pub(super) async fn from_grpc(
 ) -> Response {
     let (head, body) = response.into_parts();
     let messages = ResponseReader {
+        method,
         body,
         buffer: BytesMut::new(),
         status: Status::from_header_map(&head.headers),
     };
-    let mut response = if method.is_server_streaming {
-        streaming(method, messages)
-            .await
-            .unwrap_or_else(errors::streaming)
-    } else {
-        unary(method, messages).await.unwrap_or_else(errors::unary)
+    let mut response = match method.is_server_streaming {
+        true => streaming(messages).await.unwrap_or_else(errors::streaming),
+        false => unary(messages).await.unwrap_or_else(errors::unary),
     };
     // The memory reserved for the message now covers its JSON.
     *response.extensions_mut() = head.extensions;
     response
 }
 
-async fn unary(method: &'static GatewayMethod, mut messages: ResponseReader) -> Result<Response> {
-    let message = messages.next().await?;
+async fn unary(mut messages: ResponseReader) -> Result<Response> {
+    let message = messages.next_json().await?;
     let message = message.ok_or_else(|| Status::internal("the call returned no message"))?;
     // The status follows the message and may be an error.
     messages.next().await?;
-    Ok(success(convert::to_json(method, message).await?.into()))
+    Ok(success(message.into()))
 }
 
 /// Waits for the first message, so that an earlier failure sets the HTTP status.
-async fn streaming(
-    method: &'static GatewayMethod,
-    mut messages: ResponseReader,
-) -> Result<Response> {
-    let Some(first) = messages.next_json(method).await? else {
+async fn streaming(mut messages: ResponseReader) -> Result<Response> {
+    let Some(first) = messages.next_json().await? else {
         return Ok(Response::default());
     };
-    let rest = stream::try_unfold(messages, move |mut messages| async move {
-        Ok(messages
-            .next_json(method)
-            .await?
-            .map(|line| (line, messages)))
+    let rest = stream::try_unfold(messages, |mut messages| async move {
+        Ok(messages.next_json().await?.map(|line| (line, messages)))
     });
     let rest = rest.map(|line| line.unwrap_or_else(|status| errors::line(&status).into()));
     // Each document is one HTTP/1 chunk, because some clients parse chunks.
@@ -85,6 +77,7 @@ fn success(body: Body) -> Response {
 
 /// Assembles messages, which the services send in pieces if they are long.
 struct ResponseReader {
+    method: &'static GatewayMethod,
     body: GrpcBody,
     buffer: BytesMut,
     /// Set when the call has ended.
@@ -92,9 +85,9 @@ struct ResponseReader {
 }
 
 impl ResponseReader {
-    async fn next_json(&mut self, method: &'static GatewayMethod) -> Result<Option<Bytes>> {
+    async fn next_json(&mut self) -> Result<Option<Bytes>> {
         match self.next().await? {
-            Some(message) => convert::to_json(method, message).await.map(Some),
+            Some(message) => convert::to_json(self.method, message).await.map(Some),
             None => Ok(None),
         }
     }
@@ -105,9 +98,8 @@ impl ResponseReader {
             if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk() {
                 let end = PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
                 if end <= self.buffer.len() {
-                    return Ok(Some(
-                        self.buffer.split_to(end).freeze().slice(PREFIX_BYTES..),
-                    ));
+                    let framed = self.buffer.split_to(end).freeze();
+                    return Ok(Some(framed.slice(PREFIX_BYTES..)));
                 }
                 // Growing step by step would copy a long message several times.
                 self.buffer.reserve(end - self.buffer.len());

@@ -24,7 +24,7 @@ use tonic::body::Body as GrpcBody;
 use self::socket::{Frame, Socket};
 use super::*;
 use crate::fuzz::fuzz;
-use crate::http::tests::{bind, spawn};
+use crate::http::tests::{bind, send, spawn};
 use crate::proto::client::etcdserverpb::{RangeRequest, RangeResponse, WatchResponse};
 use crate::proto::client::mvccpb::KeyValue;
 
@@ -73,24 +73,17 @@ async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
 async fn fake_range(call: Request<GrpcBody>) -> Option<Response<GrpcBody>> {
     let (head, body) = call.into_parts();
     let message = body.collect().await.ok()?.to_bytes();
-    let key = RangeRequest::decode(message.get(convert::PREFIX_BYTES..)?)
-        .ok()?
-        .key;
+    let RangeRequest { key, .. } = Message::decode(message.get(convert::PREFIX_BYTES..)?).ok()?;
     let status = match &key[..] {
         b"" => return None,
         b"late" => Status::unavailable("too late"),
         _ => Status::ok(""),
     };
     let token = head.headers.get("authorization");
-    let value = token.map_or(Bytes::new(), |token| token.as_bytes().to_vec().into());
-    let response = RangeResponse {
-        kvs: vec![KeyValue {
-            key,
-            value,
-            ..KeyValue::default()
-        }],
-        ..RangeResponse::default()
-    };
+    let (mut response, mut kv) = (RangeResponse::default(), KeyValue::default());
+    kv.key = key;
+    kv.value = token.map_or(Bytes::new(), |token| token.as_bytes().to_vec().into());
+    response.kvs.push(kv);
     let bytes = stream::iter(frame(&response)).map(|byte| Ok::<_, Status>(vec![byte]));
     Some(respond(Body::from_stream(bytes), status))
 }
@@ -108,21 +101,17 @@ fn respond(body: Body, status: Status) -> Response<GrpcBody> {
 }
 
 /// Returns the response's status and body.
-async fn ask(request: http::request::Builder, body: &str) -> (u16, Value) {
+async fn post(path: &str, body: &str) -> (u16, Value) {
+    let request = Request::post(path).header("authorization", "a.1");
     let request = request.body(Body::from(body.to_owned())).unwrap();
     let (head, body) = gateway().respond(request).await.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     (head.status.as_u16(), serde_json::from_slice(&body).unwrap())
 }
 
-async fn post(path: &str, body: &str) -> (u16, Value) {
-    ask(Request::post(path), body).await
-}
-
 #[tokio::test]
 async fn the_authorization_header_reaches_the_call() {
-    let request = Request::post("/v3/kv/range").header("authorization", "a.1");
-    let response = ask(request, r#" {"key":"Zg"}"#).await;
+    let response = post("/v3/kv/range", r#" {"key":"Zg"}"#).await;
     let kv = json!({ "key": "Zg==", "value": "YS4x" });
     assert_eq!(response, (200, json!({ "kvs": [kv] })));
 }
@@ -144,12 +133,8 @@ async fn failures_have_their_status() {
 async fn invalid_and_oversized_bodies_are_refused() {
     let large = format!(r#"{{"key":"{}"}}"#, "A".repeat(4 * MAX_REQUEST_BYTES));
     for path in ["/v3/kv/range", "/v3/lease/keepalive", "/v3/watch"] {
-        for body in [
-            "nonsense",
-            "{",
-            "[]",
-            r#"{"key":1,"ID":[],"create_request":2}"#,
-        ] {
+        let wrong_types = r#"{"key":1,"ID":[],"create_request":2}"#;
+        for body in ["nonsense", "{", "[]", wrong_types] {
             let (status, body) = post(path, body).await;
             assert_eq!((status, &body["code"]), (400, &json!(3)), "{path}: {body}");
         }
@@ -211,11 +196,10 @@ async fn bytes(stream: &mut TcpStream, len: usize) -> Vec<u8> {
 
 /// Some clients parse each chunk as a document. The watch continues after the request ends.
 #[tokio::test]
-async fn every_document_is_one_chunk_and_a_long_ones_newline_another() {
+async fn each_document_is_one_chunk() {
     let (address, _) = serve(STALL_LIMIT);
-    let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n{}{}";
-    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut stream = send(address, request).await;
     assert_eq!(line(&mut stream).await, "HTTP/1.1 200 OK");
     while !line(&mut stream).await.is_empty() {}
     for watch_id in [json!("1"), json!("2"), Value::Null] {
@@ -254,19 +238,18 @@ async fn document(socket: &mut Socket) -> Value {
 }
 
 #[tokio::test]
-async fn messages_of_a_socket_are_values_and_lines() {
+async fn a_websocket_carries_one_request_or_response_per_message() {
     let (address, shutdown) = serve(STALL_LIMIT);
     let address = address.to_string();
     let bearer = "sec-websocket-protocol: Bearer, a.1\r\n";
-    let mut socket = Socket::open(&address, "/v3/kv/range", bearer)
-        .await
-        .unwrap();
+    let open = async |path| Socket::open(&address, path, bearer).await.unwrap();
+    let mut socket = open("/v3/kv/range").await;
     socket.send(r#"{"key":"Zg=="}"#).await.unwrap();
     let kv = json!([{ "key": "Zg==", "value": "QmVhcmVyIGEuMQ==" }]);
     assert_eq!(document(&mut socket).await["kvs"], kv);
     assert_eq!(socket.receive().await.unwrap(), Frame::Close(1000));
 
-    let mut socket = Socket::open(&address, "/v3/watch", bearer).await.unwrap();
+    let mut socket = open("/v3/watch").await;
     assert!(socket.head.starts_with("http/1.1 101"), "{}", socket.head);
     assert!(socket.head.contains("sec-websocket-protocol: bearer\r\n"));
     for watch_id in ["1", "2"] {
@@ -281,12 +264,11 @@ async fn messages_of_a_socket_are_values_and_lines() {
 #[tokio::test]
 async fn a_websocket_may_pause_only_between_messages() {
     let (address, _) = serve(Duration::from_millis(10));
-    let request = "GET /v3/lease/keepalive HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
-                   sec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n";
+    let request = "GET /v3/lease/keepalive HTTP/1.1\r\nconnection: upgrade\r\n\
+                   upgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n";
     let [whole, fragment, pong] = [0x81, 0x01, 0x8a].map(|op| [op, 0x82, 0, 0, 0, 0, b'{', b'}']);
     for half in [&whole[..7], &[fragment, pong].concat()] {
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut stream = send(address, request).await;
         while !line(&mut stream).await.is_empty() {}
         for frame in [whole, pong, whole] {
             tokio::time::sleep(Duration::from_millis(50)).await;

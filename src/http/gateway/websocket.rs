@@ -130,7 +130,7 @@ async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) 
         let Ok(text) = Utf8Bytes::try_from(line.slice_ref(line.trim_ascii_end())) else {
             return close_code::ERROR;
         };
-        // The newline of a long line is a chunk of its own.
+        // The newline of a long line arrives separately, and is skipped.
         if !text.is_empty() && outgoing.send(Message::Text(text)).await.is_err() {
             return close_code::AWAY;
         }
@@ -166,13 +166,8 @@ mod tests {
 
     #[test]
     fn the_token_follows_the_bearer_protocol() {
-        let of = |protocols: &'static str| {
-            let header = (
-                header::SEC_WEBSOCKET_PROTOCOL,
-                HeaderValue::from_static(protocols),
-            );
-            token(&HeaderMap::from_iter([header]))
-        };
+        let name = || header::SEC_WEBSOCKET_PROTOCOL;
+        let of = |list: &str| token(&HeaderMap::from_iter([(name(), list.parse().unwrap())]));
         for protocols in ["Bearer, a.1", "Bearer,a.1", "Bearer , a.1 "] {
             assert_eq!(of(protocols).unwrap(), "Bearer a.1", "{protocols}");
         }

@@ -6,16 +6,14 @@
 //! properties of our encoder: it omits default values, and it writes the elements of a repeated
 //! field consecutively. A test compares the output with prost-reflect.
 
-use std::fmt;
 use std::io::Write as _;
 
+use axum::BoxError;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Buf as _;
-use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use thiserror::Error;
 
 /// Appends a message to `text`.
 ///
@@ -25,9 +23,8 @@ pub(super) fn write(
     descriptor: &MessageDescriptor,
     mut message: &[u8],
     text: &mut Vec<u8>,
-) -> Result<(), WriteError> {
+) -> Result<(), BoxError> {
     text.push(b'{');
-    let mut is_first = true;
     // The repeated field whose list is open.
     let mut list = None;
     while message.has_remaining() {
@@ -42,10 +39,9 @@ pub(super) fn write(
             if list.take().is_some() {
                 text.push(b']');
             }
-            if !is_first {
+            if !text.ends_with(b"{") {
                 text.push(b',');
             }
-            is_first = false;
             // Field names need no escaping.
             text.push(b'"');
             text.extend_from_slice(field.name().as_bytes());
@@ -70,47 +66,29 @@ fn write_value(
     wire_type: WireType,
     message: &mut &[u8],
     text: &mut Vec<u8>,
-) -> Result<(), WriteError> {
+) -> Result<(), BoxError> {
     // The varint is either the value or its length.
     let number = decode_varint(message)?;
-    let kind = field.kind();
-    match wire_type {
-        WireType::Varint => match kind {
-            Kind::Int64 => append(text, format_args!("\"{}\"", number.cast_signed())),
-            Kind::Uint64 => append(text, format_args!("\"{number}\"")),
-            // Truncated to 32 bits, as in every decoder.
-            Kind::Int32 => append(text, format_args!("{}", number as i32)),
-            Kind::Uint32 => append(text, format_args!("{}", number as u32)),
-            Kind::Bool => append(text, format_args!("{}", number != 0)),
-            Kind::Enum(names) => match names.get_value(number as i32) {
-                Some(value) => append(text, format_args!("\"{}\"", value.name())),
-                None => append(text, format_args!("{}", number as i32)),
-            },
-            _ => return Err(WriteError::of(field)),
+    let invalid = || BoxError::from(format!("the value of {} is invalid", field.full_name()));
+    let mut content = || message.split_off(..number as usize).ok_or_else(invalid);
+    match field.kind() {
+        kind if kind.wire_type() != wire_type => return Err(invalid()),
+        Kind::Int64 => write!(text, "\"{}\"", number.cast_signed())?,
+        Kind::Uint64 => write!(text, "\"{number}\"")?,
+        // Truncated to 32 bits, as in every decoder.
+        Kind::Int32 => write!(text, "{}", number as i32)?,
+        Kind::Uint32 => write!(text, "{}", number as u32)?,
+        Kind::Bool => write!(text, "{}", number != 0)?,
+        Kind::Enum(names) => match names.get_value(number as i32) {
+            Some(value) => write!(text, "\"{}\"", value.name())?,
+            None => write!(text, "{}", number as i32)?,
         },
-        WireType::LengthDelimited => {
-            let len = usize::try_from(number).unwrap_or(usize::MAX);
-            let (value, rest) = message
-                .split_at_checked(len)
-                .ok_or_else(|| WriteError::of(field))?;
-            *message = rest;
-            match kind {
-                Kind::Message(descriptor) => write(&descriptor, value, text)?,
-                Kind::Bytes => append_base64(text, value),
-                Kind::String => {
-                    let value = String::from_utf8_lossy(value);
-                    serde_json::to_writer(text, &value).expect("writing to a Vec cannot fail");
-                }
-                _ => return Err(WriteError::of(field)),
-            }
-        }
-        _ => return Err(WriteError::of(field)),
+        Kind::Message(descriptor) => write(&descriptor, content()?, text)?,
+        Kind::Bytes => append_base64(text, content()?),
+        Kind::String => serde_json::to_writer(text, &String::from_utf8_lossy(content()?))?,
+        _ => return Err(invalid()),
     }
     Ok(())
-}
-
-fn append(text: &mut Vec<u8>, value: fmt::Arguments<'_>) {
-    text.write_fmt(value).expect("writing to a Vec cannot fail");
 }
 
 fn append_base64(text: &mut Vec<u8>, value: &[u8]) {
@@ -123,124 +101,72 @@ fn append_base64(text: &mut Vec<u8>, value: &[u8]) {
     text.push(b'"');
 }
 
-/// The message does not match its descriptor.
-#[derive(Debug, Error)]
-pub(super) enum WriteError {
-    #[error(transparent)]
-    Encoding(#[from] DecodeError),
-    #[error("the value of {0} is invalid")]
-    Value(String),
-}
-
-impl WriteError {
-    fn of(field: &FieldDescriptor) -> WriteError {
-        WriteError::Value(field.full_name().to_owned())
-    }
-}
-
 #[cfg(test)]
 mod tests {
-
-    use proptest::prelude::*;
     use prost::Message as _;
     use prost_reflect::{DynamicMessage, SerializeOptions, Value};
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-    use super::super::methods;
+    use super::super::{json, methods};
     use super::*;
 
-    /// For example, the writer does not support packed repeated numbers.
-    #[test]
-    fn every_field_of_a_response_can_be_written() {
-        for field in methods::fields(|method| &method.output) {
-            let is_written = match field.kind() {
-                Kind::Bytes | Kind::String => true,
-                Kind::Int64 | Kind::Uint64 | Kind::Int32 | Kind::Uint32 => !field.is_list(),
-                Kind::Bool | Kind::Enum(_) => !field.is_list(),
-                _ => false,
-            };
-            assert!(is_written, "{}", field.full_name());
-        }
-    }
-
-    /// Builds a field's value from random numbers.
-    fn value(kind: &Kind, numbers: &mut impl Iterator<Item = u64>, depth: usize) -> Value {
-        let number = numbers.next().unwrap_or(0);
+    fn random_value(kind: Kind, rng: &mut StdRng, depth: usize) -> Value {
         match kind {
-            Kind::Int64 => Value::I64(number.cast_signed()),
-            Kind::Uint64 => Value::U64(number),
-            Kind::Int32 => Value::I32(number as i32),
-            Kind::Uint32 => Value::U32(number as u32),
-            Kind::Bool => Value::Bool(number % 2 == 1),
-            Kind::Enum(_) => Value::EnumNumber((number % 5) as i32),
-            Kind::Bytes => Value::Bytes(
-                number.to_le_bytes()[..(number % 9) as usize]
-                    .to_vec()
-                    .into(),
-            ),
-            Kind::String => Value::String(format!("{number}\"\\\n\u{1}é")),
-            Kind::Message(inner) => Value::Message(message(inner, numbers, depth + 1)),
-            other => panic!("no answer has {other:?}"),
+            Kind::Int64 => Value::I64(rng.random()),
+            Kind::Uint64 => Value::U64(rng.random()),
+            Kind::Int32 => Value::I32(rng.random()),
+            Kind::Uint32 => Value::U32(rng.random()),
+            Kind::Bool => Value::Bool(rng.random()),
+            Kind::Enum(_) => Value::EnumNumber(rng.random_range(0..5)),
+            Kind::Bytes => Value::Bytes(vec![rng.random(); rng.random_range(0..9)].into()),
+            Kind::String => Value::String("a\"\\\n\u{1}é".into()),
+            Kind::Message(inner) => Value::Message(random_message(&inner, rng, depth + 1)),
+            other => panic!("the gateway does not support {other:?}"),
         }
     }
 
-    fn message(
-        descriptor: &MessageDescriptor,
-        numbers: &mut impl Iterator<Item = u64>,
-        depth: usize,
-    ) -> DynamicMessage {
-        let mut message = DynamicMessage::new(descriptor.clone());
-        for field in descriptor.fields() {
-            let number = numbers.next().unwrap_or(0);
-            if number.is_multiple_of(3) || depth > 4 {
-                continue;
+    fn random_message(of: &MessageDescriptor, rng: &mut StdRng, depth: usize) -> DynamicMessage {
+        let mut message = DynamicMessage::new(of.clone());
+        for field in of.fields().filter(|_| depth < 5) {
+            let count = rng.random_range(0..3);
+            let mut values = (0..count).map(|_| random_value(field.kind(), rng, depth));
+            if field.is_list() {
+                message.set_field(&field, Value::List(values.collect()));
+            } else if let Some(value) = values.next() {
+                message.set_field(&field, value);
             }
-            let kind = field.kind();
-            let set = if field.is_list() {
-                let values = (0..number % 4).map(|_| value(&kind, numbers, depth));
-                Value::List(values.collect())
-            } else {
-                value(&kind, numbers, depth)
-            };
-            message.set_field(&field, set);
         }
         message
     }
 
-    proptest! {
-        #[test]
-        fn the_output_matches_prost_reflect(
-            numbers in proptest::collection::vec(any::<u64>(), 1..300),
-            method in 0_usize..1000,
-        ) {
-            let methods: Vec<_> = methods::all().collect();
-            let descriptor = &methods[method % methods.len()].output;
-            let message = message(descriptor, &mut numbers.into_iter(), 0);
-            let options = SerializeOptions::new().use_proto_field_name(true);
-            let expected = message
-                .serialize_with_options(serde_json::value::Serializer, &options)
-                .unwrap();
-            let mut text = Vec::new();
-            write(descriptor, &message.encode_to_vec(), &mut text).unwrap();
+    /// Also fails if a method gets a field of an unsupported kind, such as a map.
+    #[test]
+    fn all_requests_and_responses_are_converted_as_by_prost_reflect() {
+        let rng = &mut StdRng::seed_from_u64(0);
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        for (path, _) in methods::PATHS.repeat(100) {
+            let methods::GatewayMethod { input, output, .. } = methods::find(path).unwrap();
+            let (request, mut encoded) = (random_message(input, rng, 0), Vec::new());
+            json::read(input, &serde_json::to_vec(&request).unwrap(), &mut encoded).unwrap();
+            let read = DynamicMessage::decode(input.clone(), &*encoded).unwrap();
+            assert_eq!(read.encode_to_vec(), request.encode_to_vec(), "{path}");
+
+            let (response, mut text) = (random_message(output, rng, 0), Vec::new());
+            write(output, &response.encode_to_vec(), &mut text).unwrap();
             let written: serde_json::Value = serde_json::from_slice(&text).unwrap();
-            prop_assert_eq!(written, expected);
+            let expected = response.serialize_with_options(serde_json::value::Serializer, &options);
+            assert_eq!(written, expected.unwrap(), "{path}");
         }
     }
 
     #[test]
     fn invalid_encodings_are_errors() {
         let descriptor = &methods::find("kv/range").unwrap().output;
-        for bytes in [
-            &[0x0a][..],
-            &[0x0a, 5, 1],
-            &[0x08, 1],
-            &[0x12, 1],
-            &[0x1a, 0],
-            &[0x07],
-        ] {
-            assert!(
-                write(descriptor, bytes, &mut Vec::new()).is_err(),
-                "{bytes:?}"
-            );
+        let truncated: [&[u8]; 3] = [&[0x0a], &[0x0a, 5, 1], &[0x12, 1]];
+        let wrong_wire_type: [&[u8]; 3] = [&[0x08, 1], &[0x1a, 0], &[0x07]];
+        for bytes in [truncated, wrong_wire_type].concat() {
+            let outcome = write(descriptor, bytes, &mut Vec::new());
+            assert!(outcome.is_err(), "{bytes:?}");
         }
         let mut text = Vec::new();
         // An unknown field.

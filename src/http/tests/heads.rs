@@ -20,19 +20,13 @@ const REQUESTS: &[&str] = &[
 
 #[test]
 fn fuzzed_heads_are_answered_or_end_the_connection() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let access = AllowLists {
         origins: vec!["https://a.example".into()],
         hosts: vec!["a".into()],
     };
-    let services = with_grpc_web(router(
-        state(&FakeMember::healthy()),
-        Arc::new(access),
-        Some(gateway()),
-    ));
+    let state = state(&FakeMember::healthy());
+    let services = with_grpc_web(router(state, Arc::new(access), Some(gateway())));
     fuzz(REQUESTS, |request| {
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let mut answer = Vec::new();
@@ -45,10 +39,7 @@ fn fuzzed_heads_are_answered_or_end_the_connection() {
             assert!(serving.await.is_ok(), "the server panicked");
         });
         let shown = String::from_utf8_lossy(&answer);
-        assert!(
-            answer.is_empty() || answer.starts_with(b"HTTP/1."),
-            "{shown}"
-        );
+        assert!(shown.is_empty() || shown.starts_with("HTTP/1."), "{shown}");
         assert!(!answer.starts_with(b"HTTP/1.1 500"), "{shown}");
     });
 }

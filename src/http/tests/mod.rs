@@ -19,7 +19,9 @@ use super::listener::{Listener, PortServices, SocketOptions};
 use super::*;
 
 /// Only a test that hangs reaches this.
-const TIME_LIMIT: Duration = Duration::from_secs(50);
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(50);
+
+pub(super) const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 pub(super) fn bind(url: &str) -> Listener {
     Listener::bind(&url.parse().unwrap(), &SocketOptions::default()).unwrap()
@@ -37,6 +39,12 @@ pub(super) fn spawn(
     let serving = listener::serve(vec![listener], services, tls, settings, stop.clone());
     tokio::spawn(serving);
     (address, stop)
+}
+
+pub(super) async fn send(address: impl tokio::net::ToSocketAddrs, request: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
 }
 
 /// Sends a GET over HTTP/1.1 and returns the whole response.

@@ -35,12 +35,8 @@ async fn the_unspecified_address_accepts_both_ip_versions() {
 
 #[tokio::test]
 async fn a_second_host_on_the_port_keeps_the_ip_versions_apart() {
-    let second = if has_ipv6() {
-        "http://[::1]:0"
-    } else {
-        "http://127.0.0.1:0"
-    };
-    let urls = ["http://0.0.0.0:0", second].map(|url| url.parse().unwrap());
+    let second = if has_ipv6() { "[::1]" } else { "127.0.0.1" };
+    let urls = ["0.0.0.0", second].map(|host| format!("http://{host}:0").parse().unwrap());
     let listeners = Listener::bind_all(&urls, &SocketOptions::default()).unwrap();
     assert!(listeners[0].local_addr().unwrap().is_ipv4());
 }
@@ -50,11 +46,7 @@ async fn listeners_share_their_slots() {
     let (clients, peers) = (Slots::new(1), Slots::new(1));
     let [first, second, peer] = [clients.clone(), clients, peers]
         .map(|slots| serve(bind("http://127.0.0.1:0").with_slots(slots)));
-    let mut holder = TcpStream::connect(("127.0.0.1", first)).await.unwrap();
-    holder
-        .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
-        .await
-        .unwrap();
+    let mut holder = send(("127.0.0.1", first), GET).await;
     holder.read_u8().await.unwrap();
 
     let waiting = tokio::spawn(ask("127.0.0.1", second));
@@ -82,17 +74,11 @@ async fn a_stop_serves_the_backlog_and_finishes_running_requests() {
     let listener = bind("http://127.0.0.1:0");
     let mut waiting = Vec::new();
     for _ in 0..20 {
-        let mut stream = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
-        let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-        stream.write_all(request).await.unwrap();
-        waiting.push(stream);
+        waiting.push(send(listener.local_addr().unwrap(), GET).await);
     }
     let slow = async || tokio::time::sleep(Duration::from_millis(400)).await;
-    spawn(listener, Router::new().fallback(slow), None)
-        .1
-        .cancel();
+    let (_, stop) = spawn(listener, Router::new().fallback(slow), None);
+    stop.cancel();
     for mut stream in waiting {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
@@ -112,22 +98,18 @@ async fn many_headers_and_unread_input_do_not_lose_the_response() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_and_a_stale_socket_file() {
+async fn binding_fails_on_a_used_port_and_replaces_a_stale_socket_file() {
     let taken = bind("http://127.0.0.1:0");
     let address = taken.local_addr().unwrap();
     let url = format!("http://{address}").parse().unwrap();
     let error = Listener::bind(&url, &SocketOptions::default()).unwrap_err();
-    assert!(
-        error
-            .to_string()
-            .starts_with(&format!("cannot listen on http://{address}: "))
-    );
+    let expected = format!("cannot listen on {url}: ");
+    assert!(error.to_string().starts_with(&expected));
 
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("socket");
     std::fs::write(&path, "left behind").unwrap();
-    let url = format!("unix://{}", path.display()).parse().unwrap();
-    let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
+    let listener = bind(&format!("unix://{}", path.display()));
     assert!(tokio::net::UnixStream::connect(&path).await.is_ok());
     drop(listener);
     assert!(!path.exists());

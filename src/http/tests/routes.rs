@@ -25,12 +25,8 @@ pub(super) struct FakeMember {
 impl FakeMember {
     pub(super) fn healthy() -> Arc<FakeMember> {
         let fake = FakeMember::default();
-        *fake.status.lock() = MemberStatus {
-            member_id: 1,
-            leader: 1,
-            term: 2,
-            ..MemberStatus::default()
-        };
+        fake.status.lock().leader = 1;
+        fake.status.lock().term = 2;
         Arc::new(fake)
     }
 }
@@ -69,12 +65,14 @@ impl MemberProbe for FakeMember {
     }
 }
 
+fn starting() -> RouteState {
+    let (server, storage) = ("3.7.3".into(), "3.7.0".into());
+    RouteState::new(OwnVersions { server, storage })
+}
+
 pub(super) fn state(fake: &Arc<FakeMember>) -> RouteState {
-    let state = RouteState::new(OwnVersions {
-        server: "3.7.3".into(),
-        storage: "3.7.0".into(),
-    });
-    state.serve(Arc::clone(fake) as Arc<dyn MemberProbe>);
+    let state = starting();
+    state.serve(fake.clone());
     state
 }
 
@@ -147,16 +145,12 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
 }
 
 #[tokio::test]
-async fn health_is_json_of_strings() {
+async fn health_reports_its_first_failure() {
     let fake = FakeMember::healthy();
     let check = async |query: &str, reason: &str| {
-        let (status, body) = match reason {
-            "" => (200, r#"{"health":"true","reason":""}"#.to_owned()),
-            _ => (
-                503,
-                format!(r#"{{"health":"false","reason":"{reason}"}}"#) + "\n",
-            ),
-        };
+        let is_healthy = reason.is_empty();
+        let (status, end) = if is_healthy { (200, "") } else { (503, "\n") };
+        let body = format!(r#"{{"health":"{is_healthy}","reason":"{reason}"}}{end}"#);
         check(&paths(&fake), &format!("/health{query}"), status, &body).await;
     };
     check("", "").await;
@@ -190,13 +184,8 @@ async fn checks_are_listed_on_request_and_on_failure() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
     check(&router, "/livez", 200, "ok\n").await;
-    check(
-        &router,
-        "/livez?verbose",
-        200,
-        "[+]serializable_read ok\nok\n",
-    )
-    .await;
+    let verbose = "[+]serializable_read ok\nok\n";
+    check(&router, "/livez?verbose", 200, verbose).await;
     check(&router, "/readyz/linearizable_read", 200, "ok\n").await;
     check(&router, "/livez/linearizable_read", 404, NOT_FOUND).await;
 
@@ -219,11 +208,7 @@ async fn checks_are_listed_on_request_and_on_failure() {
 
 #[tokio::test]
 async fn a_member_that_starts_is_not_healthy() {
-    let versions = OwnVersions {
-        server: "".into(),
-        storage: "".into(),
-    };
-    let router = metrics_router(RouteState::new(versions));
+    let router = metrics_router(starting());
     assert_eq!(get(&router, "/health").await.0, 503);
     let livez = "[-]serializable_read failed: the member is starting\n\n";
     check(&router, "/livez", 503, livez).await;
@@ -233,17 +218,15 @@ async fn a_member_that_starts_is_not_healthy() {
 }
 
 #[tokio::test]
-async fn the_other_paths() {
+async fn version_metrics_and_debug_vars_are_served() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     check(&router, "/version", 200, version).await;
     let (status, headers, body) = ask(&router, "GET", "/metrics", &[]).await;
     assert_eq!(status, 200);
-    assert_eq!(
-        headers["content-type"],
-        "text/plain; version=0.0.4; charset=utf-8"
-    );
+    let prometheus_text = "text/plain; version=0.0.4; charset=utf-8";
+    assert_eq!(headers["content-type"], prometheus_text);
     assert!(body.contains("\netcd_server_has_leader "));
     assert!(fake.is_refreshed.load(Ordering::Relaxed));
     let (_, vars) = get(&router, "/debug/vars").await;
@@ -299,7 +282,7 @@ async fn a_name_in_a_certificate_is_refused_by_the_gateway() {
 
 /// As recorded from etcd 3.7.3.
 #[tokio::test]
-async fn paths_that_are_not_simple_are_redirected() {
+async fn paths_with_dots_or_empty_segments_are_redirected() {
     let fake = FakeMember::healthy();
     let router = paths(&fake);
     for (path, location) in [
@@ -338,15 +321,15 @@ async fn paths_that_are_not_simple_are_redirected() {
     assert_eq!(body, "<a href=\"/a?b=&#39;\">Temporary Redirect</a>.\n\n");
     assert_eq!(get(&router, "/%68ealth").await.0, 200);
     assert_eq!(get(&router, "/livez/%73erializable_read").await.0, 200);
-    for nowhere in [
-        "/",
-        "/health/",
-        "/%2Fhealth",
-        "/livez/",
-        "/livez/x/y",
-        "/metrics/",
+    for path in [
+        "",
+        "health/",
+        "%2Fhealth",
+        "livez/",
+        "livez/x/y",
+        "metrics/",
     ] {
-        check(&router, nowhere, 404, NOT_FOUND).await;
+        check(&router, &format!("/{path}"), 404, NOT_FOUND).await;
     }
     assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
     assert_eq!(get(&peer_router(state(&fake)), "//members").await.0, 307);

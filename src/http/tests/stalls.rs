@@ -10,7 +10,6 @@ use super::*;
 
 const PIPE_BYTES: usize = 4096;
 const NEVER: Duration = Duration::from_secs(3600);
-const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 /// Connects to a server whose responses take the only permit of the returned semaphore.
 fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, Arc<Semaphore>) {
@@ -18,10 +17,8 @@ fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, A
     let budget = Arc::clone(&memory);
     let respond = move || async move {
         let permit = Arc::new(budget.acquire_owned().await.unwrap());
-        (
-            Extension(ResponseMemory::new(permit, deadline)),
-            vec![b'x'; 100_000],
-        )
+        let memory = ResponseMemory::new(permit, deadline);
+        (Extension(memory), vec![b'x'; 100_000])
     };
     let mut services = with_grpc_web(Router::new().fallback(respond));
     services.http.stall_limit = stall_limit;
@@ -33,7 +30,7 @@ fn connect(stall_limit: Duration, deadline: Option<Instant>) -> (DuplexStream, A
 #[tokio::test]
 async fn a_response_holds_its_memory_until_it_is_written() {
     let (mut client, memory) = connect(NEVER, None);
-    client.write_all(GET).await.unwrap();
+    client.write_all(GET.as_bytes()).await.unwrap();
     client.read_exact(&mut [0; 90_000]).await.unwrap();
     assert_eq!(memory.available_permits(), 0);
     client.read_exact(&mut [0; 10_000]).await.unwrap();
@@ -44,7 +41,7 @@ async fn a_response_holds_its_memory_until_it_is_written() {
 async fn an_unread_response_is_dropped_at_the_stall_limit_or_deadline() {
     for (stall_limit, deadline) in [(Duration::ZERO, None), (NEVER, Some(Instant::now()))] {
         let (mut client, memory) = connect(stall_limit, deadline);
-        client.write_all(GET).await.unwrap();
+        client.write_all(GET.as_bytes()).await.unwrap();
         client.read_u8().await.unwrap();
         assert!(timeout(TIME_LIMIT, memory.acquire()).await.is_ok());
         assert!(client.read_to_end(&mut Vec::new()).await.unwrap() <= PIPE_BYTES);

@@ -9,16 +9,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::CertificateError::{Expired, InvalidPurposeContext, NotValidYet};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::{Error, RootCertStore};
+use webpki::EndEntityCert;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
-use x509_cert::time::Validity;
 
 use super::purpose::Purpose;
-use super::rejection::explain;
+use super::rejection::{Rejection, explain};
 use super::{TlsError, certificates};
 
 #[derive(Debug)]
@@ -55,22 +55,41 @@ impl Authorities {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        if self.certificates.iter().any(|own| own == end_entity)
-// rustls's parser rejects unknown critical extensions.
-&& ParsedCertificate::try_from(end_entity).is_ok()
-&& let Ok(parsed) = Certificate::from_der(end_entity)
-&& purpose.is_allowed_by(&parsed) && is_valid_at(&parsed.tbs_certificate.validity, now)
+        let explain = |error| explain(error, end_entity, intermediates);
+        // webpki's parser rejects unknown critical extensions.
+        let Ok(leaf) = EndEntityCert::try_from(end_entity) else {
+            return Err(explain(error));
+        };
+        let parsed = Certificate::from_der(end_entity);
+        if let Ok(parsed) = &parsed
+            && self.certificates.contains(end_entity)
+            && purpose.is_allowed_by(parsed)
+            && check_validity(parsed, now).is_ok()
         {
             return Ok(());
         }
-        let (roots, algorithms) = (&self.roots, &self.algorithms);
-        purpose
-            .verify_again(error, end_entity, intermediates, roots, algorithms, now)
-            .map_err(|error| explain(error, end_entity, intermediates))
+        let Error::InvalidCertificate(InvalidPurposeContext { .. }) = error else {
+            return Err(explain(error));
+        };
+        // Verify the chain again, this time accepting `anyExtendedKeyUsage`.
+        let (all, roots) = (self.algorithms.all, &self.roots.roots);
+        let verified = leaf.verify_for_usage(all, roots, intermediates, now, purpose, None, None);
+        match (verified, parsed) {
+            (Ok(_), _) => Ok(()),
+            (Err(webpki::Error::RequiredEkuNotFoundContext(_)), _) | (_, Err(_)) => Err(error),
+            (Err(fault), Ok(parsed)) => {
+                let problem = format!("has no valid chain to a trusted authority: {fault}");
+                Err(explain(Rejection::of(&parsed, &problem).into()))
+            }
+        }
     }
 }
 
-pub(super) fn is_valid_at(validity: &Validity, now: UnixTime) -> bool {
-    let now = Duration::from_secs(now.as_secs());
-    (validity.not_before.to_unix_duration()..=validity.not_after.to_unix_duration()).contains(&now)
+pub(super) fn check_validity(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
+    let validity = &certificate.tbs_certificate.validity;
+    match Duration::from_secs(now.as_secs()) {
+        now if now < validity.not_before.to_unix_duration() => Err(NotValidYet.into()),
+        now if now > validity.not_after.to_unix_duration() => Err(Expired.into()),
+        _ => Ok(()),
+    }
 }

@@ -15,11 +15,10 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::authorities::Authorities;
-use super::names::AllowedNames;
 use super::purpose::Purpose;
 use super::rejection::check_key;
 use super::revocation::RevocationLists;
-use super::{TlsError, version1};
+use super::{TlsError, names, version1};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAuth {
@@ -35,7 +34,7 @@ pub struct ClientAuth {
 }
 
 impl ClientAuth {
-    /// Reads the files.
+    /// Reads the authorities and the revocation lists.
     pub(super) fn verifier(
         &self,
         provider: &Arc<CryptoProvider>,
@@ -47,7 +46,7 @@ impl ClientAuth {
             inner: inner.build()?,
             ca,
             revoked: crl_file.map(RevocationLists::read).transpose()?,
-            allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
+            settings: self.clone(),
         }))
     }
 }
@@ -57,7 +56,7 @@ struct ClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     ca: Authorities,
     revoked: Option<RevocationLists>,
-    allowed: AllowedNames,
+    settings: ClientAuth,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -79,9 +78,11 @@ impl ClientCertVerifier for ClientVerifier {
             ca.reconsider(error, Purpose::Client, end_entity, intermediates, now)?;
         }
         if let Some(revoked) = &self.revoked {
-            revoked.check(std::iter::once(end_entity).chain(intermediates))?;
+            let mut chain = std::iter::once(end_entity).chain(intermediates);
+            chain.try_for_each(|der| revoked.check(der))?;
         }
-        self.allowed.check(end_entity)?;
+        let hosts = &self.settings.allowed_hostnames;
+        names::check(end_entity, hosts, &self.settings.allowed_common_names)?;
         Ok(ClientCertVerified::assertion())
     }
 

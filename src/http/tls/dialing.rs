@@ -21,10 +21,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::authorities::Authorities;
-use super::names::AllowedNames;
 use super::purpose::Purpose;
 use super::rejection::check_key;
-use super::{TlsError, Version, certified_key, provider, version1, versions};
+use super::{TlsError, Version, certified_key, names, provider, version1, versions};
 
 /// The TLS settings of outgoing connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,7 +100,7 @@ impl ClientTls {
                 Trust::Anybody => None,
             },
             algorithms: provider.signature_verification_algorithms,
-            allowed: AllowedNames::new(&self.allowed_hostnames, &self.allowed_common_names),
+            settings: self.clone(),
         });
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?
@@ -128,7 +127,7 @@ struct ServerVerifier {
     /// `None` accepts any certificate whose key the server has.
     authorities: Option<Authorities>,
     algorithms: WebPkiSupportedAlgorithms,
-    allowed: AllowedNames,
+    settings: ClientTls,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -150,7 +149,8 @@ impl ServerCertVerifier for ServerVerifier {
                 authorities.reconsider(error, Purpose::Server, end_entity, intermediates, now)?;
             }
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-            self.allowed.check(end_entity)?;
+            let hosts = &self.settings.allowed_hostnames;
+            names::check(end_entity, hosts, &self.settings.allowed_common_names)?;
         }
         Ok(ServerCertVerified::assertion())
     }

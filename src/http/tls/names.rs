@@ -16,75 +16,41 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 /// The ASN.1 string types that are valid UTF-8.
 const TEXTS: [Tag; 3] = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
 
-/// An empty list allows every name.
-#[derive(Debug)]
-pub(super) struct AllowedNames {
-    hosts: Vec<String>,
-    common_names: Vec<String>,
+/// Requires one of `hosts` and one of the common `names`. An empty list allows every name.
+pub(super) fn check(
+    der: &CertificateDer<'_>,
+    hosts: &[String],
+    names: &[String],
+) -> Result<(), Error> {
+    // A certificate that rustls cannot parse has no host names.
+    let has_host = |host: &String| {
+        let host = ServerName::try_from(&**host);
+        let parsed = (ParsedCertificate::try_from(der), host);
+        matches!(parsed, (Ok(own), Ok(host)) if verify_server_name(&own, &host).is_ok())
+    };
+    if hosts.is_empty() && names.is_empty() {
+        return Ok(());
+    }
+    let certificate = rejection::parse(der)?;
+    let has_name = names.is_empty() || common_name(der).is_some_and(|own| names.contains(&own));
+    if has_name && (hosts.is_empty() || hosts.iter().any(has_host)) {
+        return Ok(());
+    }
+    Err(Rejection::of(&certificate, "has none of the allowed names").into())
 }
 
-impl AllowedNames {
-    pub(super) fn new(hosts: &[String], common_names: &[String]) -> AllowedNames {
-        AllowedNames {
-            hosts: hosts.to_vec(),
-            common_names: common_names.to_vec(),
-        }
-    }
-
-    pub(super) fn check(&self, end_entity: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.hosts.is_empty() && self.common_names.is_empty() {
-            return Ok(());
-        }
-        let certificate =
-            Certificate::from_der(end_entity).map_err(|_| rustls::CertificateError::BadEncoding)?;
-        if self.has_host(end_entity) && self.allows_common_name(&certificate) {
-            return Ok(());
-        }
-        let subject = rejection::subject(&certificate);
-        Err(Rejection::NotAllowed { subject }.into())
-    }
-
-    fn has_host(&self, end_entity: &CertificateDer<'_>) -> bool {
-        if self.hosts.is_empty() {
-            return true;
-        }
-        // A certificate that rustls cannot parse has no host names.
-        let Ok(certificate) = ParsedCertificate::try_from(end_entity) else {
-            return false;
-        };
-        let hosts = self.hosts.iter().map(String::as_str);
-        let mut names = hosts.flat_map(ServerName::try_from);
-        names.any(|name| verify_server_name(&certificate, &name).is_ok())
-    }
-
-    fn allows_common_name(&self, certificate: &Certificate) -> bool {
-        let shown = common_name_of(certificate);
-        let mut allowed = self.common_names.iter();
-        self.common_names.is_empty() || allowed.any(|name| Some(name) == shown.as_ref())
-    }
-}
-
-/// The common name of a certificate, if it can be read and has one.
-pub(super) fn common_name(end_entity: &CertificateDer<'_>) -> Option<String> {
-    common_name_of(&Certificate::from_der(end_entity).ok()?)
-}
-
-/// If there are several, the last one counts, as in Go.
-fn common_name_of(certificate: &Certificate) -> Option<String> {
-    let subject = certificate.tbs_certificate.subject.0.iter();
-    let attributes = subject.flat_map(|attributes| attributes.0.iter());
-    let mut names = attributes.filter_map(|attribute| {
-        let is_text = TEXTS.contains(&attribute.value.tag());
-        let is_name = attribute.oid == COMMON_NAME && is_text;
-        let text = is_name.then(|| attribute.value.value().to_vec())?;
-        String::from_utf8(text).ok()
-    });
-    names.next_back()
+/// The common name of a certificate. If there are several, the last one counts, as in Go.
+pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
+    let subject = Certificate::from_der(der).ok()?.tbs_certificate.subject;
+    let attributes = subject.0.iter().flat_map(|attributes| attributes.0.iter());
+    attributes
+        .filter(|each| each.oid == COMMON_NAME && TEXTS.contains(&each.value.tag()))
+        .filter_map(|name| String::from_utf8(name.value.value().to_vec()).ok())
+        .next_back()
 }
 
 #[cfg(test)]
 mod tests {
-
     use rcgen::{DnType, KeyPair};
 
     use super::super::tests::{certificate_of, params};
@@ -103,9 +69,8 @@ mod tests {
     fn common_names_are_found_and_garbage_has_none() {
         let der = &certificate(&["a.example"]);
         let is_allowed = |hosts: &[&str], names: &[&str], der: &CertificateDer<'_>| {
-            let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-            let (hosts, names): (Vec<String>, Vec<String>) = (owned(hosts), owned(names));
-            AllowedNames::new(&hosts, &names).check(der).is_ok()
+            let owned = |names: &[&str]| Vec::from_iter(names.iter().map(ToString::to_string));
+            check(der, &owned(hosts), &owned(names)).is_ok()
         };
         assert_eq!(common_name(der).as_deref(), Some("member one"));
         assert!(is_allowed(&[], &[], der));
@@ -117,28 +82,25 @@ mod tests {
         for end in 0..der.len() {
             let cut = CertificateDer::from(&der[..end]);
             assert!(!is_allowed(&[], &["member one"], &cut), "{end}");
-        }
-        for byte in 0..der.len() {
             let mut broken = der.to_vec();
-            broken[byte] ^= 0xff;
+            broken[end] ^= 0xff;
             is_allowed(&["a.example"], &["member one"], &broken.into());
         }
     }
 
     /// These functions parse certificates before their signature is verified.
     #[test]
-    fn fuzzed_certificates_have_names_or_none() {
+    fn fuzzed_certificates_cause_no_panic() {
         let known = [
             certificate(&["a.example", "*.b.example", "192.0.2.1", "2001:db8::1"]),
             certificate(&[]),
             certificate_of("version-1-p256"),
             certificate_of("version-1-rsa"),
         ];
-        let allowed = AllowedNames::new(&["a.example".to_owned()], &["member one".to_owned()]);
         fuzz(Vec::from(known).leak(), |der| {
             let der = CertificateDer::from(der);
             let _ = common_name(&der);
-            let _ = allowed.check(&der);
+            let _ = check(&der, &["a.example".into()], &["member one".into()]);
             let _ = rejection::check_key(&der);
             let _ = version1::parse(&der);
             let unclear = Error::InvalidCertificate(rustls::CertificateError::BadEncoding);

@@ -11,10 +11,6 @@
 use std::net::IpAddr;
 
 use axum::BoxError;
-use rustls::CertificateError;
-use rustls::pki_types::CertificateDer;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
 use super::TlsError;
 use super::rejection::{self, Rejection};
@@ -23,34 +19,28 @@ use crate::http::dns::Resolver;
 /// An error message lists at most this many names.
 const MAX_NAMES: usize = 20;
 
-pub(super) async fn check(
-    certificate: &CertificateDer<'_>,
-    remote: IpAddr,
-) -> Result<(), TlsError> {
-    let certificate = Certificate::from_der(certificate)
-        .map_err(|_| TlsError::Config(CertificateError::BadEncoding.into()))?;
+pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
+    let certificate = rejection::parse(der)?;
     let (addresses, hosts) = rejection::alternative_names(&certificate);
     let remote = remote.to_canonical();
     let is_listed = addresses.iter().any(|own| own.to_canonical() == remote);
     if is_listed || (addresses.is_empty() && hosts.is_empty()) {
         return Ok(());
     }
-    if hosts.is_empty() {
-        let names = addresses.iter().take(MAX_NAMES);
-        return Err(TlsError::Refused(Rejection::Address {
-            names: names.map(ToString::to_string).collect(),
-            remote: remote.to_string(),
-        }));
-    }
-    let Err(failure) = is_one_of(remote, &hosts).await else {
+    // Both messages are the ones that etcd logs.
+    let message = if hosts.is_empty() {
+        let names = addresses.iter().take(MAX_NAMES).map(ToString::to_string);
+        let names = Vec::from_iter(names).join(", ");
+        format!("x509: certificate is valid for {names}, not {remote}")
+    } else if let Err(failure) = is_one_of(remote, &hosts).await {
+        let quoted = |name: &String| format!("{:?}", rejection::cut(name));
+        let names = Vec::from_iter(hosts.iter().take(MAX_NAMES).map(quoted)).join(" ");
+        let failure = failure.map(|text| format!(" ({text})")).unwrap_or_default();
+        format!("tls: \"{remote}\" does not match any of DNSNames [{names}]{failure}")
+    } else {
         return Ok(());
     };
-    let names = hosts.iter().take(MAX_NAMES);
-    Err(TlsError::Refused(Rejection::Name {
-        names: names.map(|name| rejection::cut(name)).collect(),
-        remote: remote.to_string(),
-        failure: failure.map(|text| format!(" ({text})")).unwrap_or_default(),
-    }))
+    Err(TlsError::Refused(Rejection(message)))
 }
 
 /// Succeeds if the address has one of these names. The error contains the last failed look-up,
@@ -103,12 +93,12 @@ fn is_name(host: &str, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair};
+    use rcgen::KeyPair;
 
     use super::*;
 
     #[test]
-    fn a_star_stands_for_any_labels() {
+    fn a_wildcard_matches_any_number_of_labels() {
         assert!(is_name("a.example", "a.example."));
         assert!(is_name("*.example", "a.example"));
         assert!(is_name("*.example", "b.a.example."));
@@ -118,8 +108,7 @@ mod tests {
     }
 
     async fn refusal(names: &[&str], remote: &str) -> Option<String> {
-        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let params = CertificateParams::new(names).unwrap();
+        let params = crate::http::tls::tests::params("member", names);
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
         let checked = check(certificate.der(), remote.parse().unwrap()).await;
         checked.err().map(|error| error.to_string())
@@ -131,12 +120,9 @@ mod tests {
         assert_eq!(refusal(&["192.0.2.1"], "192.0.2.1").await, None);
         assert_eq!(refusal(&["192.0.2.1"], "::ffff:192.0.2.1").await, None);
         assert_eq!(refusal(&["2001:db8::1"], "2001:db8::1").await, None);
-        assert_eq!(
-            refusal(&["192.0.2.1", "192.0.2.2"], "192.0.2.3")
-                .await
-                .unwrap(),
-            "x509: certificate is valid for 192.0.2.1, 192.0.2.2, not 192.0.2.3"
-        );
+        let other = refusal(&["192.0.2.1", "192.0.2.2"], "192.0.2.3").await;
+        let text = "x509: certificate is valid for 192.0.2.1, 192.0.2.2, not 192.0.2.3";
+        assert_eq!(other.unwrap(), text);
     }
 
     #[tokio::test]

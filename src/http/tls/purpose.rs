@@ -4,19 +4,12 @@
 //! accept it. When rustls rejects a chain for its purpose, we verify the whole chain again with
 //! Go's rule.
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{CertificateError, Error, RootCertStore};
 use webpki::{
-    EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage,
-    RequiredEkuNotFoundContext,
+    ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext,
 };
 use x509_cert::Certificate;
-use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::ExtendedKeyUsage;
-
-use super::rejection::Rejection;
 
 // RFC 5280, section 4.2.1.12.
 const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
@@ -40,35 +33,6 @@ impl Purpose {
             Ok(None) => true,
             Err(_) => false,
         }
-    }
-
-    /// Accepts a chain that the library has refused with `error`, if its only fault
-    /// is `anyExtendedKeyUsage`. Does not check host names.
-    pub(super) fn verify_again(
-        self,
-        error: Error,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        roots: &RootCertStore,
-        algorithms: &WebPkiSupportedAlgorithms,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }) = error
-        else {
-            return Err(error);
-        };
-        let verified = EndEntityCert::try_from(end_entity).and_then(|own| {
-            let (all, roots) = (algorithms.all, &roots.roots);
-            own.verify_for_usage(all, roots, intermediates, now, self, None, None)
-                .map(drop)
-        });
-        verified.map_err(|fault| match (fault, Certificate::from_der(end_entity)) {
-            (webpki::Error::RequiredEkuNotFoundContext(_), _) | (_, Err(_)) => error,
-            (fault, Ok(certificate)) => {
-                let problem = format!("has no valid chain to a trusted authority: {fault}");
-                Rejection::unusable(&certificate, problem).into()
-            }
-        })
     }
 
     /// The usages that allow this purpose.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, OtherError};
 use thiserror::Error;
+use x509_cert::der::Decode;
 use x509_cert::der::asn1::UintRef;
-use x509_cert::der::{Decode, Reader, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
@@ -23,34 +23,9 @@ const MIN_RSA_BITS: usize = 2048;
 /// Subjects and names are untrusted input, so messages truncate them.
 const MAX_NAME_CHARS: usize = 200;
 
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Rejection {
-    #[error("the certificate of {subject} is revoked, serial number {serial}")]
-    Revoked { subject: String, serial: String },
-    #[error("the certificate of {subject} has none of the allowed names")]
-    NotAllowed { subject: String },
-    /// In Go's words, which etcd logs.
-    #[error("x509: certificate is valid for {}, not {remote}", names.join(", "))]
-    Address { names: Vec<String>, remote: String },
-    /// As etcd logs it.
-    #[error(
-        "tls: {remote:?} does not match any of DNSNames [{}]{failure}",
-        quoted(names)
-    )]
-    Name {
-        names: Vec<String>,
-        remote: String,
-        /// The error of a failed look-up in parentheses, or empty.
-        failure: String,
-    },
-    #[error("the certificate of {subject} {problem}")]
-    Unusable { subject: String, problem: String },
-}
-
-fn quoted(names: &[String]) -> String {
-    let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
-    names.join(" ")
-}
+#[derive(Debug, Clone, Error)]
+#[error("{0}")]
+pub struct Rejection(pub(super) String);
 
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Error {
@@ -59,31 +34,30 @@ impl From<Rejection> for Error {
 }
 
 impl Rejection {
-    pub(super) fn unusable(certificate: &Certificate, problem: String) -> Rejection {
-        let subject = subject(certificate);
-        Rejection::Unusable { subject, problem }
+    /// `problem` continues a sentence whose subject is the certificate.
+    pub(super) fn of(certificate: &Certificate, problem: &str) -> Rejection {
+        let signed = &certificate.tbs_certificate;
+        let subject = match &*signed.subject.to_string() {
+            "" => format!("serial number {}", serial(signed.serial_number.as_bytes())),
+            subject => format!("{:?}", cut(subject)),
+        };
+        Rejection(format!("the certificate of {subject} {problem}"))
     }
 
     /// Extracts the rejection from the error of a handshake.
     pub(super) fn from_io(error: &std::io::Error) -> Option<Rejection> {
-        let error = error.get_ref()?.downcast_ref::<Error>()?;
-        match error {
-            Error::InvalidCertificate(CertificateError::Other(OtherError(inner))) => {
-                inner.downcast_ref::<Rejection>().cloned()
+        match error.get_ref()?.downcast_ref()? {
+            Error::InvalidCertificate(CertificateError::Other(own)) => {
+                own.0.downcast_ref().cloned()
             }
             _ => None,
         }
     }
 }
 
-/// Names a certificate in a message.
-pub(super) fn subject(certificate: &Certificate) -> String {
-    let signed = &certificate.tbs_certificate;
-    let subject = signed.subject.to_string();
-    match subject.is_empty() {
-        false => format!("{:?}", cut(&subject)),
-        true => format!("serial number {}", serial(signed.serial_number.as_bytes())),
-    }
+/// Parses a certificate that the other side has presented.
+pub(super) fn parse(der: &[u8]) -> Result<Certificate, Error> {
+    Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
 }
 
 pub(super) fn cut(name: &str) -> String {
@@ -101,37 +75,24 @@ pub(super) fn explain(
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> Error {
-    let is_unclear = match &error {
-        Error::InvalidCertificate(error) => !matches!(
-            error,
-            CertificateError::Expired
-                | CertificateError::ExpiredContext { .. }
-                | CertificateError::NotValidYet
-                | CertificateError::NotValidYetContext { .. }
-                | CertificateError::NotValidForName
-                | CertificateError::NotValidForNameContext { .. }
-                | CertificateError::InvalidPurpose
-                | CertificateError::InvalidPurposeContext { .. }
-        ),
-        _ => false,
-    };
-    if !is_unclear {
+    use CertificateError::*;
+    let Error::InvalidCertificate(reason) = &error else {
         return error;
-    }
-    let chain = std::iter::once(end_entity).chain(intermediates).enumerate();
-    for (position, der) in chain {
-        let Ok(certificate) = Certificate::from_der(der) else {
-            continue;
-        };
-        let problem = match position {
-            0 => leaf_problem(&certificate).or_else(|| problem(&certificate)),
-            _ => issuer_problem(&certificate).or_else(|| problem(&certificate)),
-        };
-        if let Some(problem) = problem {
-            return Rejection::unusable(&certificate, problem).into();
-        }
-    }
-    error
+    };
+    let is_clear = matches!(reason, Expired | ExpiredContext { .. })
+        || matches!(reason, NotValidYet | NotValidYetContext { .. })
+        || matches!(reason, NotValidForName | NotValidForNameContext { .. })
+        || matches!(reason, InvalidPurpose | InvalidPurposeContext { .. });
+    let mut chain = std::iter::once(end_entity).chain(intermediates).enumerate();
+    let clearer = chain.find_map(|(position, der)| {
+        let certificate = Certificate::from_der(der).ok()?;
+        let problem = role_problem(&certificate, position == 0)
+            .map(String::from)
+            .or_else(|| key_problem(&certificate.tbs_certificate.subject_public_key_info))
+            .or_else(|| signature_problem(&certificate.signature_algorithm))?;
+        Some(Rejection::of(&certificate, &problem).into())
+    });
+    clearer.filter(|_| !is_clear).unwrap_or(error)
 }
 
 /// Rejects an unusable key early, with a clear message.
@@ -141,7 +102,7 @@ pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Rejection
         return Ok(());
     };
     match key_problem(&certificate.tbs_certificate.subject_public_key_info) {
-        Some(problem) => Err(Rejection::unusable(&certificate, problem)),
+        Some(problem) => Err(Rejection::of(&certificate, &problem)),
         None => Ok(()),
     }
 }
@@ -152,28 +113,21 @@ pub(super) fn is_authority(certificate: &Certificate) -> bool {
     matches!(constraints, Ok(Some((_, constraints))) if constraints.ca)
 }
 
-fn leaf_problem(certificate: &Certificate) -> Option<String> {
-    is_authority(certificate).then(|| {
-        "is that of a certificate authority (CA:TRUE), which can be nobody's own unless it \
-         is trusted itself"
-            .to_owned()
+fn role_problem(certificate: &Certificate, is_leaf: bool) -> Option<&'static str> {
+    Some(match (is_leaf, is_authority(certificate)) {
+        (true, true) => {
+            "is that of a certificate authority (CA:TRUE), which can be nobody's own unless it \
+             is trusted itself"
+        }
+        (false, _) if certificate.tbs_certificate.version != Version::V3 => {
+            "is of X.509 version 1 and stands between another and its authority; only \
+             one that an authority that is trusted has signed itself may be"
+        }
+        (false, false) => {
+            "has signed another without being that of a certificate authority (CA:TRUE)"
+        }
+        _ => return None,
     })
-}
-
-fn issuer_problem(certificate: &Certificate) -> Option<String> {
-    if certificate.tbs_certificate.version != Version::V3 {
-        let text = "is of X.509 version 1 and stands between another and its authority; only \
-                    one that an authority that is trusted has signed itself may be";
-        return Some(text.to_owned());
-    }
-    (!is_authority(certificate)).then(|| {
-        "has signed another without being that of a certificate authority (CA:TRUE)".to_owned()
-    })
-}
-
-fn problem(certificate: &Certificate) -> Option<String> {
-    key_problem(&certificate.tbs_certificate.subject_public_key_info)
-        .or_else(|| signature_problem(&certificate.signature_algorithm))
 }
 
 /// Describes a known weakness of the key.
@@ -182,40 +136,22 @@ pub(super) fn key_problem(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     if key.algorithm.oid.to_string() != RSA {
         return None;
     }
-    let bits = modulus_bits(key.subject_public_key.raw_bytes())?;
-    (bits < MIN_RSA_BITS).then(|| {
-        format!(
-            "has an RSA key of {bits} bits, which is not secure; at least {MIN_RSA_BITS} are needed"
-        )
-    })
-}
-
-/// The size of an RSA key (RFC 8017, section A.1.1).
-fn modulus_bits(key: &[u8]) -> Option<usize> {
-    let mut reader = SliceReader::new(key).ok()?;
-    let bits = reader.sequence(|reader| {
-        let modulus = UintRef::decode(reader)?;
-        UintRef::decode(reader)?; // exponent
-        let bytes = modulus.as_bytes();
-        let unused = bytes
-            .first()
-            .map_or(0, |byte| byte.leading_zeros() as usize);
-        Ok(8 * bytes.len() - unused)
-    });
-    bits.ok()
+    // The key is a sequence of modulus and exponent (RFC 8017, section A.1.1).
+    let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
+    let modulus = numbers.first()?.as_bytes();
+    let bits = 8 * modulus.len() - modulus.first()?.leading_zeros() as usize;
+    let rule = format!("at least {MIN_RSA_BITS} are needed");
+    (bits < MIN_RSA_BITS)
+        .then(|| format!("has an RSA key of {bits} bits, which is not secure; {rule}"))
 }
 
 fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
-    /// Broken algorithms, by object identifier.
-    const BROKEN: [(&str, &str); 5] = [
-        ("1.2.840.113549.1.1.2", "MD2"),
-        ("1.2.840.113549.1.1.4", "MD5"),
-        ("1.2.840.113549.1.1.5", "SHA-1"),
-        ("1.2.840.10045.4.1", "SHA-1"),
-        ("1.3.14.3.2.29", "SHA-1"),
-    ];
-    let oid = algorithm.oid.to_string();
-    let (_, hash) = BROKEN.iter().find(|(broken, _)| *broken == oid)?;
+    let hash = match &*algorithm.oid.to_string() {
+        "1.2.840.113549.1.1.2" => "MD2",
+        "1.2.840.113549.1.1.4" => "MD5",
+        "1.2.840.113549.1.1.5" | "1.2.840.10045.4.1" | "1.3.14.3.2.29" => "SHA-1",
+        _ => return None,
+    };
     Some(format!(
         "is signed over {hash}, which can be forged; sign it with SHA-256"
     ))
@@ -231,10 +167,8 @@ pub(super) fn alternative_names(certificate: &Certificate) -> (Vec<IpAddr>, Vec<
         match name {
             GeneralName::DnsName(host) => hosts.push(host.to_string()),
             GeneralName::IpAddress(bytes) => {
-                let bytes = bytes.as_bytes();
-                let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                let sixteen = || <[u8; 16]>::try_from(bytes).map(IpAddr::from);
-                addresses.extend(four.or_else(|_| sixteen()));
+                addresses.extend(<[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from));
+                addresses.extend(<[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
             }
             _ => {}
         }

@@ -8,77 +8,48 @@
 //!
 //! A file without a list, or with a damaged one, is an error.
 
-use std::collections::HashSet;
 use std::path::Path;
 
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::PemObject;
-use x509_cert::Certificate;
-use x509_cert::crl::CertificateList;
+use rustls::pki_types::pem::{self, PemObject};
+use x509_cert::crl::{CertificateList, TbsCertList};
 use x509_cert::der::Decode;
-use x509_cert::name::Name;
 
-use super::TlsError;
 use super::rejection::{self, Rejection};
+use super::{TlsError, unreadable};
 
 #[derive(Debug)]
-pub(super) struct RevocationLists {
-    lists: Vec<RevocationList>,
-}
-
-#[derive(Debug)]
-struct RevocationList {
-    issuer: Name,
-    /// Without leading zeros.
-    serials: HashSet<Vec<u8>>,
-}
+pub(super) struct RevocationLists(Vec<TbsCertList>);
 
 impl RevocationLists {
     pub(super) fn read(path: &Path) -> Result<RevocationLists, TlsError> {
-        let bytes = std::fs::read(path).map_err(|source| TlsError::File {
-            path: path.to_owned(),
-            source: rustls::pki_types::pem::Error::Io(source),
-        })?;
-        parse(&bytes).map_err(|problem| TlsError::RevocationList {
-            path: path.to_owned(),
-            problem,
-        })
+        let bytes = std::fs::read(path).map_err(pem::Error::Io);
+        let lists = parse(&bytes.map_err(unreadable(path))?);
+        let path = path.to_owned();
+        lists.map_err(|problem| TlsError::RevocationList { path, problem })
     }
 
-    /// Refuses a chain with a revoked certificate.
-    pub(super) fn check<'a>(
-        &self,
-        chain: impl Iterator<Item = &'a CertificateDer<'a>>,
-    ) -> Result<(), rustls::Error> {
-        for der in chain {
-            let Ok(certificate) = Certificate::from_der(der) else {
-                return Err(rustls::CertificateError::BadEncoding.into());
-            };
-            let signed = &certificate.tbs_certificate;
-            let serial = without_zeros(signed.serial_number.as_bytes());
-            let is_only = self.lists.len() == 1;
-            let mut lists = self.lists.iter();
-            if lists.any(|list| {
-                (is_only || list.issuer == signed.issuer) && list.serials.contains(serial)
-            }) {
-                return Err(Rejection::Revoked {
-                    subject: rejection::subject(&certificate),
-                    serial: rejection::serial(serial),
-                }
-                .into());
-            }
+    /// Refuses a revoked certificate.
+    pub(super) fn check(&self, der: &[u8]) -> Result<(), rustls::Error> {
+        let certificate = rejection::parse(der)?;
+        let signed = &certificate.tbs_certificate;
+        let serial = without_zeros(signed.serial_number.as_bytes());
+        let applies = |list: &&TbsCertList| self.0.len() == 1 || list.issuer == signed.issuer;
+        let lists = self.0.iter().filter(applies);
+        let mut revoked = lists.flat_map(|list| &list.revoked_certificates).flatten();
+        if revoked.any(|entry| without_zeros(entry.serial_number.as_bytes()) == serial) {
+            let problem = format!("is revoked, serial number {}", rejection::serial(serial));
+            return Err(Rejection::of(&certificate, &problem).into());
         }
         Ok(())
     }
 }
 
 fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
-    if bytes.is_empty() {
-        return Err("the file is empty".to_owned());
-    }
+    let list = |der: &[u8]| CertificateList::from_der(der).map(|list| list.tbs_cert_list);
     let not_der = match list(bytes) {
-        Ok(list) => return Ok(RevocationLists { lists: vec![list] }),
+        Ok(list) => return Ok(RevocationLists(vec![list])),
+        Err(_) if bytes.is_empty() => return Err("the file is empty".to_owned()),
         Err(problem) => problem,
     };
     let mut lists = Vec::new();
@@ -89,19 +60,7 @@ fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
     if lists.is_empty() {
         return Err(format!("as PEM: no section X509 CRL; as DER: {not_der}"));
     }
-    Ok(RevocationLists { lists })
-}
-
-fn list(der: &[u8]) -> Result<RevocationList, String> {
-    let list = CertificateList::from_der(der).map_err(|error| error.to_string())?;
-    let list = list.tbs_cert_list;
-    let revoked = list.revoked_certificates.unwrap_or_default().into_iter();
-    Ok(RevocationList {
-        issuer: list.issuer,
-        serials: revoked
-            .map(|revoked| without_zeros(revoked.serial_number.as_bytes()).to_vec())
-            .collect(),
-    })
+    Ok(RevocationLists(lists))
 }
 
 fn without_zeros(serial: &[u8]) -> &[u8] {

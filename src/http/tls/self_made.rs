@@ -168,10 +168,10 @@ mod tests {
         let read = || fs::read(&cert_file).unwrap();
         let first = read();
         made.make_if_missing().unwrap();
-        assert_eq!(read(), first, "used again");
+        assert_eq!(read(), first, "the files are reused");
         fs::remove_file(made.key_file()).unwrap();
         made.validity_years = SelfMade::MAX_VALIDITY_YEARS;
         made.make_if_missing().unwrap();
-        assert_ne!(read(), first, "made anew, both");
+        assert_ne!(read(), first, "both files are replaced");
     }
 }

@@ -5,6 +5,7 @@ mod dialing;
 mod mutual;
 mod revocations;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::Router;
@@ -17,10 +18,11 @@ use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use tokio::time::timeout;
+use tokio_rustls::{TlsConnector, client::TlsStream as ClientStream};
 
 use super::super::listener::{Listener, SocketOptions};
-use super::super::tests::{bind, http1, spawn};
+use super::super::tests::{GET, TIME_LIMIT, bind, http1, spawn};
 use super::*;
 
 /// An authority, and a folder with the files of a server.
@@ -57,9 +59,13 @@ impl Authority {
     /// Gives the server another certificate, in the same files.
     fn renew_server(&self) -> CertificateDer<'static> {
         let (certificate, key) = self.issue(params("server", &["localhost"]));
-        std::fs::write(self.file("server.pem"), certificate.pem()).unwrap();
-        std::fs::write(self.file("server.key"), key.serialize_pem()).unwrap();
-        certificate.der().clone()
+        self.write("server.pem", certificate.pem());
+        self.write("server.key", key.serialize_pem());
+        certificate.into()
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        std::fs::write(self.file(name), content).unwrap();
     }
 
     /// The server requires client certificates.
@@ -166,24 +172,24 @@ fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
     CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key).unwrap())
 }
 
-/// Serves on a port of the kernel's choice until the end of the test.
-fn serve(settings: ServerTls) -> std::net::SocketAddr {
+/// Serves on a free port until the end of the test.
+fn serve(settings: ServerTls) -> SocketAddr {
     let router = Router::new().fallback(|| async { "served" });
     spawn(bind("https://127.0.0.1:0"), router, Some(settings)).0
 }
 
-/// Returns the response and the server's certificate.
-async fn ask(
-    client: &TlsConnector,
-    address: std::net::SocketAddr,
-) -> io::Result<(String, CertificateDer<'static>)> {
-    let stream = TcpStream::connect(address).await?;
-    let name = ServerName::try_from("localhost").unwrap();
-    let mut stream = client.connect(name, stream).await?;
+/// Sends a request and returns the server's certificate.
+async fn ask(client: &TlsConnector, address: SocketAddr) -> io::Result<CertificateDer<'static>> {
+    let stream = connect(client, address).await?;
     let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
-    let ask = http1(&mut stream, "/", "");
-    let answer = tokio::time::timeout(Duration::from_secs(10), ask).await??;
-    Ok((answer, shown))
+    let response = timeout(TIME_LIMIT, http1(stream, "/", "")).await??;
+    assert!(response.ends_with("served"), "{response}");
+    Ok(shown)
+}
+
+async fn connect(client: &TlsConnector, to: SocketAddr) -> io::Result<ClientStream<TcpStream>> {
+    let name = ServerName::try_from("localhost").unwrap();
+    client.connect(name, TcpStream::connect(to).await?).await
 }
 
 #[tokio::test]
@@ -192,19 +198,16 @@ async fn certificates_are_read_again_for_each_handshake() {
     let first = authority.renew_server();
     let address = serve(authority.without_client_auth());
     let client = authority.client(None);
-    let (answer, shown) = ask(&client, address).await.unwrap();
-    assert!(answer.ends_with("served"), "{answer}");
-    assert_eq!(shown, first);
+    assert_eq!(ask(&client, address).await.unwrap(), first);
 
     let second = authority.renew_server();
     assert_ne!(first, second);
-    assert_eq!(ask(&client, address).await.unwrap().1, second);
+    assert_eq!(ask(&client, address).await.unwrap(), second);
 
-    let cert_file = authority.file("server.pem");
-    std::fs::write(cert_file, "no certificate").unwrap();
+    authority.write("server.pem", "no certificate");
     assert!(ask(&client, address).await.is_err());
     let third = authority.renew_server();
-    assert_eq!(ask(&client, address).await.unwrap().1, third);
+    assert_eq!(ask(&client, address).await.unwrap(), third);
 }
 
 #[tokio::test]
@@ -230,13 +233,12 @@ async fn plaintext_on_a_tls_port_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_tcp_probe_is_told_from_a_failed_handshake() {
+async fn a_tcp_probe_does_not_count_as_a_failed_handshake() {
     let authority = Authority::new();
     for (sent, is_probe) in [("", true), ("GET / HTTP/1.1\r\n\r\n", false)] {
         let stream = tokio::io::join(sent.as_bytes(), tokio::io::sink());
-        let accepted = Arc::new(authority.without_client_auth())
-            .accept(stream, None)
-            .await;
+        let server = Arc::new(authority.without_client_auth());
+        let accepted = server.accept(stream, None).await;
         assert_eq!(accepted.unwrap_err().is_disconnect(), is_probe, "{sent:?}");
     }
 }
@@ -248,18 +250,14 @@ async fn one_port_serves_with_and_without_tls() {
     let mut listeners = Listener::bind_all(&urls, &SocketOptions::default()).unwrap();
     assert_eq!(listeners.len(), 1);
     let router = Router::new().fallback(|| async { "served" });
-    let (address, _) = spawn(
-        listeners.remove(0),
-        router,
-        Some(authority.without_client_auth()),
-    );
+    let tls = Some(authority.without_client_auth());
+    let (address, _) = spawn(listeners.remove(0), router, tls);
     // A silent client does not block others.
     let _silent = TcpStream::connect(address).await.unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let answer = http1(stream, "/", "").await.unwrap();
     assert!(answer.ends_with("served"), "{answer}");
-    let (answer, _) = ask(&authority.client(None), address).await.unwrap();
-    assert!(answer.ends_with("served"), "{answer}");
+    ask(&authority.client(None), address).await.unwrap();
 }
 
 #[test]
@@ -271,10 +269,8 @@ fn bad_files_fail_the_start() {
     assert_fails(settings.check(), "no certificate in ");
     let other = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(&settings.key_file, other).unwrap();
-    assert_fails(
-        settings.check(),
-        "server.key is not that of the certificate",
-    );
+    let mismatch = "server.key is not that of the certificate";
+    assert_fails(settings.check(), mismatch);
     std::fs::remove_file(&settings.key_file).unwrap();
     assert_fails(settings.check(), "server.key: ");
 }
@@ -295,7 +291,7 @@ fn cipher_suites_have_the_names_of_go() {
     let authority = Authority::new();
     let mut settings = authority.without_client_auth();
     settings.cipher_suites = vec!["TLS_RSA_WITH_AES_256_CBC_SHA".to_owned()];
-    settings.check().expect("TLS 1.3 is still there");
+    settings.check().expect("the TLS 1.3 suites remain");
     settings.max_version = Version::Tls12;
     assert!(matches!(settings.check(), Err(TlsError::NoCipherSuite)));
     settings
@@ -315,18 +311,12 @@ async fn a_slow_reader_gets_the_end_of_an_answer() {
     let (address, _) = spawn(bind("https://127.0.0.1:0"), router, tls);
     let client = authority.client(None);
     for _ in 0..3 {
-        let stream = TcpStream::connect(address).await.unwrap();
-        let name = ServerName::try_from("localhost").unwrap();
-        let mut stream = client.connect(name, stream).await.unwrap();
-        let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-        stream.write_all(request).await.unwrap();
+        let mut stream = connect(&client, address).await.unwrap();
+        stream.write_all(GET.as_bytes()).await.unwrap();
         // Let the server fill its socket.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let mut answer = vec![0; BODY_BYTES];
         let reading = stream.read_exact(&mut answer);
-        tokio::time::timeout(Duration::from_secs(20), reading)
-            .await
-            .expect("all of it comes")
-            .unwrap();
+        timeout(TIME_LIMIT, reading).await.unwrap().unwrap();
     }
 }

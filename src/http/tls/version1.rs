@@ -8,14 +8,14 @@
 //! This file checks the validity period, the issuer and its right to sign for clients. webpki
 //! verifies the signature with the authority's raw public key.
 
-use std::time::Duration;
-
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
     verify_tls13_signature_with_raw_key,
 };
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, ProtocolVersion};
 use webpki::RawPublicKeyEntity;
 use x509_cert::der::asn1::ObjectIdentifier;
@@ -23,7 +23,7 @@ use x509_cert::der::{Decode, Encode, SliceReader};
 use x509_cert::ext::pkix::{KeyUsage, NameConstraints};
 use x509_cert::{Certificate, Version};
 
-use super::authorities::{Authorities, is_valid_at};
+use super::authorities::{Authorities, check_validity};
 use super::purpose::Purpose;
 use super::rejection::{self, Rejection};
 
@@ -41,59 +41,35 @@ pub(super) fn verify(
     authorities: &Authorities,
     now: UnixTime,
 ) -> Result<(), Error> {
-    let signed = &certificate.tbs_certificate;
-    if !is_valid_at(&signed.validity, now) {
-        let seconds = Duration::from_secs(now.as_secs());
-        return Err(
-            match seconds < signed.validity.not_before.to_unix_duration() {
-                true => CertificateError::NotValidYet.into(),
-                false => CertificateError::Expired.into(),
-            },
-        );
-    }
-    let mut problem = None;
-    for der in &authorities.certificates {
-        let Ok(authority) = Certificate::from_der(der) else {
-            continue;
-        };
-        if authority.tbs_certificate.subject != signed.issuer {
-            continue;
-        }
-        if !may_sign(&authority, now) {
-            problem = Some("is signed by an authority that may not sign for clients, or not now");
-            continue;
-        }
-        if has_signed(&authority, certificate, &authorities.algorithms) {
+    check_validity(certificate, now)?;
+    let mut error = CertificateError::UnknownIssuer.into();
+    let issuer = &certificate.tbs_certificate.issuer;
+    let parse = |der: &CertificateDer<'_>| Certificate::from_der(der);
+    let authorities_in_file = authorities.certificates.iter().flat_map(parse);
+    for authority in authorities_in_file.filter(|ca| ca.tbs_certificate.subject == *issuer) {
+        let problem = if !may_sign(&authority, now) {
+            "is signed by an authority that may not sign for clients, or not now"
+        } else if !has_signed(&authority, certificate, &authorities.algorithms) {
+            "has a signature that is not its authority's, or of an unknown kind"
+        } else {
             return Ok(());
-        }
-        problem = Some("has a signature that is not its authority's, or of an unknown kind");
+        };
+        error = Rejection::of(certificate, problem).into();
     }
-    match problem {
-        None => Err(CertificateError::UnknownIssuer.into()),
-        Some(problem) => Err(Rejection::unusable(certificate, problem.to_owned()).into()),
-    }
+    Err(error)
 }
 
 /// Whether an authority may sign client certificates. It must have no name constraints, since
 /// an old certificate has no names to check them against.
 fn may_sign(authority: &Certificate, now: UnixTime) -> bool {
     let own = &authority.tbs_certificate;
-    let is_authority = match own.version {
-        Version::V3 => rejection::is_authority(authority),
-        // Old versions have no CA flag, so being in the CA file is enough.
-        _ => true,
-    };
-    let signs = match own.get::<KeyUsage>() {
-        Ok(Some((_, usage))) => usage.key_cert_sign(),
-        Ok(None) => true,
-        Err(_) => false,
-    };
-    let is_unconstrained = matches!(own.get::<NameConstraints>(), Ok(None));
-    is_authority
-        && signs
-        && is_unconstrained
+    let usage = own.get::<KeyUsage>();
+    // Old versions have no CA flag, so being in the CA file is enough.
+    (own.version != Version::V3 || rejection::is_authority(authority))
+        && usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
+        && matches!(own.get::<NameConstraints>(), Ok(None))
         && Purpose::Client.is_allowed_by(authority)
-        && is_valid_at(&own.validity, now)
+        && check_validity(authority, now).is_ok()
 }
 
 fn has_signed(
@@ -102,31 +78,35 @@ fn has_signed(
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> bool {
     let signed = &certificate.tbs_certificate;
-    if certificate.signature_algorithm != signed.signature {
-        return false;
-    }
-    let key = authority.tbs_certificate.subject_public_key_info.to_der();
-    let (Ok(key), Ok(message)) = (key, signed.to_der()) else {
-        return false;
-    };
-    let key = SubjectPublicKeyInfoDer::from(key);
-    let Ok(key) = RawPublicKeyEntity::try_from(&key) else {
-        return false;
-    };
-    let Some(signature) = certificate.signature.as_bytes() else {
+    let (Ok(message), Some(signature)) = (signed.to_der(), certificate.signature.as_bytes()) else {
         return false;
     };
     // Algorithms can share an identifier and differ in curve or PSS parameters, so try each.
-    let mut candidates = algorithms.all.iter().filter(|algorithm| {
+    let candidates = algorithms.all.iter().filter(|algorithm| {
         let identifier = algorithm.signature_alg_id();
         let first = SliceReader::new(&identifier)
             .and_then(|mut reader| ObjectIdentifier::decode(&mut reader));
         first == Ok(certificate.signature_algorithm.oid)
     });
-    candidates.any(|algorithm| {
-        key.verify_signature(*algorithm, &message, signature)
-            .is_ok()
-    })
+    certificate.signature_algorithm == signed.signature
+        && verify_with_any(candidates, authority, &message, signature).is_ok()
+}
+
+fn verify_with_any<'a>(
+    mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
+    signer: &Certificate,
+    message: &[u8],
+    signature: &[u8],
+) -> Result<(), CertificateError> {
+    let key = public_key(signer)?;
+    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+    let is_valid = algorithms.any(|each| key.verify_signature(*each, message, signature).is_ok());
+    is_valid.then_some(()).ok_or(CertificateError::BadSignature)
+}
+
+fn public_key(of: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
+    let der = of.tbs_certificate.subject_public_key_info.to_der();
+    Ok(der.map_err(|_| CertificateError::BadEncoding)?.into())
 }
 
 /// Verifies a handshake signature against a certificate of any version.
@@ -143,24 +123,16 @@ pub(super) fn verify_handshake(
             _ => verify_tls12_signature(message, der, signature, algorithms),
         };
     };
-    let spki = certificate.tbs_certificate.subject_public_key_info.to_der();
-    let spki = SubjectPublicKeyInfoDer::from(spki.map_err(|_| CertificateError::BadEncoding)?);
     if version == ProtocolVersion::TLSv1_3 {
-        return verify_tls13_signature_with_raw_key(message, &spki, signature, algorithms);
+        let key = public_key(&certificate)?;
+        return verify_tls13_signature_with_raw_key(message, &key, signature, algorithms);
     }
-    let key = RawPublicKeyEntity::try_from(&spki).map_err(|_| CertificateError::BadEncoding)?;
     let mut mapping = algorithms.mapping.iter();
     let Some((_, candidates)) = mapping.find(|(scheme, _)| *scheme == signature.scheme) else {
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
     };
     // A TLS 1.2 scheme does not name the curve, so try each.
-    let mut candidates = candidates.iter();
-    let is_valid = candidates.any(|algorithm| {
-        key.verify_signature(*algorithm, message, signature.signature())
-            .is_ok()
-    });
-    match is_valid {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(CertificateError::BadSignature.into()),
-    }
+    let signature = signature.signature();
+    verify_with_any(candidates.iter(), &certificate, message, signature)?;
+    Ok(HandshakeSignatureValid::assertion())
 }

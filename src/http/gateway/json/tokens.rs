@@ -12,7 +12,7 @@ const MAX_DEPTH: usize = 10_000;
 pub(crate) enum SyntaxError {
     #[error("unexpected EOF")]
     End,
-    /// The byte, and where in the grammar it was met.
+    /// The byte, and its context in the grammar.
     #[error("invalid character '{}' {}", escaped(*.0), .1)]
     Character(u8, String),
 }
@@ -199,11 +199,8 @@ impl<'a> Lexer<'a> {
     }
 
     fn expect(&mut self, bytes: &[u8], place: &str) -> Result<(), SyntaxError> {
-        if self.accept(bytes) {
-            Ok(())
-        } else {
-            Err(self.error(place))
-        }
+        let accepted = self.accept(bytes).then_some(());
+        accepted.ok_or_else(|| self.error(place))
     }
 
     fn peek(&self) -> Option<u8> {

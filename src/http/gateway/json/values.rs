@@ -27,11 +27,7 @@ impl ValueSplitter {
     /// returned at once for the parser to reject.
     pub(crate) fn next(&mut self) -> Option<Bytes> {
         if self.seen == 0 {
-            let blank = self
-                .text
-                .iter()
-                .take_while(|byte| byte.is_ascii_whitespace());
-            let blank = blank.count();
+            let blank = self.text.len() - self.text.trim_ascii_start().len();
             self.text.advance(blank);
             if !matches!(self.text.first()?, b'{' | b'[') {
                 return Some(self.rest());
@@ -52,9 +48,7 @@ impl ValueSplitter {
                     _ => {}
                 }
                 if self.depth == 0 {
-                    let value = self.text.split_to(self.seen).freeze();
-                    self.seen = 0;
-                    return Some(value);
+                    return Some(self.text.split_to(std::mem::take(&mut self.seen)).freeze());
                 }
             }
         }
@@ -63,8 +57,7 @@ impl ValueSplitter {
 
     /// Takes the incomplete value, if any, at the end of the body.
     pub(crate) fn rest(&mut self) -> Bytes {
-        let text = std::mem::take(self).text;
-        text.freeze()
+        std::mem::take(self).text.freeze()
     }
 }
 
@@ -72,17 +65,13 @@ impl ValueSplitter {
 mod tests {
     use super::*;
 
-    fn cut(pieces: &[&str]) -> (Vec<String>, String) {
-        let mut values = ValueSplitter::default();
-        let mut found = Vec::new();
-        let text = |value: Bytes| String::from_utf8(value.to_vec()).unwrap();
+    fn cut(pieces: &[&str]) -> (Vec<Bytes>, Bytes) {
+        let (mut values, mut found) = (ValueSplitter::default(), Vec::new());
         for piece in pieces {
             values.push(piece.as_bytes());
-            while let Some(value) = values.next() {
-                found.push(text(value));
-            }
+            found.extend(std::iter::from_fn(|| values.next()));
         }
-        (found, text(values.rest()))
+        (found, values.rest())
     }
 
     #[test]
@@ -97,7 +86,7 @@ mod tests {
         }
         let bytes: Vec<&str> = body.split("").collect();
         assert_eq!(cut(&bytes).0, expected);
-        assert_eq!(cut(&["", " \n "]), (vec![], String::new()));
+        assert_eq!(cut(&["", " \n "]), (vec![], Bytes::new()));
         assert_eq!(cut(&["]{}"]).0, ["]{}"]);
     }
 }

@@ -55,7 +55,7 @@ async fn keys_on_p521_work_on_both_sides() {
 }
 
 #[tokio::test]
-async fn short_keys_are_refused_in_words() {
+async fn short_keys_are_refused_with_an_explanation() {
     let server = Authority::new();
     let mut settings = server.settings_with(|auth| auth.ca_file = data("ca.pem"));
     // rustls cannot load the short key. The certificate is rejected before the key matters.

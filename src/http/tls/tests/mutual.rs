@@ -1,7 +1,7 @@
 //! Both sides show a certificate and verify the other's, as members do.
 
-use rcgen::ExtendedKeyUsagePurpose;
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning, ServerAuth};
+use rcgen::{ExtendedKeyUsagePurpose, PKCS_ML_DSA_44, PKCS_ML_DSA_65, PKCS_ML_DSA_87};
 
 use super::*;
 
@@ -20,14 +20,12 @@ async fn handshake(
     };
     let dialing = ClientTls::new(Some(own), Trust::Authorities(trusted.file("ca.pem")));
     let (near, far) = tokio::io::duplex(1 << 20);
-    let (dialed, accepted) = tokio::join!(
-        dialing.connect(host, near),
-        Arc::new(accepting).accept(far, None)
-    );
-    dialed.map_err(|error| format!("client: {error}"))?;
-    accepted
-        .map(drop)
-        .map_err(|error| format!("server: {error}"))
+    let accepting = Arc::new(accepting).accept(far, None);
+    match tokio::join!(dialing.connect(host, near), accepting) {
+        (Err(error), _) => Err(format!("client: {error}")),
+        (_, Err(error)) => Err(format!("server: {error}")),
+        _ => Ok(()),
+    }
 }
 
 /// An authority whose `server.pem` is a chain through an intermediate, with these usages.
@@ -35,15 +33,13 @@ fn chain(intermediate: &[ExtendedKeyUsagePurpose], own: &[ExtendedKeyUsagePurpos
     let authority = Authority::new();
     let mut params = ca_params("intermediate");
     params.extended_key_usages = intermediate.to_vec();
-    let issuer =
-        CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &authority.issuer)
-            .unwrap();
+    let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let issuer = CertifiedIssuer::signed_by(params, ca_key, &authority.issuer).unwrap();
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.extended_key_usages = own.to_vec();
-    let key = KeyPair::generate().unwrap();
-    let chain = params.signed_by(&key, &issuer).unwrap().pem() + &issuer.pem();
-    std::fs::write(authority.file("server.pem"), chain).unwrap();
-    std::fs::write(authority.file("server.key"), key.serialize_pem()).unwrap();
+    let leaf = params.signed_by(&key, &issuer).unwrap();
+    authority.write("server.pem", leaf.pem() + &issuer.pem());
+    authority.write("server.key", key.serialize_pem());
     authority
 }
 
@@ -77,11 +73,7 @@ async fn a_certificate_for_any_purpose_needs_its_authority_and_name() {
 
 #[tokio::test]
 async fn ml_dsa_certificates_work_with_tls_1_3() {
-    for algorithm in [
-        &rcgen::PKCS_ML_DSA_44,
-        &rcgen::PKCS_ML_DSA_65,
-        &rcgen::PKCS_ML_DSA_87,
-    ] {
+    for algorithm in [&PKCS_ML_DSA_44, &PKCS_ML_DSA_65, &PKCS_ML_DSA_87] {
         let ca = Authority::named("ca", algorithm);
         let key = PrivateKeyDer::from_pem_file(ca.file("server.key")).unwrap();
         assert_eq!(key.secret_der().len(), 54, "the file holds only the seed");

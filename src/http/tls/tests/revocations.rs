@@ -48,18 +48,14 @@ async fn revoked_clients_are_kept_out_by_lists_in_der_and_pem() {
 async fn a_list_is_read_again_and_a_bad_one_keeps_everybody_out() {
     let authority = Authority::new();
     let client = authority.client(Some(&authority.certified("a", 7)));
-    let none = authority.revoke(&[]);
+    let (none, own) = (authority.revoke(&[]), authority.revoke(&[7]));
     let address = serve(authority.with_list(none.der()));
-    assert!(ask(&client, address).await.is_ok());
-    let replace = |bytes: &[u8]| std::fs::write(authority.file("crl.file"), bytes).unwrap();
-    replace(authority.revoke(&[7]).der());
-    assert!(ask(&client, address).await.is_err(), "revoked");
-    replace(none.der());
-    assert!(ask(&client, address).await.is_ok(), "and not any more");
-    replace(b"");
-    assert!(ask(&client, address).await.is_err(), "no list at all");
+    for list in [&none.der()[..], own.der(), none.der(), b""] {
+        authority.write("crl.file", list);
+        assert_eq!(ask(&client, address).await.is_ok(), *list == **none.der());
+    }
     std::fs::remove_file(authority.file("crl.file")).unwrap();
-    assert!(ask(&client, address).await.is_err(), "not even a file");
+    assert!(ask(&client, address).await.is_err());
 }
 
 #[test]
@@ -67,13 +63,9 @@ fn an_invalid_list_fails_the_start() {
     let authority = Authority::new();
     let list = authority.revoke(&[7]);
     authority.with_list(list.der()).check().unwrap();
-    let mut longer = list.der().to_vec();
-    longer.push(0);
+    let longer = [list.der(), &[0][..]].concat();
     let pem = list.pem().unwrap();
-    let broken = pem.replace(
-        "-----BEGIN X509 CRL-----\n",
-        "-----BEGIN X509 CRL-----\nAAAA\n",
-    );
+    let broken = pem.replacen("-----\n", "-----\nAAAA\n", 1);
     let with_broken = format!("{pem}{broken}");
     let certificate = authority.issuer.pem();
     let bad: [&[u8]; 7] = [
@@ -94,15 +86,13 @@ fn an_invalid_list_fails_the_start() {
 
 /// Each certificate that is shown is looked up, as in etcd.
 #[tokio::test]
-async fn a_revoked_authority_in_between_keeps_its_clients_out() {
+async fn clients_of_a_revoked_intermediate_are_refused() {
     let root = Authority::new();
     let mut between = ca_params("between");
     between.serial_number = Some(50.into());
     let (certificate, key) = root.issue(between.clone());
-    let (issuer, key) = (
-        rcgen::Issuer::new(between, key),
-        KeyPair::generate().unwrap(),
-    );
+    let issuer = rcgen::Issuer::new(between, key);
+    let key = KeyPair::generate().unwrap();
     let leaf = params("client", &[]).signed_by(&key, &issuer).unwrap();
     let client = own(vec![leaf.into(), certificate.into()], &key);
     let revoking = |serial| root.with_list(root.revoke(&[serial]).der());
@@ -113,7 +103,7 @@ async fn a_revoked_authority_in_between_keeps_its_clients_out() {
 /// etcd reads one list and applies it to all certificates. With several lists, each applies
 /// only to its issuer's certificates.
 #[tokio::test]
-async fn several_lists_are_about_their_own_authorities() {
+async fn each_of_several_lists_applies_to_its_own_authority() {
     let [one, two] = ["1", "2"].map(|name| Authority::named(name, &rcgen::PKCS_ECDSA_P256_SHA256));
     let both = format!("{}{}", one.issuer.pem(), two.issuer.pem());
     std::fs::write(one.file("ca.pem"), both).unwrap();
