@@ -15,7 +15,7 @@ use super::authorizer::{Authorizer, Right};
 use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
 use super::contenders::Contenders;
-use super::grpc::{Cardinality, IntoReply, Leadership, Method, RawMessage, Reply};
+use super::grpc::{BoxFuture, Cardinality, IntoReply, Leadership, Method, RawMessage, Reply};
 use super::health::HealthService;
 use super::kv::KvService;
 use super::lease::LeaseService;
@@ -26,14 +26,16 @@ use super::watch::WatchService;
 use crate::consensus::Consensus;
 use crate::traces::Tracer;
 
+/// Decodes a request and answers it.
+pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply>>;
+
 macro_rules! methods {
     ($($service:literal $field:ident {
         $($cardinality:ident $name:literal $right:ident => $function:ident;)*
     })*) => {
-        pub(super) static METHODS: LazyLock<Vec<Method>> = LazyLock::new(|| vec![$($(
-            Method::new(
-                concat!("/", $service, "/", $name),
-                Cardinality::$cardinality,
+        pub(super) static METHODS: LazyLock<Vec<(Method, RunMethod)>> = LazyLock::new(|| vec![$($(
+            (
+                Method::new(concat!("/", $service, "/", $name), Cardinality::$cardinality),
                 |api, caller, request| Box::pin(async move {
                     api.run(Right::$right, caller, request, |call| api.$field.$function(call)).await
                 }),

@@ -18,7 +18,7 @@ use tonic::Result;
 
 use super::blocking::{run_blocking, spawn_on};
 use super::grpc::{self, IntoReply, Pipe, Reply, Streaming};
-use super::memory::{LARGE_BYTES, Reservation};
+use super::reservation::{LARGE_BYTES, Reservation};
 use crate::mvcc::Unread;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{

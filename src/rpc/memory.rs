@@ -7,15 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{AcquireError, Semaphore};
 use tonic::Result;
 
 use super::blocking::max_readers;
 use super::list::ListResponse;
+use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
 use super::status;
-
-/// Smaller responses are not counted. Each connection limits how many of them may wait.
-pub(super) const LARGE_BYTES: usize = 64 << 10;
 
 /// A quarter of the budget is kept for responses up to this size, so that they never wait
 /// behind lists of the whole store.
@@ -34,18 +32,6 @@ struct Portion {
     turns: Semaphore,
     free: Arc<Semaphore>,
     permits: usize,
-}
-
-/// A part of the budget, released on drop. The default is empty.
-#[derive(Default)]
-pub(super) struct Reservation(Option<OwnedSemaphorePermit>);
-
-impl Reservation {
-    /// Reserves the same amount again, or all that is left.
-    pub(super) fn duplicate(&self) -> Reservation {
-        let again = |held: &OwnedSemaphorePermit| take_up_to(held.semaphore(), held.num_permits());
-        Reservation(self.0.as_ref().map(again))
-    }
 }
 
 impl MemoryBudget {
@@ -165,16 +151,6 @@ impl MemoryBudget {
         match tokio::time::timeout(self.max_wait, waiting).await {
             Ok(permit) => Ok(permit.expect("the semaphores are never closed")),
             Err(_) => Err(status::TOO_MANY_REQUESTS.into()),
-        }
-    }
-}
-
-fn take_up_to(free: &Arc<Semaphore>, mut permits: usize) -> OwnedSemaphorePermit {
-    loop {
-        match Arc::clone(free).try_acquire_many_owned(permits as u32) {
-            Ok(held) => return held,
-            // Asking for none always succeeds.
-            Err(_) => permits = (permits - 1).min(free.available_permits()),
         }
     }
 }

@@ -40,6 +40,7 @@ mod quota;
 mod range_stream;
 mod reader;
 mod reflection;
+mod reservation;
 mod snapshot;
 mod space;
 pub mod status;
@@ -162,7 +163,7 @@ pub struct Handles {
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
 pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
-    for method in api::METHODS.iter() {
+    for (method, _) in api::METHODS.iter() {
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }

@@ -247,9 +247,9 @@ fn every_declared_method_has_a_row_with_its_cardinality() {
     for service in crate::proto::POOL.services() {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
-            let row = api::METHODS.iter().find(|row| row.path == path);
+            let row = api::METHODS.iter().find(|(row, _)| row.path == path);
             let streams = [method.is_client_streaming(), method.is_server_streaming()];
-            let kind = row.expect(&path).cardinality;
+            let kind = row.expect(&path).0.cardinality;
             let expected = [kind == Cardinality::BidiStream, kind != Cardinality::Unary];
             assert_eq!(streams, expected, "{path}");
         }
@@ -271,10 +271,9 @@ async fn a_learner_serves_only_serializable_reads_and_status() {
     linearizable.serializable = false;
     assert_refused(fixture.kv().range(linearizable).await, no);
     let served = ["Range", "Status", "Snapshot", "ServerReflectionInfo"];
-    for method in api::METHODS.iter() {
+    for (method, _) in api::METHODS.iter() {
         let name = method.path.rsplit('/').next().unwrap();
-        // A test in `record` counts the calls of Unlock.
-        if !served.contains(&name) && name != "Unlock" {
+        if !served.contains(&name) {
             let refusal = fixture.status_of(method.path, &[], &[]).await;
             assert_eq!(refusal, (no.code, no.text.into()), "{name}");
         }

@@ -17,13 +17,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Result, Status};
 
-use super::call::{ActiveCall, CallIo, Headers};
+use super::call::ActiveCall;
+use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use super::{BoxFuture, GrpcServices};
 use crate::http::{CallTimeout, ResponseMemory};
 use crate::rpc::api::Api;
-use crate::rpc::memory::Reservation;
+use crate::rpc::reservation::Reservation;
 
 impl tower::Service<Request<Body>> for GrpcServices {
     type Response = Response<Body>;

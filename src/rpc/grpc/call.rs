@@ -3,73 +3,24 @@
 //! A call waits for its request message, runs its method, and sends the [`Reply`]. A get
 //! does all of that in one poll. The client's deadline can end it in any stage.
 
-use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use http::HeaderMap;
-use prost::Message;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
+use super::io::CallIo;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
-use super::{BoxFuture, Cardinality, RawMessage, Streaming};
+use super::{BoxFuture, Cardinality, RawMessage, Reply, Streaming};
 use crate::http::ClientInfo;
-use crate::rpc::api::Api;
+use crate::rpc::api::{Api, RunMethod};
 use crate::rpc::caller::Caller;
-use crate::rpc::memory::Reservation;
+use crate::rpc::reservation::Reservation;
 use crate::rpc::status::{self, Refusal};
-
-pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
-
-/// The HTTP stream of a call. See [`crate::h2::Stream`] for the rules.
-pub(super) trait CallIo {
-    fn now(&self) -> Instant;
-    fn received(&self) -> &[u8];
-    fn is_request_complete(&self) -> bool;
-    fn want(&mut self, len: usize);
-    fn take_received(&mut self, len: usize) -> Bytes;
-    /// Sends a response that has only headers.
-    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
-    /// Sends the headers of a response with a body.
-    fn begin(&mut self, fields: &Headers<'_>);
-    /// Drops the response, which holds `memory`, at the deadline or if the client stops reading.
-    fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
-    fn is_writable(&self) -> bool;
-    fn send(&mut self, data: Bytes);
-    fn finish(&mut self, trailers: &Headers<'_>);
-    /// Breaks off the response inside a message, where a client would not read trailers.
-    fn abort(&mut self, status: &Status);
-}
-
-/// The result of a method, ready to be sent.
-pub(in crate::rpc) enum Reply {
-    /// One message with its prefix.
-    Encoded(Vec<u8>),
-    Streaming(Streaming),
-}
-
-/// The types that a method may return.
-pub(in crate::rpc) trait IntoReply: Any + Sized {
-    fn into_reply(self) -> Result<Reply>;
-
-    /// The response message, for the audit log.
-    fn message(&self) -> &dyn Any {
-        self
-    }
-}
-
-impl<M: Message + 'static> IntoReply for M {
-    fn into_reply(self) -> Result<Reply> {
-        let mut encoded = Vec::new();
-        message::encode(&self, self.encoded_len(), &mut encoded)?;
-        Ok(Reply::Encoded(encoded))
-    }
-}
 
 /// A call that was admitted. Dropping it cancels its method.
 pub struct ActiveCall {
@@ -85,7 +36,7 @@ pub struct ActiveCall {
 }
 
 enum CallStage {
-    Receiving(Caller),
+    Receiving(RunMethod, Caller),
     Running(BoxFuture<Result<Reply>>),
     Sending(Streaming),
     Finished,
@@ -101,8 +52,8 @@ impl ActiveCall {
         tally: &mut Tally,
     ) -> Option<ActiveCall> {
         let content_type = metadata.response_type();
-        let method = match metadata.check() {
-            Ok(method) => method,
+        let (method, run) = match metadata.check() {
+            Ok(row) => row,
             // As in etcd, no metric counts these.
             Err((http_status, status)) => {
                 refuse(transport, http_status, &content_type, &status);
@@ -121,11 +72,11 @@ impl ActiveCall {
             refuse(transport, 200, &content_type, &refusal.into());
             return None;
         }
-        record.begin_span(api, metadata.traceparent);
+        record.begin_span(api.tracer.as_ref(), metadata.traceparent);
         let follows_leader = metadata.requires_leader && !method.is_unary();
         Some(ActiveCall {
             record,
-            stage: CallStage::Receiving(caller),
+            stage: CallStage::Receiving(*run, caller),
             reader: MessageReader {
                 method,
                 max_bytes: api.max_message_bytes,
@@ -169,14 +120,13 @@ impl ActiveCall {
                 with_fields(status, |fields| transport.finish(&fields));
             }
             Err(status) => {
-                self.record.answered(api, status.code());
+                self.record
+                    .answered(api.tracer.as_ref(), api.slow_request, status.code());
                 refuse(transport, 200, &self.content_type, status);
             }
         }
-        self.record.finish(
-            outcome.err().map_or(Code::Ok, |status| status.code()),
-            tally,
-        );
+        let code = outcome.err().map_or(Code::Ok, |status| status.code());
+        self.record.finish(code, tally);
         self.stage = CallStage::Finished;
         self.deadline = None;
     }
@@ -191,22 +141,19 @@ impl ActiveCall {
         let method = self.record.method;
         loop {
             self.stage = match &mut self.stage {
-                CallStage::Receiving(caller) => {
+                CallStage::Receiving(run, caller) => {
                     let request = match method.cardinality {
                         Cardinality::BidiStream => RawMessage::empty(self.reader),
                         _ => ready!(self.reader.only(transport, tally))?,
                     };
-                    CallStage::Running((method.run)(
-                        Arc::clone(api),
-                        std::mem::take(caller),
-                        request,
-                    ))
+                    CallStage::Running(run(Arc::clone(api), std::mem::take(caller), request))
                 }
                 CallStage::Running(running) => {
                     let now = transport.now().into_std();
                     let reply =
                         ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
-                    self.record.answered(api, Code::Ok);
+                    self.record
+                        .answered(api.tracer.as_ref(), api.slow_request, Code::Ok);
                     match reply {
                         Reply::Encoded(encoded) => {
                             self.send_encoded(encoded, transport, tally);
@@ -244,10 +191,7 @@ impl ActiveCall {
     }
 
     fn interruption(&mut self, transport: &impl CallIo, cx: &mut Context<'_>) -> Option<Refusal> {
-        if self
-            .deadline
-            .is_some_and(|deadline| deadline <= transport.now())
-        {
+        if self.deadline.is_some_and(|time| time <= transport.now()) {
             return Some(status::DEADLINE_EXCEEDED);
         }
         if self.leader_lost.as_mut()?.as_mut().poll(cx).is_pending() {
@@ -269,7 +213,8 @@ impl ActiveCall {
     }
 }
 
-/// CLU-11, GEN-20 and GEN-18, in etcd's order.
+/// Checks the learner rule (CLU-11), the client's version (GEN-20) and the leader (GEN-18), in
+/// etcd's order.
 fn admit(
     api: &Api,
     metadata: &CallMetadata<'_>,
@@ -281,10 +226,8 @@ fn admit(
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     tally.client_version(record.method, metadata.client_api_version)?;
-    if metadata.requires_leader && group.leader == 0 {
-        return Err(status::NO_LEADER);
-    }
-    Ok(())
+    let lacks_leader = metadata.requires_leader && group.leader == 0;
+    status::refuse_if(lacks_leader, status::NO_LEADER)
 }
 
 fn refuse(transport: &mut impl CallIo, http_status: u16, content_type: &[u8], status: &Status) {
@@ -299,11 +242,6 @@ fn with_fields(status: &Status, send: impl FnOnce([(&'static str, &[u8]); 2])) {
     status
         .add_header(&mut headers)
         .expect("escaped text is a valid header value");
-    let field = |name| {
-        (
-            name,
-            headers.get(name).map_or(&[][..], |value| value.as_bytes()),
-        )
-    };
-    send(["grpc-status", "grpc-message"].map(field));
+    let value = |name| headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    send(["grpc-status", "grpc-message"].map(|name| (name, value(name))));
 }

@@ -10,15 +10,15 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::GrpcServices;
-use super::call::{ActiveCall, CallIo, Headers};
+use super::call::ActiveCall;
+use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::consensus::Batch;
 use crate::h2::{End, ErrorCode, Head, STALL_LIMIT, Service, Stream};
 use crate::http::ClientInfo;
 use crate::rpc::api::Api;
-use crate::rpc::memory::Reservation;
+use crate::rpc::reservation::Reservation;
 
 /// Answers the gRPC calls of one connection.
 pub struct GrpcConnection {
@@ -26,6 +26,12 @@ pub struct GrpcConnection {
     connection: Arc<ClientInfo>,
     batch: Batch,
     tally: Tally,
+}
+
+/// All gRPC services. Cheap to clone.
+#[derive(Clone)]
+pub struct GrpcServices {
+    pub(in crate::rpc) api: Arc<Api>,
 }
 
 impl GrpcServices {

@@ -14,7 +14,7 @@ use prost::{Message, Name};
 use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 
-use super::call::CallIo;
+use super::io::CallIo;
 use super::record::Tally;
 use super::{Cardinality, Method};
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};

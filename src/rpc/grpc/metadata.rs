@@ -10,7 +10,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use tonic::Status;
 
 use super::Method;
-use crate::rpc::api::METHODS;
+use crate::rpc::api::{METHODS, RunMethod};
 use crate::rpc::status;
 
 const GRPC: &[u8] = b"application/grpc";
@@ -89,7 +89,7 @@ impl<'h> CallMetadata<'h> {
     }
 
     /// Returns the method to call, or the HTTP status and gRPC status of the refusal.
-    pub(super) fn check(&self) -> Result<&'static Method, (u16, Status)> {
+    pub(super) fn check(&self) -> Result<&'static (Method, RunMethod), (u16, Status)> {
         if self.subtype().is_none() {
             let given = quoted(self.content_type.unwrap_or_default());
             let text = format!("invalid gRPC request content-type {given}");
@@ -110,7 +110,7 @@ impl<'h> CallMetadata<'h> {
         // The frequent methods come first, so this is faster than hashing the path.
         let method = METHODS
             .iter()
-            .find(|method| method.path.as_bytes() == self.path);
+            .find(|(method, _)| method.path.as_bytes() == self.path);
         let text = match (method, self.encoding.unwrap_or_default()) {
             (Some(method), b"" | b"identity" | b"gzip") => return Ok(method),
             (Some(_), other) => format!(
@@ -162,7 +162,7 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
 }
 
 fn unknown_path(path: &str) -> String {
-    let is_known = |service| METHODS.iter().any(|method| method.service == service);
+    let is_known = |service| METHODS.iter().any(|(method, _)| method.service == service);
     match path.strip_prefix('/').unwrap_or_default().rsplit_once('/') {
         Some((service, name)) if is_known(service) => {
             format!("unknown method {name} for service {service}")

@@ -1,24 +1,18 @@
-//! A row of the method table, with its counters.
+//! A method's name and counters.
 //!
 //! Every method appears in the metrics from the start, with a zero for each code, so
 //! rates are right from the first call.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use prometheus::{Histogram, IntCounter};
-use tonic::{Code, Result};
+use tonic::Code;
 
-use super::{BoxFuture, RawMessage, Reply};
 use crate::metrics;
-use crate::rpc::api::Api;
-use crate::rpc::caller::Caller;
 use crate::rpc::status;
 
 /// The number of gRPC status codes.
 const CODES: usize = 17;
-
-/// Decodes a request and answers it.
-type Run = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply>>;
 
 /// Which sides send more than one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +27,6 @@ pub(in crate::rpc) struct Method {
     pub(in crate::rpc) path: &'static str,
     pub(in crate::rpc) cardinality: Cardinality,
     pub(super) service: &'static str,
-    pub(super) run: Run,
     pub(super) started: IntCounter,
     pub(super) handled: [IntCounter; CODES],
     pub(super) received: IntCounter,
@@ -43,7 +36,7 @@ pub(in crate::rpc) struct Method {
 }
 
 impl Method {
-    pub(in crate::rpc) fn new(path: &'static str, cardinality: Cardinality, run: Run) -> Method {
+    pub(in crate::rpc) fn new(path: &'static str, cardinality: Cardinality) -> Method {
         let (service, name) = path[1..].split_once('/').expect("a path has two parts");
         let kind = match cardinality {
             Cardinality::Unary => "unary",
@@ -55,7 +48,6 @@ impl Method {
             path,
             cardinality,
             service,
-            run,
             started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
             handled: std::array::from_fn(|code| {
                 let code = &status::code_name(Code::from_i32(code as i32));

@@ -6,10 +6,12 @@
 //! connection   the calls of an HTTP/2 connection
 //! bridge       the same calls as a tower service, for the JSON gateway and gRPC-Web
 //! call         one call, from its headers to its status
+//! io           the interface between a call and its transport
+//! reply        the values that a method may return
 //! metadata     request headers
 //! message      framing, compression and decoding
 //! streaming    responses that are sent over time, and streams of requests
-//! method       a row of the method table, with its counters
+//! method       a method's name and counters
 //! record       a call's metrics, span and slow-request line
 //! leadership   ends streams that require a leader
 //! ```
@@ -17,29 +19,22 @@
 mod bridge;
 mod call;
 mod connection;
+mod io;
 mod leadership;
 mod message;
 mod metadata;
 mod method;
 mod record;
+mod reply;
 mod streaming;
 
-use std::sync::Arc;
-
-use super::api::Api;
-pub(super) use call::{IntoReply, Reply};
-pub use connection::GrpcConnection;
+pub use connection::{GrpcConnection, GrpcServices};
 pub(super) use leadership::Leadership;
 pub(super) use message::{RawMessage, encode, prefix};
 pub(super) use method::{Cardinality, Method};
+pub(super) use reply::{IntoReply, Reply};
 #[cfg(test)]
 pub(super) use streaming::capture;
 pub(super) use streaming::{Pipe, Streaming};
 
-type BoxFuture<T> = futures_util::future::BoxFuture<'static, T>;
-
-/// All gRPC services. Cheap to clone.
-#[derive(Clone)]
-pub struct GrpcServices {
-    pub(super) api: Arc<Api>,
-}
+pub(super) type BoxFuture<T> = futures_util::future::BoxFuture<'static, T>;

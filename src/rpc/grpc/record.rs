@@ -2,17 +2,16 @@
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prometheus::IntCounter;
 use tonic::Code;
 
 use super::Method;
 use crate::metrics;
-use crate::rpc::api::Api;
 use crate::rpc::status::{self, Refusal};
 use crate::rpc::timing::Steps;
-use crate::traces::Span;
+use crate::traces::{Span, Tracer};
 
 /// Further client versions share the label `other`, so invented ones cannot fill the memory.
 const MAX_VERSIONS: usize = 64;
@@ -47,19 +46,19 @@ impl CallRecord {
         }
     }
 
-    pub(super) fn begin_span(&mut self, api: &Api, traceparent: Option<&[u8]>) {
-        if let Some(tracer) = api.tracer.as_ref().filter(|_| self.method.is_unary()) {
+    pub(super) fn begin_span(&mut self, tracer: Option<&Tracer>, traceparent: Option<&[u8]>) {
+        if let Some(tracer) = tracer.filter(|_| self.method.is_unary()) {
             self.span = tracer.begin(self.method.path, traceparent).map(Box::new);
         }
     }
 
     /// The method has returned. The time that the client takes to read does not count.
-    pub(super) fn answered(&mut self, api: &Api, code: Code) {
-        if let (Some(tracer), Some(span)) = (&api.tracer, self.span.take()) {
+    pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow_request: Duration, code: Code) {
+        if let (Some(tracer), Some(span)) = (tracer, self.span.take()) {
             tracer.finish(*span, code as i32, self.steps.times());
         }
         let spent = self.steps.spent();
-        if spent > api.slow_request && self.method.is_unary() {
+        if spent > slow_request && self.method.is_unary() {
             let remote = self.remote.map(|address| address.to_string());
             // Operators search etcd's log for these words.
             tracing::warn!(
@@ -155,21 +154,18 @@ impl Drop for Tally {
 mod tests {
     use super::*;
     use crate::rpc::api::METHODS;
+    use crate::rpc::grpc::Cardinality;
 
     #[test]
     fn calls_are_counted_by_code_and_a_dropped_one_is_cancelled() {
-        // No other unit test calls this method.
-        let method = METHODS
-            .iter()
-            .find(|method| method.path.ends_with("/Unlock"))
-            .unwrap();
+        let method: &Method = Box::leak(Method::new("/a.B/C", Cardinality::Unary).into());
         let mut tally = Tally::default();
         CallRecord::start(method, Instant::now(), None, &mut tally)
             .finish(Code::NotFound, &mut tally);
         drop(CallRecord::start(method, Instant::now(), None, &mut tally));
         tally.flush();
         assert_eq!(method.started.get(), 2);
-        let labels = r#"grpc_method="Unlock",grpc_service="v3lockpb.Lock",grpc_type="unary""#;
+        let labels = r#"grpc_method="C",grpc_service="a.B",grpc_type="unary""#;
         for (code, count) in [("NotFound", 1), ("Canceled", 1), ("Unauthenticated", 0)] {
             let line = format!("handled_total{{grpc_code=\"{code}\",{labels}}} {count}\n");
             assert!(metrics::render().contains(&line), "{line}");
@@ -178,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_number_of_client_versions_is_limited() {
-        let count = |version: &[u8]| Tally::default().client_version(&METHODS[0], Some(version));
+        let count = |version: &[u8]| Tally::default().client_version(&METHODS[0].0, Some(version));
         for minor in 0..MAX_VERSIONS + 10 {
             assert_eq!(count(format!("9.{minor}").as_bytes()), Ok(()));
         }

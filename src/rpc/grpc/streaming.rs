@@ -15,11 +15,11 @@ use prost::{Message, Name};
 use tokio::sync::mpsc;
 use tonic::{Result, Status};
 
-use super::call::CallIo;
+use super::io::CallIo;
 use super::message::{MessageReader, encode, prefix};
 use super::record::Tally;
-use super::{BoxFuture, IntoReply, RawMessage, Reply};
-use crate::rpc::memory::Reservation;
+use super::{BoxFuture, RawMessage};
+use crate::rpc::reservation::Reservation;
 
 /// Small messages that are ready together are sent together, up to this size.
 const GATHER_BYTES: usize = 32 << 10;
@@ -130,12 +130,6 @@ impl Streaming {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-}
-
-impl IntoReply for Streaming {
-    fn into_reply(self) -> Result<Reply> {
-        Ok(Reply::Streaming(self))
     }
 }
 

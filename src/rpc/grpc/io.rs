@@ -1,0 +1,31 @@
+//! The interface between a call and its transport: an HTTP/2 stream, or the bridge to tower.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::rpc::reservation::Reservation;
+
+pub(super) type Headers<'a> = [(&'static str, &'a [u8])];
+
+/// The HTTP stream of a call. See [`crate::h2::Stream`] for the rules.
+pub(super) trait CallIo {
+    fn now(&self) -> Instant;
+    fn received(&self) -> &[u8];
+    fn is_request_complete(&self) -> bool;
+    fn want(&mut self, len: usize);
+    fn take_received(&mut self, len: usize) -> Bytes;
+    /// Sends a response that has only headers.
+    fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
+    /// Sends the headers of a response with a body.
+    fn begin(&mut self, fields: &Headers<'_>);
+    /// Drops the response, which holds `memory`, at the deadline or if the client stops reading.
+    fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
+    fn is_writable(&self) -> bool;
+    fn send(&mut self, data: Bytes);
+    fn finish(&mut self, trailers: &Headers<'_>);
+    /// Breaks off the response inside a message, where a client would not read trailers.
+    fn abort(&mut self, status: &Status);
+}

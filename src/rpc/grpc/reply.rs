@@ -1,0 +1,39 @@
+//! Turns the value that a method returns into a response.
+
+use std::any::Any;
+
+use prost::Message;
+use tonic::Result;
+
+use super::{Streaming, message};
+
+/// The result of a method, ready to be sent.
+pub(in crate::rpc) enum Reply {
+    /// One message with its prefix.
+    Encoded(Vec<u8>),
+    Streaming(Streaming),
+}
+
+/// The types that a method may return.
+pub(in crate::rpc) trait IntoReply: Any + Sized {
+    fn into_reply(self) -> Result<Reply>;
+
+    /// The response message, for the audit log.
+    fn message(&self) -> &dyn Any {
+        self
+    }
+}
+
+impl<M: Message + 'static> IntoReply for M {
+    fn into_reply(self) -> Result<Reply> {
+        let mut encoded = Vec::new();
+        message::encode(&self, self.encoded_len(), &mut encoded)?;
+        Ok(Reply::Encoded(encoded))
+    }
+}
+
+impl IntoReply for Streaming {
+    fn into_reply(self) -> Result<Reply> {
+        Ok(Reply::Streaming(self))
+    }
+}

@@ -1,0 +1,30 @@
+//! A response's share of the budget in [`super::memory`].
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Smaller responses are not counted. Each connection limits how many of them may wait.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+
+/// A part of the budget, released on drop. The default is empty.
+#[derive(Default)]
+pub(super) struct Reservation(pub(super) Option<OwnedSemaphorePermit>);
+
+impl Reservation {
+    /// Reserves the same amount again, or all that is left.
+    pub(super) fn duplicate(&self) -> Reservation {
+        let again = |held: &OwnedSemaphorePermit| take_up_to(held.semaphore(), held.num_permits());
+        Reservation(self.0.as_ref().map(again))
+    }
+}
+
+pub(super) fn take_up_to(free: &Arc<Semaphore>, mut permits: usize) -> OwnedSemaphorePermit {
+    loop {
+        match Arc::clone(free).try_acquire_many_owned(permits as u32) {
+            Ok(held) => return held,
+            // Asking for none always succeeds.
+            Err(_) => permits = (permits - 1).min(free.available_permits()),
+        }
+    }
+}
