@@ -37,6 +37,10 @@ impl Changes {
     pub(super) fn new(shared: &Shared) -> Result<Changes, StorageError> {
         let snapshot = shared.load().generation.snapshot_with_log();
         let revision = record::current_row::read_revision(snapshot.columns())?;
+        // The snapshot may contain a commit that is not published yet.
+        if revision > shared.load().revision {
+            shared.raise_viewed_revision(revision);
+        }
         let compacted_revision = meta::read_revision(&snapshot, meta::COMPACT_SCHEDULED)?;
         let compacted_revision = compacted_revision.unwrap_or(NEVER_COMPACTED);
         Ok(Changes {

@@ -156,8 +156,12 @@ fn a_get_is_never_older_than_an_earlier_view() {
         key: bytes(key),
         ..RangeRequest::default()
     };
-    while !writing.is_finished() {
-        let seen = store.view().unwrap().revision();
+    for round in (0_u64..).take_while(|_| !writing.is_finished()) {
+        let seen = match round % 2 {
+            0 => store.view().unwrap().revision(),
+            // HashKV and snapshots read this way.
+            _ => store.changes().unwrap().revision(),
+        };
         assert!(store.revision() >= seen);
         assert!(store.range(&get("unchanged")).unwrap().revision >= seen);
         let result = store.range(&get("z")).unwrap();
