@@ -1,5 +1,4 @@
-//! Traces of calls for a collector that speaks OpenTelemetry's protocol (OTLP over
-//! gRPC, `--enable-distributed-tracing`).
+//! Sends traces of calls to an OpenTelemetry collector (`--enable-distributed-tracing`).
 //!
 //! A sampled call becomes one span, with its steps as events. The client decides on
 //! sampling if it sends a `traceparent`. Otherwise the trace id decides, as in
@@ -13,12 +12,14 @@ mod otlp;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
-/// As many as OpenTelemetry's own libraries keep: some seconds of a busy member at
-/// the usual rates.
+pub use otlp::Span;
+use otlp::{Attribute, SpanEvent};
+
+/// The default of OpenTelemetry's SDKs. At usual sampling rates it lasts for a few seconds.
 const QUEUE_SPANS: usize = 2048;
 
 /// The denominator of the sampling rate.
@@ -30,9 +31,9 @@ pub struct TraceSettings {
     /// `host:port` of the collector.
     pub address: String,
     pub service_name: String,
-    /// Tells members with one service name apart; may be empty.
+    /// Distinguishes members that have the same service name. May be empty.
     pub instance_id: String,
-    /// Out of a million calls whose clients have not decided.
+    /// How many of a million calls without a `traceparent` are traced.
     pub sampling_rate: u32,
 }
 
@@ -42,28 +43,6 @@ pub struct Tracer {
     sampling_rate: u32,
     spans: mpsc::Sender<Span>,
     dropped: Arc<AtomicU64>,
-}
-
-/// The trace that a call belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Context {
-    trace_id: [u8; 16],
-    /// The id of the client's span.
-    parent_id: [u8; 8],
-    is_sampled: bool,
-}
-
-/// A call that is traced.
-#[derive(Debug)]
-pub struct Span {
-    context: Context,
-    name: String,
-    began: Duration,
-    ended: Duration,
-    /// The number of the gRPC code.
-    code: i32,
-    /// Each step with the time from the start of the call to its end.
-    steps: Vec<(&'static str, Duration)>,
 }
 
 impl Tracer {
@@ -80,86 +59,78 @@ impl Tracer {
         }
     }
 
-    /// The span of a call to `/package.Service/Method`, if it is to be traced.
+    /// Begins the span of a call to `/package.Service/Method`, if the call is sampled.
     pub fn begin(&self, path: &str, traceparent: Option<&[u8]>) -> Option<Span> {
-        let parent = traceparent.and_then(|value| str::from_utf8(value).ok());
-        let context = parent.and_then(Context::parse).unwrap_or_else(|| {
-            let trace_id: [u8; 16] = rand::random();
-            Context {
-                trace_id,
-                parent_id: [0; 8],
-                is_sampled: is_sampled(trace_id, self.sampling_rate),
+        let (trace_id, parent_id, is_sampled) = match traceparent.and_then(parse_traceparent) {
+            Some((trace_id, parent_id, is_sampled)) => (trace_id, Some(parent_id), is_sampled),
+            None => {
+                let trace_id = rand::random();
+                (trace_id, None, is_sampled(trace_id, self.sampling_rate))
             }
-        });
-        context.is_sampled.then(|| Span {
-            context,
+        };
+        is_sampled.then(|| Span {
+            trace_id: trace_id.to_be_bytes().into(),
+            span_id: rand::random::<[u8; 8]>().into(),
+            parent_span_id: parent_id.into_iter().flat_map(u64::to_be_bytes).collect(),
             name: path.trim_start_matches('/').to_owned(),
-            began: now(),
-            ended: Duration::ZERO,
-            code: 0,
-            steps: Vec::new(),
+            kind: otlp::KIND_SERVER,
+            start_time: unix_nanos(),
+            ..Span::default()
         })
     }
 
-    /// Ends a span with a gRPC code and queues it for export.
+    /// Ends a span with a gRPC code and queues it for export. Each step has a name and the time at
+    /// which it ended, counted from the start of the call.
     pub fn finish(
         &self,
         mut span: Span,
         code: i32,
         steps: impl IntoIterator<Item = (&'static str, Duration)>,
     ) {
-        span.ended = now();
-        span.code = code;
-        span.steps.extend(steps);
+        span.end_time = unix_nanos();
+        let (service, method) = span.name.split_once('/').unwrap_or((&span.name, ""));
+        span.attributes = vec![
+            Attribute::text("rpc.system", "grpc"),
+            Attribute::text("rpc.service", service),
+            Attribute::text("rpc.method", method),
+            Attribute::number("rpc.grpc.status_code", code.into()),
+        ];
+        for (name, after) in steps {
+            let (name, time) = (name.to_owned(), span.start_time + after.as_nanos() as u64);
+            span.events.push(SpanEvent { time, name });
+        }
+        span.status = (code != 0).then_some(otlp::STATUS_ERROR);
         if self.spans.try_send(span).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// Unix time, so that spans from different machines can be compared.
-fn now() -> Duration {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.unwrap_or_default()
+fn unix_nanos() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64
 }
 
 /// OpenTelemetry's ratio sampler: compares 63 bits of the id with a threshold.
-fn is_sampled(trace_id: [u8; 16], rate: u32) -> bool {
-    let half: [u8; 8] = std::array::from_fn(|position| trace_id[8 + position]);
+fn is_sampled(trace_id: u128, rate: u32) -> bool {
     let bound = (1_u128 << 63) * u128::from(rate) / u128::from(MILLION);
-    u128::from(u64::from_be_bytes(half) >> 1) < bound
+    u128::from(trace_id as u64 >> 1) < bound
 }
 
-impl Context {
-    /// Reads `00-<trace>-<parent>-<flags>`, in hexadecimal (W3C Trace Context).
-    fn parse(text: &str) -> Option<Context> {
-        let mut parts = text.split('-');
-        let version = parts.next()?;
-        let trace_id: [u8; 16] = bytes(parts.next()?)?;
-        let parent_id: [u8; 8] = bytes(parts.next()?)?;
-        let [flags]: [u8; 1] = bytes(parts.next()?)?;
-        // Later versions may have more fields.
-        let is_whole = version != "00" || parts.next().is_none();
-        let is_valid = version != "ff" && trace_id != [0; 16] && parent_id != [0; 8];
-        (is_whole && is_valid).then_some(Context {
-            trace_id,
-            parent_id,
-            is_sampled: flags & 1 == 1,
-        })
-    }
-}
-
-/// Exactly `N` bytes in lowercase hexadecimal digits.
-fn bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if text.len() != 2 * N || !text.bytes().all(is_digit) {
-        return None;
-    }
-    let mut found = [0; N];
-    for (position, byte) in found.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * position..2 * position + 2], 16).ok()?;
-    }
-    Some(found)
+/// Parses `00-<trace>-<parent>-<flags>` (W3C Trace Context). Returns the trace id, the id of the
+/// client's span, and whether the client samples the trace.
+fn parse_traceparent(header: &[u8]) -> Option<(u128, u64, bool)> {
+    let mut parts = str::from_utf8(header).ok()?.split('-');
+    let version = parts.next()?;
+    let mut hex = |digits: usize| {
+        let part = parts.next().filter(|part| part.len() == digits)?;
+        let is_lowercase = part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'));
+        u128::from_str_radix(part, 16).ok().filter(|_| is_lowercase)
+    };
+    let (trace_id, parent_id, flags) = (hex(32)?, hex(16)? as u64, hex(2)?);
+    // Later versions may have more fields.
+    let is_whole = version != "00" || parts.next().is_none();
+    let is_valid = version != "ff" && trace_id != 0 && parent_id != 0;
+    (is_whole && is_valid).then_some((trace_id, parent_id, flags & 1 == 1))
 }
 
 #[cfg(test)]

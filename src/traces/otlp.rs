@@ -1,5 +1,6 @@
 //! The subset of OpenTelemetry's trace messages that we send. Field numbers and types come from
-//! `opentelemetry/proto/trace/v1/trace.proto` and its imports.
+//! `opentelemetry/proto/trace/v1/trace.proto` and its imports. A list that always has one element
+//! is declared as a single field, which has the same encoding.
 
 /// The collector's gRPC method.
 pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
@@ -7,52 +8,49 @@ pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceSe
 /// `SPAN_KIND_SERVER`.
 pub(super) const KIND_SERVER: i32 = 2;
 /// `STATUS_CODE_ERROR`.
-pub(super) const STATUS_ERROR: i32 = 2;
+pub(super) const STATUS_ERROR: SpanStatus = SpanStatus { code: 2 };
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ExportRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) resource_spans: Vec<ResourceSpans>,
+    #[prost(message, required, tag = "1")]
+    pub(super) resource_spans: ResourceSpans,
 }
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct ExportResponse {}
 
 /// Spans of one server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ResourceSpans {
-    #[prost(message, optional, tag = "1")]
-    pub(super) resource: Option<Resource>,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) scope_spans: Vec<ScopeSpans>,
+    #[prost(message, required, tag = "1")]
+    pub(super) resource: Resource,
+    #[prost(message, required, tag = "2")]
+    pub(super) scope_spans: ScopeSpans,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Resource {
     #[prost(message, repeated, tag = "1")]
-    pub(super) attributes: Vec<KeyValue>,
+    pub(super) attributes: Vec<Attribute>,
 }
 
 /// Spans that one library has made.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ScopeSpans {
-    #[prost(message, optional, tag = "1")]
-    pub(super) scope: Option<Scope>,
+    #[prost(message, required, tag = "1")]
+    pub(super) scope: InstrumentationScope,
     #[prost(message, repeated, tag = "2")]
     pub(super) spans: Vec<Span>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Scope {
+pub(super) struct InstrumentationScope {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(string, tag = "2")]
     pub(super) version: String,
 }
 
-/// Times are Unix time in nanoseconds.
+/// A traced call. Times are Unix time in nanoseconds.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Span {
+pub struct Span {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -68,15 +66,15 @@ pub(super) struct Span {
     #[prost(fixed64, tag = "8")]
     pub(super) end_time: u64,
     #[prost(message, repeated, tag = "9")]
-    pub(super) attributes: Vec<KeyValue>,
+    pub(super) attributes: Vec<Attribute>,
     #[prost(message, repeated, tag = "11")]
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<SpanEvent>,
     #[prost(message, optional, tag = "15")]
-    pub(super) status: Option<Status>,
+    pub(super) status: Option<SpanStatus>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Event {
+pub(super) struct SpanEvent {
     #[prost(fixed64, tag = "1")]
     pub(super) time: u64,
     #[prost(string, tag = "2")]
@@ -84,46 +82,39 @@ pub(super) struct Event {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Status {
+pub(super) struct SpanStatus {
     #[prost(int32, tag = "3")]
     pub(super) code: i32,
 }
 
+/// OpenTelemetry's `KeyValue`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct KeyValue {
+pub(super) struct Attribute {
     #[prost(string, tag = "1")]
-    pub(super) key: String,
-    #[prost(message, optional, tag = "2")]
-    pub(super) value: Option<AnyValue>,
+    key: String,
+    #[prost(message, required, tag = "2")]
+    value: AnyValue,
 }
 
+/// Exactly one field is set.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct AnyValue {
-    #[prost(oneof = "Kind", tags = "1, 3")]
-    pub(super) kind: Option<Kind>,
+struct AnyValue {
+    #[prost(string, optional, tag = "1")]
+    text: Option<String>,
+    #[prost(int64, optional, tag = "3")]
+    number: Option<i64>,
 }
 
-#[derive(Clone, PartialEq, prost::Oneof)]
-pub(super) enum Kind {
-    #[prost(string, tag = "1")]
-    Text(String),
-    #[prost(int64, tag = "3")]
-    Number(i64),
-}
-
-impl KeyValue {
-    pub(super) fn text(key: &str, value: &str) -> KeyValue {
-        KeyValue::new(key, Kind::Text(value.to_owned()))
+impl Attribute {
+    pub(super) fn text(key: &str, text: &str) -> Attribute {
+        let (key, text) = (key.to_owned(), Some(text.to_owned()));
+        let value = AnyValue { text, number: None };
+        Attribute { key, value }
     }
 
-    pub(super) fn number(key: &str, value: i64) -> KeyValue {
-        KeyValue::new(key, Kind::Number(value))
-    }
-
-    fn new(key: &str, kind: Kind) -> KeyValue {
-        KeyValue {
-            key: key.to_owned(),
-            value: Some(AnyValue { kind: Some(kind) }),
-        }
+    pub(super) fn number(key: &str, number: i64) -> Attribute {
+        let (key, number) = (key.to_owned(), Some(number));
+        let value = AnyValue { text: None, number };
+        Attribute { key, value }
     }
 }

@@ -1,4 +1,6 @@
-//! What is sampled, and what a collector gets.
+//! Tests of sampling, and of exports to a mock collector.
+
+use bytes::Bytes;
 
 use super::*;
 
@@ -15,14 +17,14 @@ fn tracer(sampling_rate: u32) -> (Tracer, mpsc::Receiver<Span>) {
 const PATH: &str = "/etcdserverpb.KV/Range";
 
 #[test]
-fn clients_decide_for_their_traces() {
+fn a_traceparent_overrides_the_sampling_rate() {
     let (none, _queue) = tracer(0);
     let (all, _queue) = tracer(MILLION);
     let sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".as_bytes();
     let unsampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00".as_bytes();
     let span = none.begin(PATH, Some(sampled)).unwrap();
-    assert_eq!(span.context.trace_id[..3], [0x0a, 0xf7, 0x65]);
-    assert_eq!(span.context.parent_id[7], 0x31);
+    assert_eq!(span.trace_id[..3], [0x0a, 0xf7, 0x65]);
+    assert_eq!(span.parent_span_id[7], 0x31);
     assert_eq!(span.name, "etcdserverpb.KV/Range");
     assert!(all.begin(PATH, Some(unsampled)).is_none());
     assert!(none.begin(PATH, None).is_none());
@@ -30,7 +32,7 @@ fn clients_decide_for_their_traces() {
 }
 
 #[test]
-fn what_is_no_context_is_passed_over() {
+fn an_invalid_traceparent_is_ignored() {
     for text in [
         "",
         "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
@@ -39,24 +41,23 @@ fn what_is_no_context_is_passed_over() {
         "00-00000000000000000000000000000000-b7ad6b7169203331-01",
         "00-0AF7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
     ] {
-        assert_eq!(Context::parse(text), None, "{text:?}");
+        assert_eq!(parse_traceparent(text.as_bytes()), None, "{text:?}");
     }
     let later = "01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-more";
-    assert!(Context::parse(later).is_some());
+    assert!(parse_traceparent(later.as_bytes()).is_some());
 }
 
 #[test]
-fn the_number_of_a_trace_says_whether_it_is_sampled() {
-    let mut trace_id = [0; 16];
-    trace_id[8] = 0x40;
+fn the_trace_id_decides_on_sampling() {
+    let trace_id = 1 << 62;
     assert!(is_sampled(trace_id, MILLION));
     assert!(is_sampled(trace_id, 250_001));
     assert!(!is_sampled(trace_id, 250_000));
-    assert!(!is_sampled([0; 16], 0));
+    assert!(!is_sampled(0, 0));
 }
 
 #[test]
-fn a_collector_that_is_slow_costs_spans_and_no_time() {
+fn spans_are_dropped_when_the_queue_is_full() {
     let (tracer, _queue) = tracer(MILLION);
     for _ in 0..3 {
         let span = tracer.begin(PATH, None).unwrap();
@@ -65,61 +66,51 @@ fn a_collector_that_is_slow_costs_spans_and_no_time() {
     assert_eq!(tracer.dropped.load(Ordering::Relaxed), 2);
 }
 
-/// A collector that takes one batch and answers as gRPC asks for.
-async fn collector() -> (String, mpsc::Receiver<(String, bytes::Bytes)>) {
-    use http_body_util::{BodyExt as _, StreamBody};
-    use hyper::body::Frame;
-
-    let (taken, requests) = mpsc::channel(1);
-    let answer = move |request: axum::extract::Request| {
-        let taken = taken.clone();
-        async move {
-            let path = request.uri().path().to_owned();
-            let body = request.into_body().collect().await.unwrap().to_bytes();
-            taken.send((path, body)).await.unwrap();
-            let empty_message = Frame::data(bytes::Bytes::from_static(&[0; 5]));
-            let status = http::HeaderMap::from_iter([(
-                http::HeaderName::from_static("grpc-status"),
-                http::HeaderValue::from_static("0"),
-            )]);
-            let frames = [empty_message, Frame::trailers(status)].map(Ok::<_, axum::Error>);
-            let body = axum::body::Body::new(StreamBody::new(tokio_stream::iter(frames)));
-            ([("content-type", "application/grpc")], body)
-        }
-    };
+/// Starts a collector that passes on the path and body of each request, and never responds.
+async fn collector() -> (TraceSettings, mpsc::Receiver<(http::Uri, Bytes)>) {
+    let (received, requests) = mpsc::channel(1);
+    let app = axum::Router::new().fallback(|uri: http::Uri, body: Bytes| async move {
+        received.send((uri, body)).await.unwrap();
+        std::future::pending::<()>().await;
+    });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let app = axum::Router::new().fallback(answer);
+    let settings = TraceSettings {
+        address: listener.local_addr().unwrap().to_string(),
+        service_name: "etcd".to_owned(),
+        instance_id: "m1".to_owned(),
+        sampling_rate: MILLION,
+    };
     tokio::spawn(async move { axum::serve(listener, app).await });
-    (address, requests)
+    (settings, requests)
+}
+
+#[tokio::test]
+async fn a_silent_collector_fails_the_batch() {
+    let ((settings, _requests), mut link) = (collector().await, None);
+    let export = export::export(&settings, &mut link, Vec::new(), Duration::from_millis(50));
+    let outcome = tokio::time::timeout(Duration::from_secs(60), export).await;
+    let error = outcome.unwrap().unwrap_err().to_string();
+    assert_eq!(error, "the collector did not answer within 50ms");
+    assert!(link.is_none(), "the next batch connects again");
 }
 
 #[tokio::test]
 async fn a_collector_gets_spans_with_their_steps() {
-    let (address, mut requests) = collector().await;
-    let tracer = Tracer::start(TraceSettings {
-        address,
-        service_name: "etcd".to_owned(),
-        instance_id: "m1".to_owned(),
-        sampling_rate: MILLION,
-    });
+    let (settings, mut requests) = collector().await;
+    let tracer = Tracer::start(settings);
     let span = tracer.begin(PATH, None).unwrap();
     tracer.finish(span, 5, [("read", Duration::from_millis(1))]);
-    // The batch need not be waited for when no more can come.
+    // This closes the queue, so the batch is sent at once.
     drop(tracer);
-    let (path, body) = requests.recv().await.unwrap();
-    assert_eq!(path, otlp::EXPORT);
+    let (uri, body) = requests.recv().await.unwrap();
+    assert_eq!(uri.path(), otlp::EXPORT);
     let request: otlp::ExportRequest = prost::Message::decode(body.slice(5..)).unwrap();
-    let spans = &request.resource_spans[0];
-    let attributes = &spans.resource.as_ref().unwrap().attributes;
-    assert_eq!(
-        attributes[1],
-        otlp::KeyValue::text("service.instance.id", "m1")
-    );
-    let span = &spans.scope_spans[0].spans[0];
+    let attributes = request.resource_spans.resource.attributes;
+    assert_eq!(attributes[1], Attribute::text("service.instance.id", "m1"));
+    let span = &request.resource_spans.scope_spans.spans[0];
     assert_eq!(span.name, "etcdserverpb.KV/Range");
     assert_eq!((span.trace_id.len(), span.span_id.len()), (16, 8));
     assert_eq!(span.events[0].name, "read");
     assert_eq!(span.events[0].time, span.start_time + 1_000_000);
-    assert_eq!(span.status, Some(otlp::Status { code: 2 }));
+    assert_eq!(span.status.as_ref().unwrap().code, 2);
 }
