@@ -1,19 +1,11 @@
-//! Every metric of the process, once, as a table of contents.
+//! The table of all metrics.
 //!
-//! The names, types, labels and buckets are etcd's, because the dashboards and
-//! alerts of its monitoring mixin must work unchanged; that is why some
-//! `*_total` here are gauges. A metric is a static named after itself without
-//! `etcd_`: whoever feeds `etcd_server_has_leader` writes
-//! `metrics::SERVER_HAS_LEADER.set(1)`. All of them are registered the first
-//! time anything is rendered, so a scrape shows zeros rather than gaps.
+//! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged.
+//! That is why some `*_total` metrics are gauges. Metrics that only stele has begin with `stele_`.
+//! Those of the v2 store, the gRPC proxy, Go's runtime and bbolt do not exist here.
 //!
-//! The statics are the process's, not a member's: a process that runs several
-//! members (tests do) sees their sums and last writes.
-//!
-//! What etcd has nothing for begins with `stele_`.
-//!
-//! Left out on purpose: the v2 store and gRPC proxy families, Go's runtime
-//! metrics and bbolt's internals, which nothing here could feed.
+//! Each metric is a static with the same name, without `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
+//! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
 
 mod process;
 mod spec;
@@ -26,27 +18,22 @@ use prometheus::{
     TextEncoder,
 };
 
-use process::Process;
-#[cfg(test)]
-use spec::Buckets;
-#[cfg(test)]
-use spec::Spec;
-use spec::{metric, register};
+use spec::{Spec, metric, register};
 
 /// The content type of [`render`]'s text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
-/// Whether `grpc_server_handling_seconds` is fed, see [`set_extensive`].
+/// See [`set_extensive`].
 static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
-/// Turns the table into one static per row, and into the list that makes sure
-/// that a row exists in the first scrape even if nobody has touched it yet.
+/// Defines a static for each row. Also defines `register_all`, so that a scrape shows unused
+/// metrics as zero.
 macro_rules! metrics {
     ($($name:ident: $kind:ty = $spec:expr;)*) => {
         $(
-            #[doc = concat!("`", stringify!($kind), "`; what it counts is its help text in the table.")]
+            #[doc = concat!("`", stringify!($kind), "`. The help text in the table describes it.")]
             pub static $name: LazyLock<$kind> = LazyLock::new(|| register(&REGISTRY, &$spec));
         )*
 
@@ -54,12 +41,7 @@ macro_rules! metrics {
             $(LazyLock::force(&$name);)*
         }
 
-        /// The names of all metrics, but those of the process.
-        pub fn names() -> impl Iterator<Item = &'static str> {
-            [$($spec.name),*].into_iter()
-        }
-
-        #[cfg(test)]
+        /// Each row as the name of its static, its type and its definition.
         const TABLE: &[(&str, &str, Spec)] =
             &[$((stringify!($name), stringify!($kind), $spec)),*];
     };
@@ -301,7 +283,7 @@ metrics! {
         "Requests by kind and by the API version the client says it speaks.",
     ).by(&["type", "client_api_version"]);
 
-    // The whole state between members
+    // Snapshots between members
     NETWORK_SNAPSHOT_SEND_SUCCESS: IntCounterVec = metric(
         "etcd_network_snapshot_send_success",
         "Times the state was sent to a member.",
@@ -477,15 +459,12 @@ metrics! {
     );
 }
 
-/// The `process_*` family, read from /proc at each scrape.
-static PROCESS: LazyLock<()> = LazyLock::new(|| {
-    REGISTRY
-        .register(Box::new(Process::new()))
-        .expect("no row of the table begins with process_");
-});
+/// The names of all metrics except `process_*`.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    TABLE.iter().map(|(.., spec)| spec.name)
+}
 
-/// Fills the metrics that only say who this member is: the version of the API
-/// it serves (`3.7.3`) and its id.
+/// Sets the metrics that identify this member: its API version and its id.
 pub fn set_identity(server_version: &str, member_id: u64) {
     SERVER_VERSION.with_label_values(&[server_version]).set(1);
     let id = format!("{member_id:x}");
@@ -495,13 +474,13 @@ pub fn set_identity(server_version: &str, member_id: u64) {
         .set(1);
 }
 
-/// Says whether the metrics of `--metrics=extensive` are wanted; they cost a
-/// histogram observation per call and a dozen series per method.
+/// Enables the metrics of `--metrics=extensive`. They cost a histogram observation for each call
+/// and a dozen series for each method.
 pub fn set_extensive(is_extensive: bool) {
     IS_EXTENSIVE.store(is_extensive, Ordering::Relaxed);
 }
 
-/// Whether `grpc_server_handling_seconds` is to be fed.
+/// Whether to record `grpc_server_handling_seconds`.
 pub fn is_extensive() -> bool {
     IS_EXTENSIVE.load(Ordering::Relaxed)
 }
@@ -509,18 +488,18 @@ pub fn is_extensive() -> bool {
 /// All metrics in Prometheus's text format (see [`CONTENT_TYPE`]).
 pub fn render() -> String {
     register_all();
-    LazyLock::force(&PROCESS);
-    // There from the start, as with the library that etcd uses.
+    // As in etcd, these series exist from the start.
     for code in ["200", "500", "503"] {
         PROMHTTP_METRIC_HANDLER_REQUESTS_TOTAL.with_label_values(&[code]);
     }
     if let Ok(entries) = std::fs::read_dir("/proc/self/fd") {
         OS_FD_USED.set(entries.count() as i64);
     }
-    let families = REGISTRY.gather();
+    let mut families = REGISTRY.gather();
+    families.extend(process::collect());
+    families.sort_by(|one, other| one.name().cmp(other.name()));
     let mut text = String::with_capacity(64 << 10);
-    // Encoding fails only for a family without a name or without samples, and
-    // the registry leaves the latter out.
+    // Encoding fails only if a family has no name or no samples. The registry omits empty families.
     if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut text) {
         tracing::error!(%error, "failed to encode the metrics");
     }
@@ -531,96 +510,40 @@ pub fn render() -> String {
 mod tests {
     use super::*;
 
-    struct EtcdRow {
-        group: &'static str,
-        name: &'static str,
-        kind: &'static str,
-        labels: Vec<&'static str>,
-        buckets: &'static str,
-    }
-
-    fn etcd_rows() -> impl Iterator<Item = EtcdRow> {
+    /// etcd's metrics. The columns are group, name, type, labels and buckets.
+    fn etcd_rows() -> impl Iterator<Item = [&'static str; 5]> {
         let lines = include_str!("../tests/data/metrics.tsv").lines();
-        lines
-            .skip_while(|line| !line.starts_with("group\t"))
-            .skip(1)
-            .map(|line| {
-                let cells: Vec<&str> = line.split('\t').collect();
-                EtcdRow {
-                    group: cells[0],
-                    name: cells[1],
-                    kind: cells[2],
-                    labels: cells[3]
-                        .split(',')
-                        .filter(|label| !label.is_empty())
-                        .collect(),
-                    buckets: cells[4],
-                }
-            })
+        let rows = lines.skip_while(|row| !row.starts_with("group\t")).skip(1);
+        rows.map(|row| *Vec::from_iter(row.split('\t')).first_chunk().unwrap())
     }
 
     #[test]
     fn dashboards_find_every_metric_they_use() {
-        for row in etcd_rows().filter(|row| row.group.starts_with(['1', '2'])) {
-            // The scraper makes `up`, prometheus's own collector the others.
-            if row.name == "up" || row.name.starts_with("process_") {
-                continue;
+        for [group, name, ..] in etcd_rows() {
+            // Prometheus adds `up` itself, and `process_*` is not in the table.
+            if group.starts_with(['1', '2']) && name != "up" && !name.starts_with("process_") {
+                assert!(names().any(|ours| ours == name), "{name} is missing");
             }
-            assert!(
-                TABLE.iter().any(|(.., spec)| spec.name == row.name),
-                "{} is missing",
-                row.name
-            );
         }
     }
 
     #[test]
     fn rows_agree_with_etcd() {
-        let of_etcd = TABLE.iter().filter(|row| !row.0.starts_with("STELE_"));
-        for (name, kind, spec) in of_etcd {
-            let row = etcd_rows()
-                .find(|row| row.name == spec.name)
-                .unwrap_or_else(|| panic!("{} is not a metric of etcd", spec.name));
-            let expected_name = row
-                .name
-                .strip_prefix("etcd_")
-                .unwrap_or(row.name)
-                .to_uppercase();
-            assert_eq!(*name, expected_name);
-            assert_eq!(spec.labels, row.labels, "labels of {name}");
-            let expected_kind = match (row.kind, row.labels.is_empty()) {
-                ("counter", true) => "IntCounter",
-                ("counter", false) => "IntCounterVec",
-                ("gauge", true) => "IntGauge",
-                ("gauge", false) => "IntGaugeVec",
-                ("histogram", true) => "Histogram",
-                ("histogram", false) => "HistogramVec",
-                (kind, _) => panic!("{kind} of {name}"),
+        for (name, kind, spec) in TABLE.iter().filter(|row| !row.0.starts_with("STELE_")) {
+            let row = etcd_rows().find(|row| row[1] == spec.name);
+            let [_, _, etcd_kind, labels, buckets] = row.expect(name);
+            assert_eq!(*name, spec.name.trim_start_matches("etcd_").to_uppercase());
+            assert_eq!(spec.labels.join(","), labels, "{name}");
+            assert!(kind.to_lowercase().contains(etcd_kind), "{name}");
+            assert_eq!(kind.ends_with("Vec"), !labels.is_empty(), "{name}");
+            let numbers = buckets.split(['(', ',', ' ', ')']).flat_map(str::parse);
+            let expected = match Vec::<f64>::from_iter(numbers)[..] {
+                [start, factor, count] if buckets.starts_with("ExponentialBuckets") => {
+                    prometheus::exponential_buckets(start, factor, count as usize).unwrap()
+                }
+                ref bounds => bounds.to_vec(),
             };
-            assert_eq!(*kind, expected_kind, "kind of {name}");
-            match (
-                &spec.buckets,
-                row.buckets.strip_prefix("ExponentialBuckets("),
-            ) {
-                (Buckets::None, None) => assert!(row.buckets.is_empty(), "buckets of {name}"),
-                (Buckets::Exponential(start, factor, count), Some(text)) => {
-                    let numbers = text.trim_end_matches(')').split(',');
-                    let numbers: Vec<f64> = numbers
-                        .map(|number| number.trim().parse().unwrap())
-                        .collect();
-                    assert_eq!(
-                        [*start, *factor, *count as f64],
-                        *numbers,
-                        "buckets of {name}"
-                    );
-                }
-                (Buckets::Bounds(bounds), None) => {
-                    let numbers = row.buckets.split(',');
-                    let numbers: Vec<f64> = numbers.map(|number| number.parse().unwrap()).collect();
-                    assert_eq!(*bounds, numbers, "buckets of {name}");
-                }
-                _ => panic!("buckets of {name}"),
-            }
+            assert_eq!(spec.upper_bounds(), expected, "{name}");
         }
     }
 
@@ -637,41 +560,24 @@ mod tests {
             "etcd_cluster_version{cluster_version=\"3.7\"} 1",
             "etcd_server_id{server_id=\"8e9e05c52164694d\"} 1",
         ] {
-            assert!(
-                text.lines().any(|found| found == line),
-                "no line {line:?} in\n{text}"
-            );
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }
         assert!(text.contains("\nprocess_resident_memory_bytes "));
     }
 
-    /// What stands in expressions besides labels, texts and functions.
+    /// The metric names in a PromQL expression.
     fn metrics_in(expression: &str) -> Vec<String> {
-        let mut text = String::new();
-        let (mut is_quoted, mut depth) = (false, 0);
-        for char in expression.chars() {
-            match char {
-                '"' => is_quoted = !is_quoted,
-                '{' if !is_quoted => depth += 1,
-                '}' if !is_quoted => depth -= 1,
-                _ if is_quoted || depth > 0 => {}
-                _ => text.push(char),
+        // Remove strings, label selectors and the labels to group by.
+        let mut text = expression.to_owned();
+        for (open, close) in [("\"", '"'), ("{", '}'), (" by (", ')')] {
+            while let Some((before, rest)) = text.split_once(open) {
+                text = format!("{before} {}", rest.split_once(close).unwrap().1);
             }
         }
-        let is_word = |char: char| char.is_ascii_alphanumeric() || char == '_' || char == '$';
-        // Labels to group by are no metrics.
-        let text = text
-            .split(" by (")
-            .enumerate()
-            .map(|(part, text)| match part {
-                0 => text,
-                _ => text.split_once(')').map_or("", |(_, rest)| rest),
-            });
-        let text: String = text.collect::<Vec<&str>>().join(" ");
-        let words = text.split_inclusive(|char| !is_word(char));
-        let words = words.filter(|word| !word.ends_with('('));
-        let words = words.map(|word| word.trim_end_matches(|char| !is_word(char)));
-        let is_metric = |word: &&str| word.contains('_') && !word.starts_with('$');
+        // Of the remaining words, functions end with `(` and variables begin with `$`.
+        let text = text.replace('(', "( ");
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"_$(".contains(c));
+        let is_metric = |word: &&str| word.contains('_') && !word.contains(['$', '(']);
         words.filter(is_metric).map(str::to_owned).collect()
     }
 

@@ -1,95 +1,60 @@
-//! The `process_*` family, read from /proc at each scrape. The library's collector
-//! counts whole seconds of CPU, too coarse for a rate over a short range, and lacks
-//! what Go's has; that is added here.
+//! The `process_*` metrics, read from /proc at each scrape.
+//!
+//! The prometheus crate rounds CPU time to whole seconds, which is too coarse for short ranges.
+//! It also lacks three metrics of Go's client library. This file corrects both.
 
 use std::fs;
+use std::sync::LazyLock;
 
-use prometheus::core::{Collector, Desc};
+use prometheus::core::Collector as _;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::MetricFamily;
-use prometheus::{Counter, Gauge, Opts};
+use prometheus::{Counter, Gauge};
 
 const CPU_SECONDS: &str = "process_cpu_seconds_total";
 
-/// The unit of times in /proc, which Linux shows programs on every machine.
+/// The unit of times in /proc. It is the same on every Linux machine.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-pub(super) struct Process {
-    others: ProcessCollector,
-    cpu_seconds: Counter,
-    received_bytes: Counter,
-    sent_bytes: Counter,
-    max_virtual_bytes: Gauge,
-}
+static LIBRARY: LazyLock<ProcessCollector> = LazyLock::new(ProcessCollector::for_self);
 
-impl Process {
-    pub(super) fn new() -> Process {
-        let counter = |name: &str, help: &str| {
-            Counter::with_opts(Opts::new(name, help)).expect("the name is valid")
-        };
-        let max_virtual_bytes = Gauge::new(
-            "process_virtual_memory_max_bytes",
-            "Limit on virtual memory.",
-        );
-        Process {
-            others: ProcessCollector::for_self(),
-            cpu_seconds: counter(CPU_SECONDS, "Time on the CPU, of the user and the system."),
-            received_bytes: counter(
-                "process_network_receive_bytes_total",
-                "Bytes received in the network namespace of the process.",
-            ),
-            sent_bytes: counter(
-                "process_network_transmit_bytes_total",
-                "Bytes sent in the network namespace of the process.",
-            ),
-            max_virtual_bytes: max_virtual_bytes.expect("the name is valid"),
-        }
+/// Counters keep their last value if /proc cannot be read, so that they never decrease.
+static COUNTERS: LazyLock<[Counter; 3]> = LazyLock::new(|| {
+    let counter = |name, help| Counter::new(name, help).expect("the name is valid");
+    [
+        counter(CPU_SECONDS, "Time on the CPU, of the user and the system."),
+        counter(
+            "process_network_receive_bytes_total",
+            "Bytes received in the network namespace of the process.",
+        ),
+        counter(
+            "process_network_transmit_bytes_total",
+            "Bytes sent in the network namespace of the process.",
+        ),
+    ]
+});
+
+pub(super) fn collect() -> Vec<MetricFamily> {
+    let mut families = LIBRARY.collect();
+    families.retain(|family| family.name() != CPU_SECONDS);
+
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let cpu = cpu_seconds(&read("/proc/self/stat")).unwrap_or_default();
+    let (received, sent) = network_bytes(&read("/proc/self/net/netstat")).unwrap_or_default();
+    for (counter, value) in COUNTERS.iter().zip([cpu, received, sent]) {
+        // A concurrent scrape may already have stored a later value.
+        counter.inc_by((value - counter.get()).max(0.0));
+        families.extend(counter.collect());
     }
 
-    /// Reads what the library's collector does not. What cannot be read stays as it was.
-    fn refresh(&self) {
-        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        if let Some(seconds) = cpu_seconds(&read("/proc/self/stat")) {
-            raise(&self.cpu_seconds, seconds);
-        }
-        if let Some((received, sent)) = network_bytes(&read("/proc/self/net/netstat")) {
-            raise(&self.received_bytes, received);
-            raise(&self.sent_bytes, sent);
-        }
-        if let Ok(limit) = rlimit::Resource::AS.get_soft() {
-            self.max_virtual_bytes.set(limit as f64);
-        }
-    }
+    let name = "process_virtual_memory_max_bytes";
+    let limit = Gauge::new(name, "Limit on virtual memory.").expect("the name is valid");
+    limit.set(rlimit::Resource::AS.get_soft().unwrap_or_default() as f64);
+    families.extend(limit.collect());
+    families
 }
 
-impl Collector for Process {
-    fn desc(&self) -> Vec<&Desc> {
-        let mut descs = self.others.desc();
-        descs.extend(self.received_bytes.desc());
-        descs.extend(self.sent_bytes.desc());
-        descs.extend(self.max_virtual_bytes.desc());
-        descs
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.refresh();
-        let mut families = self.others.collect();
-        families.retain(|family| family.name() != CPU_SECONDS);
-        families.extend(self.cpu_seconds.collect());
-        families.extend(self.received_bytes.collect());
-        families.extend(self.sent_bytes.collect());
-        families.extend(self.max_virtual_bytes.collect());
-        families
-    }
-}
-
-/// Two scrapes at a time may have read in the other order.
-fn raise(counter: &Counter, value: f64) {
-    counter.inc_by((value - counter.get()).max(0.0));
-}
-
-/// From the text of /proc/self/stat: the 14th and 15th fields. The second one,
-/// in parentheses, is the only one that may have blanks.
+/// Adds fields 14 and 15 of /proc/self/stat. Only field 2, in parentheses, may contain spaces.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11);
@@ -97,16 +62,13 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
     Some((ticks()? + ticks()?) as f64 / TICKS_PER_SECOND)
 }
 
-/// Bytes that came in and went out, from the text of /proc/self/net/netstat: lines in
-/// pairs, one of names and one of numbers, each after the name of its group.
+/// Finds the received and sent bytes in /proc/self/net/netstat. Each group in that file has one
+/// line of names and one line of numbers.
 fn network_bytes(netstat: &str) -> Option<(f64, f64)> {
     let mut lines = netstat.lines().filter(|line| line.starts_with("IpExt: "));
     let (names, numbers) = (lines.next()?.split(' '), lines.next()?.split(' '));
-    let fields: Vec<(&str, &str)> = names.zip(numbers).collect();
-    let number = |name: &str| {
-        let field = fields.iter().find(|(other, _)| *other == name)?;
-        field.1.parse().ok()
-    };
+    let fields = names.zip(numbers);
+    let number = |name| fields.clone().find(|field| field.0 == name)?.1.parse().ok();
     Some((number("InOctets")?, number("OutOctets")?))
 }
 

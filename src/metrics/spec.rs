@@ -1,4 +1,4 @@
-//! What a row of the table of metrics says, and how a metric is made of it.
+//! Turns a row of the metrics table into a registered metric.
 
 use prometheus::core::Collector;
 use prometheus::{
@@ -6,20 +6,18 @@ use prometheus::{
     Registry,
 };
 
-/// What a row of the table says about one metric.
+/// The definition of one metric.
 pub(super) struct Spec {
     pub(super) name: &'static str,
-    pub(super) help: &'static str,
+    help: &'static str,
     pub(super) labels: &'static [&'static str],
-    pub(super) buckets: Buckets,
+    buckets: Buckets,
 }
 
-pub(super) enum Buckets {
-    /// For everything that is not a histogram.
-    None,
-    /// Bounds `start`, `start * factor`, ... (`count` of them).
+enum Buckets {
+    /// The first bound, the factor between bounds, and their number.
     Exponential(f64, f64, usize),
-    /// Bounds as they are.
+    /// The upper bounds. Empty unless the metric is a histogram.
     Bounds(&'static [f64]),
 }
 
@@ -29,7 +27,7 @@ pub(super) const fn metric(name: &'static str, help: &'static str) -> Spec {
         name,
         help,
         labels: &[],
-        buckets: Buckets::None,
+        buckets: Buckets::Bounds(&[]),
     }
 }
 
@@ -40,13 +38,11 @@ impl Spec {
         self
     }
 
-    /// Exponential buckets: first bound, factor, number of bounds.
     pub(super) const fn exponential(mut self, start: f64, factor: f64, count: usize) -> Spec {
         self.buckets = Buckets::Exponential(start, factor, count);
         self
     }
 
-    /// Buckets with the given upper bounds.
     pub(super) const fn bounds(mut self, bounds: &'static [f64]) -> Spec {
         self.buckets = Buckets::Bounds(bounds);
         self
@@ -56,20 +52,21 @@ impl Spec {
         Opts::new(self.name, self.help)
     }
 
-    fn histogram_opts(&self) -> HistogramOpts {
-        let bounds = match self.buckets {
-            Buckets::None => panic!("{} is a histogram without buckets", self.name),
+    pub(super) fn upper_bounds(&self) -> Vec<f64> {
+        match self.buckets {
             Buckets::Exponential(start, factor, count) => {
-                prometheus::exponential_buckets(start, factor, count)
-                    .expect("the table's buckets grow")
+                prometheus::exponential_buckets(start, factor, count).expect("the bounds grow")
             }
             Buckets::Bounds(bounds) => bounds.to_vec(),
-        };
-        HistogramOpts::from(self.opts()).buckets(bounds)
+        }
+    }
+
+    fn histogram_opts(&self) -> HistogramOpts {
+        HistogramOpts::from(self.opts()).buckets(self.upper_bounds())
     }
 }
 
-/// A kind of metric that a row can be made into.
+/// A metric type that the table may use.
 pub(super) trait Metric: Collector + Clone + Sized + 'static {
     fn make(spec: &Spec) -> prometheus::Result<Self>;
 }
@@ -110,12 +107,11 @@ impl Metric for HistogramVec {
     }
 }
 
-/// Makes and registers one metric. The rows are constants of the parent module,
-/// and a test renders them all, so neither step can fail in a released binary.
+/// Creates and registers a metric. This cannot fail in a release, because a test renders all rows.
 pub(super) fn register<M: Metric>(registry: &Registry, spec: &Spec) -> M {
     let metric = M::make(spec).expect("the table's names and labels are valid");
     registry
         .register(Box::new(metric.clone()))
-        .expect("each name of the table stands there once");
+        .expect("the table's names are unique");
     metric
 }
