@@ -32,10 +32,7 @@ impl<'f> ReadAhead<'f> {
         }
     }
 
-    /// Returns at least `len` bytes at `offset`.
-    ///
-    /// # Errors
-    /// Also fails if the file is too short.
+    /// Returns at least `len` bytes at `offset`. Fails if the file is too short.
     pub fn read(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = self.start + self.len as u64;
         if offset < self.start || offset + len as u64 > end {

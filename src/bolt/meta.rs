@@ -1,6 +1,6 @@
 //! The two meta pages, which point to the root of the database.
 
-use super::page::{HEAD_LEN, Kind, head, u32_at, u64_at};
+use super::page::{HEAD_LEN, PageKind, head, u32_at, u64_at};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
@@ -26,27 +26,17 @@ pub(super) struct Meta {
 
 impl Meta {
     /// Encodes the start of the meta page `id`.
-    pub(super) fn encode(&self, id: u64) -> [u8; SPAN] {
-        let mut bytes = [0; SPAN];
-        bytes[..HEAD_LEN].copy_from_slice(&head(id, Kind::Meta, 0, 0));
-        let content = &mut bytes[HEAD_LEN..];
-        let numbers = [MAGIC, VERSION, self.page_size, 0];
-        for (place, number) in content.chunks_exact_mut(4).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+    pub(super) fn encode(&self, id: u64) -> Vec<u8> {
+        let (flags, sequence) = (0, 0);
+        let mut bytes = head(id, PageKind::Meta, 0, 0).to_vec();
+        for number in [MAGIC, VERSION, self.page_size, flags] {
+            bytes.extend(number.to_le_bytes());
         }
-        let sequence = 0;
-        let numbers = [
-            self.root,
-            sequence,
-            self.free_list,
-            self.pages,
-            self.transaction,
-        ];
-        for (place, number) in content[16..].chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for number in [self.root, sequence, self.free_list, self.pages] {
+            bytes.extend(number.to_le_bytes());
         }
-        let checksum = fnv_1a(&content[..CHECKED_LEN]);
-        content[CHECKED_LEN..].copy_from_slice(&checksum.to_le_bytes());
+        bytes.extend(self.transaction.to_le_bytes());
+        bytes.extend(fnv_1a(&bytes[HEAD_LEN..]).to_le_bytes());
         bytes
     }
 

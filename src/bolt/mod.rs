@@ -1,7 +1,7 @@
 //! The file format of bbolt, the database in which etcd keeps its data.
 //!
-//! The [`Writer`] creates a file in one pass over sorted buckets, in constant memory. The
-//! [`Reader`] treats the file as untrusted. This module knows nothing about etcd's buckets;
+//! The [`BoltWriter`] creates a file in one pass over sorted buckets, in constant memory. The
+//! [`BoltReader`] treats the file as untrusted. This module knows nothing about etcd's buckets;
 //! [`snapshot`](crate::snapshot) handles those.
 //!
 //! A file is a sequence of pages. We write pages of 4 KiB and also read other sizes. All numbers
@@ -31,8 +31,9 @@ pub(crate) mod tests;
 mod write;
 
 pub use ahead::ReadAhead;
-pub use read::{Cursor, Entry, Reader};
-pub use write::{Layout, Writer};
+pub use page::Entry;
+pub use read::{BoltReader, Cursor};
+pub use write::{BoltWriter, Layout};
 
 use std::io;
 use thiserror::Error;
@@ -49,4 +50,8 @@ pub enum Error {
     Cut { len: u64, expected: u64 },
     #[error("page {page}: {problem}")]
     Damaged { page: u64, problem: &'static str },
+}
+
+fn damaged(page: u64, problem: &'static str) -> Error {
+    Error::Damaged { page, problem }
 }

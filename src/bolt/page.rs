@@ -3,25 +3,14 @@
 //! A [`Page`] contains untrusted bytes. Every access is bounds-checked and returns an error instead
 //! of panicking.
 
-use super::Error;
+use super::{Error, damaged};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Branch,
-    Leaf,
-    Meta,
-    FreeList,
-}
-
-impl Kind {
-    pub(super) fn flags(self) -> u16 {
-        match self {
-            Kind::Branch => 0x01,
-            Kind::Leaf => 0x02,
-            Kind::Meta => 0x04,
-            Kind::FreeList => 0x10,
-        }
-    }
+pub(super) enum PageKind {
+    Branch = 0x01,
+    Leaf = 0x02,
+    Meta = 0x04,
+    FreeList = 0x10,
 }
 
 /// Length of a page header.
@@ -32,10 +21,10 @@ pub(super) const ELEMENT_LEN: usize = 16;
 pub(super) const IS_BUCKET: u32 = 1;
 
 /// Encodes the header of a page that continues over `overflow` more pages.
-pub(super) fn head(id: u64, kind: Kind, count: u16, overflow: u32) -> [u8; HEAD_LEN] {
+pub(super) fn head(id: u64, kind: PageKind, count: u16, overflow: u32) -> [u8; HEAD_LEN] {
     let mut head = [0; HEAD_LEN];
     head[..8].copy_from_slice(&id.to_le_bytes());
-    head[8..10].copy_from_slice(&kind.flags().to_le_bytes());
+    head[8..10].copy_from_slice(&(kind as u16).to_le_bytes());
     head[10..12].copy_from_slice(&count.to_le_bytes());
     head[12..].copy_from_slice(&overflow.to_le_bytes());
     head
@@ -54,86 +43,74 @@ pub(super) struct Page {
     pub(super) bytes: Vec<u8>,
 }
 
-/// An element of a leaf.
-pub(super) struct Item<'a> {
+/// An element of a leaf: a key and its value.
+#[derive(Clone, Copy)]
+pub struct Entry<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    /// The key's offset in the file. The value follows directly, so both can be read again with
+    /// a [`ReadAhead`](super::ReadAhead).
+    pub offset: u64,
     pub(super) is_bucket: bool,
-    pub(super) key: &'a [u8],
-    pub(super) value: &'a [u8],
-    /// The key's offset in the file. The value follows the key.
-    pub(super) offset: u64,
 }
 
 impl Page {
-    pub(super) fn damaged(&self, problem: &'static str) -> Error {
-        let page = self.id;
-        Error::Damaged { page, problem }
-    }
-
-    /// Whether it is a leaf; otherwise it is a branch.
+    /// True for a leaf, false for a branch.
     pub(super) fn is_leaf(&self) -> Result<bool, Error> {
-        let flags = self.bytes.get(8..10).map(|flags| [flags[0], flags[1]]);
-        match flags.map(u16::from_le_bytes) {
-            Some(flags) if flags == Kind::Leaf.flags() => Ok(true),
-            Some(flags) if flags == Kind::Branch.flags() => Ok(false),
-            _ => Err(self.damaged("neither a leaf nor a branch")),
+        match u16_at(&self.bytes, 8) {
+            Some(kind) if kind == PageKind::Leaf as u16 => Ok(true),
+            Some(kind) if kind == PageKind::Branch as u16 => Ok(false),
+            _ => Err(damaged(self.id, "neither a leaf nor a branch")),
         }
     }
 
     /// The number of elements.
     pub(super) fn count(&self) -> usize {
-        match self.bytes.get(10..12) {
-            Some(count) => usize::from(u16::from_le_bytes([count[0], count[1]])),
-            None => 0,
-        }
+        u16_at(&self.bytes, 10).map_or(0, usize::from)
     }
 
-    pub(super) fn item(&self, index: usize) -> Result<Item<'_>, Error> {
-        self.item_at(index)
-            .ok_or_else(|| self.damaged("an element reaches beyond the page"))
-    }
-
-    fn item_at(&self, index: usize) -> Option<Item<'_>> {
-        let (at, element) = self.element(index)?;
-        let start = at + u32_at(element, 4)? as usize;
-        let key_len = u32_at(element, 8)? as usize;
-        let value_len = u32_at(element, 12)? as usize;
-        let rest = self.bytes.get(start..)?;
-        let (key, rest) = rest.split_at_checked(key_len)?;
-        Some(Item {
-            is_bucket: u32_at(element, 0)? & IS_BUCKET != 0,
-            key,
-            value: rest.get(..value_len)?,
-            offset: self.offset + start as u64,
+    pub(super) fn entry(&self, index: usize) -> Result<Entry<'_>, Error> {
+        self.parse_element(index, |at, bytes| {
+            let start = u32_at(bytes, 4)? as usize;
+            let key_len = u32_at(bytes, 8)? as usize;
+            let (key, rest) = bytes.get(start..)?.split_at_checked(key_len)?;
+            Some(Entry {
+                key,
+                value: rest.get(..u32_at(bytes, 12)? as usize)?,
+                offset: self.offset + (at + start) as u64,
+                is_bucket: u32_at(bytes, 0)? & IS_BUCKET != 0,
+            })
         })
     }
 
-    /// The first key and the page id of a branch's child.
-    pub(super) fn child(&self, index: usize) -> Result<(&[u8], u64), Error> {
-        self.child_at(index)
-            .ok_or_else(|| self.damaged("an element reaches beyond the page"))
+    /// The page id of a branch's child.
+    pub(super) fn child(&self, index: usize) -> Result<u64, Error> {
+        self.parse_element(index, |_, bytes| {
+            let key_end = u32_at(bytes, 0)? as usize + u32_at(bytes, 4)? as usize;
+            u64_at(bytes, 8).filter(|_| key_end <= bytes.len())
+        })
     }
 
-    fn child_at(&self, index: usize) -> Option<(&[u8], u64)> {
-        let (at, element) = self.element(index)?;
-        let start = at + u32_at(element, 0)? as usize;
-        let key_len = u32_at(element, 4)? as usize;
-        let key = self.bytes.get(start..)?.get(..key_len)?;
-        Some((key, u64_at(element, 8)?))
-    }
-
-    /// An element's offset in the page, and its bytes.
-    fn element(&self, index: usize) -> Option<(usize, &[u8])> {
+    /// Calls `parse` with an element's offset in the page and all bytes from that offset on.
+    fn parse_element<'a, T>(
+        &'a self,
+        index: usize,
+        parse: impl FnOnce(usize, &'a [u8]) -> Option<T>,
+    ) -> Result<T, Error> {
         let at = HEAD_LEN + index * ELEMENT_LEN;
-        Some((at, self.bytes.get(at..at + ELEMENT_LEN)?))
+        let parsed = self.bytes.get(at..).and_then(|bytes| parse(at, bytes));
+        parsed.ok_or_else(|| damaged(self.id, "an element reaches beyond the page"))
     }
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    let number = bytes.get(at..at + 4)?;
-    Some(u32::from_le_bytes(number.try_into().ok()?))
+    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    let number = bytes.get(at..at + 8)?;
-    Some(u64::from_le_bytes(number.try_into().ok()?))
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }

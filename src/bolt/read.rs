@@ -4,10 +4,10 @@
 //! pages are detected, and keys must ascend. Only a snapshot's trailing checksum can detect a
 //! changed value.
 
-use super::Error;
 use super::ahead::ReadAhead;
 use super::meta::{self, Meta};
-use super::page::{HEAD_LEN, Item, Page, overflow_in, u64_at};
+use super::page::{Entry, HEAD_LEN, Page, overflow_in, u64_at};
+use super::{Error, damaged};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -20,7 +20,7 @@ const PAGE_SIZES: [u32; 7] = [4096, 1024, 2048, 8192, 16384, 32768, 65536];
 const MAX_DEPTH: usize = 64;
 
 /// An open database file.
-pub struct Reader {
+pub struct BoltReader {
     file: File,
     meta: Meta,
     buckets: BTreeMap<Vec<u8>, Root>,
@@ -37,26 +37,16 @@ enum Root {
     },
 }
 
-/// A key and its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
-    pub key: &'a [u8],
-    pub value: &'a [u8],
-    /// The key's offset in the file. The value follows directly, so both can be read again with
-    /// [`Reader::read_ahead`].
-    pub offset: u64,
-}
-
-impl Reader {
+impl BoltReader {
     /// Opens a database and reads its list of buckets. A checksum may follow the database.
-    pub fn open(file: File) -> Result<Reader, Error> {
+    pub fn open(file: File) -> Result<BoltReader, Error> {
         let len = file.metadata()?.len();
         let meta = find_meta(&file)?;
         let expected = meta.pages.saturating_mul(u64::from(meta.page_size));
         if len < expected {
             return Err(Error::Cut { len, expected });
         }
-        let mut reader = Reader {
+        let mut reader = BoltReader {
             file,
             meta,
             buckets: BTreeMap::new(),
@@ -88,51 +78,19 @@ impl Reader {
     fn read_buckets(&self) -> Result<BTreeMap<Vec<u8>, Root>, Error> {
         let mut buckets = BTreeMap::new();
         let mut cursor = Cursor::new(self, Some(&Root::Page(self.meta.root)));
-        while let Some((page, item)) = cursor.next_item()? {
-            let root = u64_at(item.value, 0);
-            let root = match root.filter(|_| item.is_bucket && item.value.len() >= HEAD_LEN) {
-                None => return Err(page.damaged("what should be a bucket is none")),
+        while let Some((page, entry)) = cursor.advance()? {
+            let root = u64_at(entry.value, 0);
+            let root = match root.filter(|_| entry.is_bucket && entry.value.len() >= HEAD_LEN) {
+                None => return Err(damaged(page, "what should be a bucket is none")),
                 Some(0) => Root::Inline {
-                    offset: item.offset + (item.key.len() + HEAD_LEN) as u64,
-                    len: item.value.len() - HEAD_LEN,
+                    offset: entry.offset + (entry.key.len() + HEAD_LEN) as u64,
+                    len: entry.value.len() - HEAD_LEN,
                 },
                 Some(root) => Root::Page(root),
             };
-            buckets.insert(item.key.to_vec(), root);
+            buckets.insert(entry.key.to_vec(), root);
         }
         Ok(buckets)
-    }
-
-    /// Reads a page, including its overflow pages.
-    fn page(&self, file: &mut ReadAhead<'_>, id: u64) -> Result<Page, Error> {
-        let damaged = |problem| Error::Damaged { page: id, problem };
-        let page_size = u64::from(self.meta.page_size);
-        if id < 2 || id >= self.meta.pages {
-            return Err(damaged("there is no such page"));
-        }
-        let offset = id * page_size;
-        let head = file.read(offset, self.meta.page_size as usize)?;
-        if u64_at(head, 0) != Some(id) {
-            return Err(damaged("it says that it is another one"));
-        }
-        let pages = 1 + u64::from(overflow_in(head));
-        if pages > self.meta.pages - id {
-            return Err(damaged("it reaches beyond the file"));
-        }
-        let len = usize::try_from(pages * page_size).map_err(|_| damaged("it is too large"))?;
-        let bytes = file.read(offset, len)?[..len].to_vec();
-        Ok(Page { id, offset, bytes })
-    }
-
-    fn root(&self, file: &mut ReadAhead<'_>, root: &Root) -> Result<Page, Error> {
-        match *root {
-            Root::Page(id) => self.page(file, id),
-            Root::Inline { offset, len } => Ok(Page {
-                id: offset / u64::from(self.meta.page_size),
-                offset,
-                bytes: file.read(offset, len)?[..len].to_vec(),
-            }),
-        }
     }
 }
 
@@ -166,7 +124,7 @@ fn find_meta(file: &File) -> Result<Meta, Error> {
 
 /// Iterates over the entries of one bucket.
 pub struct Cursor<'a> {
-    reader: &'a Reader,
+    meta: &'a Meta,
     file: ReadAhead<'a>,
     /// The pages from the root to the current leaf, each with the index of its next element.
     path: Vec<(Page, usize)>,
@@ -178,51 +136,50 @@ pub struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn new(reader: &'a Reader, root: Option<&Root>) -> Cursor<'a> {
+    fn new(reader: &'a BoltReader, root: Option<&Root>) -> Cursor<'a> {
         Cursor {
-            reader,
+            meta: &reader.meta,
             file: reader.read_ahead(),
             path: Vec::new(),
             root: root.cloned(),
-            visited: Vec::new(),
+            visited: vec![0; reader.meta.pages.div_ceil(64) as usize],
             last_key: Vec::new(),
         }
     }
 
     pub fn next_entry(&mut self) -> Result<Option<Entry<'_>>, Error> {
-        match self.next_item()? {
-            None => Ok(None),
-            Some((page, item)) if item.is_bucket => {
-                Err(page.damaged("there is a bucket within a bucket"))
+        match self.advance()? {
+            Some((page, entry)) if entry.is_bucket => {
+                Err(damaged(page, "there is a bucket within a bucket"))
             }
-            Some((_, item)) => Ok(Some(Entry {
-                key: item.key,
-                value: item.value,
-                offset: item.offset,
-            })),
+            next => Ok(next.map(|(_, entry)| entry)),
         }
     }
 
-    fn next_item(&mut self) -> Result<Option<(&Page, Item<'_>)>, Error> {
+    /// Returns the next entry, which may be a bucket, and the id of its page.
+    fn advance(&mut self) -> Result<Option<(u64, Entry<'_>)>, Error> {
         if let Some(root) = self.root.take() {
-            if let Root::Page(id) = root {
-                self.visit(id)?;
-            }
-            let page = self.reader.root(&mut self.file, &root)?;
+            let page = match root {
+                Root::Page(id) => self.read_page(id)?,
+                Root::Inline { offset, len } => Page {
+                    id: offset / u64::from(self.meta.page_size),
+                    offset,
+                    bytes: self.file.read(offset, len)?[..len].to_vec(),
+                },
+            };
             self.path.push((page, 0));
         }
         if !self.descend()? {
             return Ok(None);
         }
-        let (page, next) = self.path.last_mut().expect("it ends in a leaf");
-        let item = page.item(*next)?;
+        let (page, next) = self.path.last_mut().expect("the path ends in a leaf");
+        let entry = page.entry(*next)?;
         *next += 1;
-        if item.key <= self.last_key.as_slice() {
-            return Err(page.damaged("keys are out of order"));
+        if entry.key <= self.last_key.as_slice() {
+            return Err(damaged(page.id, "keys are out of order"));
         }
-        self.last_key.clear();
-        self.last_key.extend_from_slice(item.key);
-        Ok(Some((page, item)))
+        entry.key.clone_into(&mut self.last_key);
+        Ok(Some((page.id, entry)))
     }
 
     /// Moves to a leaf with elements left. False at the end of the bucket.
@@ -236,46 +193,43 @@ impl<'a> Cursor<'a> {
             if is_leaf {
                 return Ok(true);
             }
-            let (_, child) = page.child(*next)?;
+            let child = page.child(*next)?;
             *next += 1;
             if self.path.len() == MAX_DEPTH {
-                let problem = "the tree is too deep";
-                return Err(Error::Damaged {
-                    page: child,
-                    problem,
-                });
+                return Err(damaged(child, "the tree is too deep"));
             }
-            self.visit(child)?;
-            let page = self.reader.page(&mut self.file, child)?;
+            let page = self.read_page(child)?;
             // Only the root page of an empty bucket may be empty.
             if page.count() == 0 {
-                return Err(page.damaged("it is empty"));
+                return Err(damaged(child, "it is empty"));
             }
             self.path.push((page, 0));
         }
         Ok(false)
     }
 
-    /// Marks a page as visited, and fails if it already was.
-    fn visit(&mut self, id: u64) -> Result<(), Error> {
-        if self.visited.is_empty() {
-            let words = self.reader.meta.pages.div_ceil(64);
-            self.visited = vec![0; words as usize];
+    /// Reads a page, including its overflow pages. Fails if this cursor has read it before.
+    fn read_page(&mut self, id: u64) -> Result<Page, Error> {
+        if id < 2 || id >= self.meta.pages {
+            return Err(damaged(id, "there is no such page"));
         }
-        let bit = 1 << (id % 64);
-        match self.visited.get_mut((id / 64) as usize) {
-            Some(word) if *word & bit == 0 => {
-                *word |= bit;
-                Ok(())
-            }
-            Some(_) => Err(Error::Damaged {
-                page: id,
-                problem: "the tree comes back to it",
-            }),
-            None => Err(Error::Damaged {
-                page: id,
-                problem: "there is no such page",
-            }),
+        let (word, bit) = (&mut self.visited[(id / 64) as usize], 1 << (id % 64));
+        if *word & bit != 0 {
+            return Err(damaged(id, "the tree comes back to it"));
         }
+        *word |= bit;
+        let page_size = u64::from(self.meta.page_size);
+        let offset = id * page_size;
+        let head = self.file.read(offset, page_size as usize)?;
+        if u64_at(head, 0) != Some(id) {
+            return Err(damaged(id, "it says that it is another one"));
+        }
+        let pages = 1 + u64::from(overflow_in(head));
+        if pages > self.meta.pages - id {
+            return Err(damaged(id, "it reaches beyond the file"));
+        }
+        let len = usize::try_from(pages * page_size).map_err(|_| damaged(id, "it is too large"))?;
+        let bytes = self.file.read(offset, len)?[..len].to_vec();
+        Ok(Page { id, offset, bytes })
     }
 }

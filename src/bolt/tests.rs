@@ -1,14 +1,14 @@
 //! Tests with random buckets: round trips, truncated files and damaged files.
 
-use super::{Cursor, Error, Reader, Writer};
+use super::{BoltReader, BoltWriter, Cursor, Error, Layout};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{BufWriter, Seek as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 
-/// How many damaged files a test tries, unless `STELE_FUZZ_CASES` says another number.
+/// The number of cases for a test. `STELE_FUZZ_CASES` overrides it.
 pub(crate) fn fuzz_cases(usual: u32) -> ProptestConfig {
     let cases = std::env::var("STELE_FUZZ_CASES").map_or(usual, |text| {
         text.parse().expect("STELE_FUZZ_CASES is a number")
@@ -18,17 +18,27 @@ pub(crate) fn fuzz_cases(usual: u32) -> ProptestConfig {
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn write(buckets: &BTreeMap<Vec<u8>, Pairs>) -> File {
-    let file = tempfile::tempfile().unwrap();
-    let mut writer = Writer::new(BufWriter::new(file)).unwrap();
-    // Buckets may be written in any order.
-    for (name, pairs) in buckets.iter().rev() {
-        writer.bucket(name).unwrap();
-        for (key, value) in pairs {
-            writer.put(key, value).unwrap();
+/// The bytes of a database with these buckets.
+pub(crate) fn encode(buckets: &BTreeMap<Vec<u8>, Pairs>) -> Vec<u8> {
+    let pass = |layout| {
+        let mut writer = BoltWriter::new(Vec::new(), layout).unwrap();
+        // Buckets may be written in any order.
+        for (name, pairs) in buckets.iter().rev() {
+            for (key, value) in pairs {
+                writer.put(key, value).unwrap();
+            }
+            writer.end_bucket(name).unwrap();
         }
-    }
-    writer.finish().unwrap().into_inner().unwrap()
+        writer.finish().unwrap()
+    };
+    let (_, layout) = pass(Layout::default());
+    pass(layout).0
+}
+
+fn write(buckets: &BTreeMap<Vec<u8>, Pairs>) -> File {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(&encode(buckets)).unwrap();
+    file
 }
 
 fn collect(mut cursor: Cursor<'_>) -> Result<Pairs, Error> {
@@ -40,7 +50,7 @@ fn collect(mut cursor: Cursor<'_>) -> Result<Pairs, Error> {
 }
 
 fn read(file: &File) -> Result<BTreeMap<Vec<u8>, Pairs>, Error> {
-    let reader = Reader::open(file.try_clone().unwrap())?;
+    let reader = BoltReader::open(file.try_clone().unwrap())?;
     let names = reader.names().map(<[u8]>::to_vec);
     names
         .map(|name| Ok((name.clone(), collect(reader.bucket(&name))?)))
@@ -74,15 +84,14 @@ proptest! {
     #![proptest_config(fuzz_cases(32))]
 
     #[test]
-    fn what_was_written_is_read(buckets in any_buckets()) {
+    fn buckets_survive_a_round_trip(buckets in any_buckets()) {
         let file = write(&buckets);
         prop_assert_eq!(file.metadata().unwrap().len() % 4096, 0);
         prop_assert_eq!(read(&file).unwrap(), buckets);
     }
 
-    /// Reading a damaged file must terminate without a panic.
     #[test]
-    fn damaged_files_end(
+    fn damaged_files_cause_no_panic_or_endless_loop(
         buckets in any_buckets(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
     ) {
@@ -105,7 +114,7 @@ fn trees_of_several_levels_are_read_in_order() {
     let file = write(&buckets);
     assert_eq!(read(&file).unwrap(), buckets);
 
-    let reader = Reader::open(file).unwrap();
+    let reader = BoltReader::open(file).unwrap();
     assert!(collect(reader.bucket(b"missing")).unwrap().is_empty());
     let mut cursor = reader.bucket(b"deep");
     let mut file = reader.read_ahead();
@@ -117,12 +126,15 @@ fn trees_of_several_levels_are_read_in_order() {
 }
 
 #[test]
-fn cut_files_are_refused_at_every_page() {
+fn truncated_files_are_refused_at_every_page() {
     let file = write(&deep());
     let len = file.metadata().unwrap().len();
-    for len in (0..len).step_by(4096).chain([1, 80, 4097, len - 1]) {
+    let mut lens = Vec::from_iter((0..len).step_by(4096).chain([1, 80, 4097, len - 1]));
+    lens.sort_unstable();
+    // Longest first, because growing the file again would fill it with zeros.
+    for len in lens.into_iter().rev() {
         file.set_len(len).unwrap();
-        let error = read(&file).expect_err("a cut file");
+        let error = read(&file).unwrap_err();
         assert!(
             matches!(error, Error::Cut { .. } | Error::Foreign(_)),
             "{len}: {error}"
@@ -131,12 +143,11 @@ fn cut_files_are_refused_at_every_page() {
 }
 
 #[test]
-fn circles_end() {
+fn cycles_between_pages_are_detected() {
     let buckets = deep();
     let file = write(&buckets);
-    let reader = Reader::open(file.try_clone().unwrap()).unwrap();
-    let pages = reader.byte_size() / 4096;
-    let mut circles = 0;
+    let pages = file.metadata().unwrap().len() / 4096;
+    let mut branches = 0;
     for page in 3..pages {
         let mut head = [0; 32];
         file.read_exact_at(&mut head, page * 4096).unwrap();
@@ -144,13 +155,13 @@ fn circles_end() {
             // Make the branch its own first child.
             file.write_all_at(&page.to_le_bytes(), page * 4096 + 24)
                 .unwrap();
-            let error = read(&file).expect_err("a circle");
+            let error = read(&file).unwrap_err();
             assert!(error.to_string().contains("comes back to it"), "{error}");
             file.write_all_at(&head, page * 4096).unwrap();
-            circles += 1;
+            branches += 1;
         }
     }
-    assert!(circles > 2, "{circles} branches");
+    assert!(branches > 2, "{branches} branches");
     assert_eq!(read(&file).unwrap(), buckets);
 }
 
@@ -168,17 +179,15 @@ fn other_files_are_refused() {
 fn one_of_the_metas_is_enough() {
     let buckets = deep();
     for page in 0..2 {
-        let mut file = write(&buckets);
+        let file = write(&buckets);
         file.write_all_at(&[0xff; 40], page * 4096 + 20).unwrap();
         assert_eq!(read(&file).unwrap(), buckets);
-        file.rewind().unwrap();
     }
 }
 
 #[test]
 fn keys_must_ascend() {
-    let mut writer = Writer::new(tempfile::tempfile().unwrap()).unwrap();
-    writer.bucket(b"b").unwrap();
+    let mut writer = BoltWriter::dry_run();
     writer.put(b"2", b"").unwrap();
     assert!(writer.put(b"2", b"").is_err());
     assert!(writer.put(b"1", b"").is_err());

@@ -1,7 +1,7 @@
 //! Prints the tools' results in etcdutl's output formats.
 
 use crate::mvcc::HashKv;
-use crate::snapshot::Status;
+use crate::snapshot::SnapshotStatus;
 use serde::Serialize;
 
 /// `--write-out`.
@@ -47,7 +47,7 @@ impl Form {
 }
 
 impl Answer {
-    pub(super) fn status(status: &Status) -> Answer {
+    pub(super) fn status(status: &SnapshotStatus) -> Answer {
         Answer {
             columns: vec!["hash", "revision", "total keys", "total size", "version"],
             cells: vec![

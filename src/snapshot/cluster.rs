@@ -1,15 +1,13 @@
-//! The rows about the cluster in etcd's database. A restore drops them, an import keeps them.
+//! Reads the membership and version rows of etcd's database. Only an import needs them.
 
-use std::error::Error;
-
-use super::file::{FileError, SnapshotFile, row_error};
-use super::schema;
+use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
+use super::schema::{self, CLUSTER, JsonMember, MEMBERS, MEMBERS_REMOVED, META};
 use crate::machine::ImportedCluster;
 use crate::machine::version::Version;
 
 #[derive(Debug, Default)]
 pub struct ClusterRows {
-    /// Its term is 0 before etcd 3.5.
+    /// The applied term in it is 0 before etcd 3.5.
     pub cluster: ImportedCluster,
     /// Missing before etcd 3.6.
     pub storage_version: Option<Version>,
@@ -18,44 +16,34 @@ pub struct ClusterRows {
 impl ClusterRows {
     pub fn read(file: &SnapshotFile) -> Result<ClusterRows, FileError> {
         let mut rows = ClusterRows::default();
-        for bucket in [
-            schema::META,
-            schema::CLUSTER,
-            schema::MEMBERS,
-            schema::MEMBERS_REMOVED,
-        ] {
-            let mut cursor = file.reader.bucket(bucket);
-            while let Some(entry) = cursor.next_entry()? {
-                rows.add(bucket, entry.key, entry.value)
-                    .map_err(|problem| row_error(bucket, entry.key, problem.to_string()))?;
-            }
+        for bucket in [META, CLUSTER, MEMBERS, MEMBERS_REMOVED] {
+            visit_rows(&file.reader, bucket, |key, value| {
+                rows.add(bucket, key, value)
+            })?;
         }
         Ok(rows)
     }
 
-    fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), Box<dyn Error>> {
+    fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> RowResult<()> {
         let cluster = &mut self.cluster;
         let number = || value.try_into().map(u64::from_be_bytes);
         match (bucket, key) {
-            (schema::META, schema::APPLIED_INDEX) => cluster.applied.0 = number()?,
-            (schema::META, schema::APPLIED_TERM) => cluster.applied.1 = number()?,
-            (schema::META, schema::STORAGE_VERSION_NAME) => {
+            (META, schema::APPLIED_INDEX) => cluster.applied.0 = number()?,
+            (META, schema::APPLIED_TERM) => cluster.applied.1 = number()?,
+            (META, schema::STORAGE_VERSION_NAME) => {
                 self.storage_version = Some(parse_version(str::from_utf8(value)?)?);
             }
-            (schema::CLUSTER, schema::DOWNGRADE) => {
-                let schema::Downgrade {
-                    enabled,
-                    target_version,
-                } = serde_json::from_slice(value)?;
-                cluster.downgrade = enabled
-                    .then(|| parse_version(&target_version))
-                    .transpose()?;
+            (CLUSTER, schema::DOWNGRADE) => {
+                let downgrade: schema::Downgrade = serde_json::from_slice(value)?;
+                if downgrade.enabled {
+                    cluster.downgrade = Some(parse_version(&downgrade.target_version)?);
+                }
             }
-            (schema::MEMBERS, _) => {
-                let member: schema::Member = serde_json::from_slice(value)?;
+            (MEMBERS, _) => {
+                let member: JsonMember = serde_json::from_slice(value)?;
                 cluster.members.push(member.into());
             }
-            (schema::MEMBERS_REMOVED, id) => cluster
+            (MEMBERS_REMOVED, id) => cluster
                 .removed
                 .push(u64::from_str_radix(str::from_utf8(id)?, 16)?),
             _ => {}

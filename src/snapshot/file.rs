@@ -1,15 +1,16 @@
-//! Checks an etcd database before anything is made from it.
+//! Opens and validates an etcd database.
 //!
 //! The file is a saved snapshot, which ends in a checksum, or the `member/snap/db` of a
 //! stopped etcd, which does not. Opening a [`SnapshotFile`] reads every page and row.
 
-use super::hash::newest_puts;
 use super::schema;
-use crate::bolt::{self, Reader};
+use crate::bolt::{self, BoltReader};
 use crate::mvcc::{ChangeKey, FoundChange};
+use rustc_hash::FxHashMap;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
 use std::path::Path;
 use std::thread;
@@ -26,8 +27,8 @@ pub enum FileError {
     InUse,
     #[error("snapshot missing hash but --skip-hash-check=false")]
     NoChecksum,
-    #[error("expected sha256 {expected:?}, got {found:?}")]
-    Checksum { expected: Checksum, found: Checksum },
+    #[error("expected sha256 [{expected}], got [{found}]")]
+    Checksum { expected: String, found: String },
     #[error("a bbolt database, but not etcd's: there is no bucket \"key\"")]
     Foreign,
     #[error("bucket {bucket:?}, key {key:?}: {problem}")]
@@ -38,184 +39,172 @@ pub enum FileError {
     },
 }
 
-/// A SHA-256, shown as etcd shows it: `[1 2 3 ...]`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Checksum([u8; CHECKSUM_LEN]);
+/// The result of parsing one row. [`visit_rows`] adds the bucket and the key to an error.
+pub(super) type RowResult<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// No store reaches this revision, and adding to it cannot overflow.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// No server takes a request of that size, and a row of ours has room for two records.
+/// Larger than any request, and small enough that two records fit into one row of our log column.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 
-/// Bytes of a SHA-256, which follows a saved database.
+/// The length of the SHA-256 checksum at the end of a saved snapshot.
 pub const CHECKSUM_LEN: usize = 32;
-
-impl std::fmt::Debug for Checksum {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let bytes: Vec<String> = self.0.iter().map(u8::to_string).collect();
-        write!(f, "[{}]", bytes.join(" "))
-    }
-}
 
 /// The fields of `etcdutl snapshot status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Status {
+pub struct SnapshotStatus {
     /// CRC-32C of the names, keys and values of all buckets.
     pub hash: u32,
-    /// The last one that changed a key.
+    /// The last revision that changed a key.
     pub revision: i64,
     #[serde(rename = "totalKey")]
     pub keys: usize,
-    /// Without a checksum behind it.
+    /// The size of the database, without the trailing checksum.
     #[serde(rename = "totalSize")]
     pub bytes: u64,
-    /// Of the schema; empty before etcd 3.6.
+    /// The storage version. Empty before etcd 3.6.
     pub version: String,
 }
 
-/// An etcd database that is whole.
+/// An etcd database that has been validated.
 pub struct SnapshotFile {
-    pub(super) reader: Reader,
+    pub(super) reader: BoltReader,
     has_checksum: bool,
-    hash: u32,
-    /// Of the last change.
-    revision: i64,
-    version: String,
-    pub(super) compacted_revision: i64,
-    pub(super) changes: u64,
-    pub(super) keys_estimate: usize,
+    survey: Survey,
 }
 
 impl SnapshotFile {
     /// Opens a file and reads all of it. A checksum, if present, must match.
-    ///
-    /// # Errors
-    /// Without a checksum only if `needs_checksum`.
     pub fn open(path: &Path, needs_checksum: bool) -> Result<SnapshotFile, FileError> {
-        let mut file = File::open(path)?;
-        let has_checksum = has_checksum(&file)?;
+        let file = File::open(path)?;
+        // All page sizes are multiples of 512.
+        let has_checksum = file.metadata()?.len() % 512 == CHECKSUM_LEN as u64;
         if needs_checksum && !has_checksum {
             return Err(FileError::NoChecksum);
         }
-        let database = File::open(path)?;
-        // As bbolt does. A file system without locks is accepted.
-        if let Err(TryLockError::WouldBlock) = database.try_lock_shared() {
+        // Take the same lock as bbolt. A file system without locks is accepted.
+        if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
             return Err(FileError::InUse);
         }
-        let reader = Reader::open(database);
-        // Both read everything once and take equally long.
-        let (checked, survey) = thread::scope(|scope| {
-            let checking = scope.spawn(|| match has_checksum {
-                true => check_sum(&mut file),
-                false => Ok(()),
-            });
-            let survey = reader.as_ref().ok().map(Survey::of);
-            let checked = checking.join();
-            (
-                checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                survey,
-            )
-        });
-        // A file that was changed may have any other fault because of that.
-        checked?;
-        let reader = reader?;
-        let survey = survey.expect("what could be opened was surveyed")?;
-        Ok(SnapshotFile::new(reader, survey, has_checksum))
+        // Checksum and validation take about equally long, so they run in parallel.
+        let mut opened = thread::scope(|scope| {
+            let checking = has_checksum.then(|| scope.spawn(|| verify_checksum(&file)));
+            let opened = SnapshotFile::of_locked(&file);
+            // Report a wrong checksum first, because it explains any other error.
+            if let Some(checking) = checking {
+                checking.join().expect("hashing does not panic")?;
+            }
+            opened
+        })?;
+        opened.has_checksum = has_checksum;
+        Ok(opened)
     }
 
-    /// Reads etcd's own database, which the caller has locked.
+    /// Reads a database that the caller has locked. Ignores any checksum.
     pub fn of_locked(database: &File) -> Result<SnapshotFile, FileError> {
-        let reader = Reader::open(database.try_clone()?)?;
-        let survey = Survey::of(&reader)?;
-        Ok(SnapshotFile::new(reader, survey, false))
-    }
-
-    fn new(reader: Reader, survey: Survey, has_checksum: bool) -> SnapshotFile {
-        SnapshotFile {
-            compacted_revision: survey.compacted_revision(),
-            hash: survey.hash,
-            revision: survey.revision,
-            version: survey.version,
-            changes: survey.changes,
-            keys_estimate: survey.keys_estimate,
+        let reader = BoltReader::open(database.try_clone()?)?;
+        Ok(SnapshotFile {
+            survey: Survey::of(&reader)?,
+            has_checksum: false,
             reader,
-            has_checksum,
-        }
+        })
     }
 
     /// Reads the history once more, to count the keys.
-    pub fn status(&self) -> Result<Status, FileError> {
-        Ok(Status {
-            hash: self.hash,
-            revision: self.revision,
+    pub fn status(&self) -> Result<SnapshotStatus, FileError> {
+        Ok(SnapshotStatus {
+            hash: self.survey.hash,
+            revision: self.survey.revision,
             // The row of `--bump-revision` counts as a key, as in etcdutl.
-            keys: newest_puts(self, i64::MAX)?.len(),
+            keys: self.newest_puts(i64::MAX)?.count(),
             bytes: self.reader.byte_size(),
-            version: self.version.clone(),
+            version: self.survey.version.clone(),
         })
     }
 
     /// The number of puts and deletions in the history.
     pub fn changes(&self) -> u64 {
-        self.changes
+        self.survey.changes
     }
 
-    /// -1 if nothing was ever compacted.
+    /// The store's revision. It can be higher than that of the last change, if a compaction has
+    /// removed everything or a restore has raised it.
+    pub fn revision(&self) -> i64 {
+        self.survey.revision.max(self.compacted_revision()).max(1)
+    }
+
+    /// -1 if nothing was compacted. An unfinished compaction counts, as when etcd starts.
+    /// If later revisions are missing, the history begins after them.
     pub fn compacted_revision(&self) -> i64 {
-        self.compacted_revision
+        let compacted = self.survey.compacted.unwrap_or(-1);
+        // Revision 1 is the empty store, which has no row.
+        match self.survey.last_missing {
+            missing if missing > compacted.max(1) => missing,
+            _ => compacted,
+        }
     }
 
-    /// Whether a checksum, which was right, follows the database.
+    /// Whether a valid checksum follows the database.
     pub fn has_checksum(&self) -> bool {
         self.has_checksum
     }
 
     /// Visits the history in the order of revisions.
     pub fn visit(&self, mut visit: impl FnMut(&FoundChange<'_>)) -> Result<(), FileError> {
-        let mut cursor = self.reader.bucket(schema::KEY);
-        while let Some(entry) = cursor.next_entry()? {
-            if is_raised_revision(entry.value) {
-                continue;
+        visit_rows(&self.reader, schema::KEY, |key, record| {
+            if !is_raised_revision(record) {
+                visit(&FoundChange::parse(key, record)?);
             }
-            let found = FoundChange::parse(entry.key, entry.value)
-                .map_err(|problem| row_error(schema::KEY, entry.key, problem))?;
-            visit(&found);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
-    /// The store's revision: after a compaction that left nothing, and after a
-    /// restore that raised it, more than the last change's.
-    pub fn revision(&self) -> i64 {
-        self.revision.max(self.compacted_revision).max(1)
+    pub(super) fn keys_estimate(&self) -> usize {
+        self.survey.keys_estimate
     }
-}
 
-/// A database consists of pages, and no page is as small as a checksum.
-fn has_checksum(file: &File) -> io::Result<bool> {
-    Ok(file.metadata()?.len() % 512 == CHECKSUM_LEN as u64)
+    /// For each key that is live at `revision`, the main and sub revision of its last put.
+    pub(super) fn newest_puts(
+        &self,
+        revision: i64,
+    ) -> Result<impl Iterator<Item = (i64, u32)>, FileError> {
+        // Two hashes replace each key, to save memory. They practically never both collide, and
+        // their random seeds protect against crafted files.
+        let hashers = [RandomState::new(), RandomState::new()];
+        let mut newest = FxHashMap::default();
+        visit_rows(&self.reader, schema::KEY, |key, record| {
+            let (main, sub, is_tombstone) = ChangeKey::parse(key)?;
+            let user_key = match is_raised_revision(record) {
+                true => b"",
+                false => FoundChange::parse(key, record)?.user_key,
+            };
+            let hashes = hashers.each_ref().map(|hasher| hasher.hash_one(user_key));
+            if main <= revision {
+                match is_tombstone {
+                    true => newest.remove(&hashes),
+                    false => newest.insert(hashes, (main, sub)),
+                };
+            }
+            Ok(())
+        })?;
+        Ok(newest.into_values())
+    }
 }
 
 /// Compares a file with the checksum at its end.
-fn check_sum(file: &mut File) -> Result<(), FileError> {
-    let len = file.metadata()?.len();
-    let mut hasher = Sha256::new();
-    let mut content = io::BufReader::with_capacity(1 << 20, &mut *file);
-    io::copy(
-        &mut content.by_ref().take(len - CHECKSUM_LEN as u64),
-        &mut hasher,
-    )?;
-    let mut expected = [0; CHECKSUM_LEN];
+fn verify_checksum(file: &File) -> Result<(), FileError> {
+    let database_len = file.metadata()?.len() - CHECKSUM_LEN as u64;
+    let mut content = io::BufReader::with_capacity(1 << 20, file);
+    let (mut hasher, mut expected) = (Sha256::new(), [0; CHECKSUM_LEN]);
+    io::copy(&mut content.by_ref().take(database_len), &mut hasher)?;
     content.read_exact(&mut expected)?;
     let found: [u8; CHECKSUM_LEN] = hasher.finalize().into();
     if found == expected {
         return Ok(());
     }
-    Err(FileError::Checksum {
-        expected: Checksum(expected),
-        found: Checksum(found),
-    })
+    let [expected, found] = [expected, found].map(|sum| sum.map(|byte| byte.to_string()).join(" "));
+    Err(FileError::Checksum { expected, found })
 }
 
 /// The result of one pass over the file.
@@ -223,42 +212,48 @@ fn check_sum(file: &mut File) -> Result<(), FileError> {
 struct Survey {
     hash: u32,
     changes: u64,
+    /// The revision of the last change.
     revision: i64,
     /// The position of the last change within its revision.
     sub: u32,
-    /// From here on no revision is missing.
-    whole_from: i64,
-    compact_scheduled: Option<i64>,
-    compact_finished: Option<i64>,
+    /// The highest revision that has no change although a later one has.
+    last_missing: i64,
+    /// The revision of the last compaction, finished or not.
+    compacted: Option<i64>,
     version: String,
     /// Creations minus deletions.
     keys_estimate: usize,
 }
 
 impl Survey {
-    fn of(reader: &Reader) -> Result<Survey, FileError> {
+    fn of(reader: &BoltReader) -> Result<Survey, FileError> {
         if !reader.names().any(|name| name == schema::KEY) {
             return Err(FileError::Foreign);
         }
         let mut survey = Survey::default();
-        for name in reader.names() {
-            survey.read(reader, name)?;
+        for bucket in reader.names() {
+            survey.hash = crc32c::crc32c_append(survey.hash, bucket);
+            visit_rows(reader, bucket, |key, value| survey.add(bucket, key, value))?;
         }
         Ok(survey)
     }
 
-    fn read(&mut self, reader: &Reader, bucket: &[u8]) -> Result<(), FileError> {
-        self.hash = crc32c::crc32c_append(self.hash, bucket);
-        let mut cursor = reader.bucket(bucket);
-        while let Some(entry) = cursor.next_entry()? {
-            self.hash = crc32c::crc32c_append(self.hash, entry.key);
-            self.hash = crc32c::crc32c_append(self.hash, entry.value);
-            let checked = match bucket {
-                schema::KEY => self.add_change(entry.key, entry.value),
-                schema::META => self.add_meta(entry.key, entry.value),
-                _ => Ok(()),
-            };
-            checked.map_err(|problem| row_error(bucket, entry.key, problem))?;
+    fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> RowResult<()> {
+        self.hash = crc32c::crc32c_append(self.hash, key);
+        self.hash = crc32c::crc32c_append(self.hash, value);
+        match (bucket, key) {
+            (schema::KEY, _) => self.add_change(key, value)?,
+            (schema::META, schema::COMPACT_SCHEDULED | schema::COMPACT_FINISHED) => {
+                let revision = value.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
+                if !matches!(revision, Some(-1..=MAX_REVISION)) {
+                    return Err("not a revision".into());
+                }
+                self.compacted = self.compacted.max(revision);
+            }
+            (schema::META, schema::STORAGE_VERSION_NAME) => {
+                self.version = String::from_utf8_lossy(value).into_owned();
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -276,7 +271,7 @@ impl Survey {
         }
         self.changes += 1;
         if main > self.revision + 1 {
-            self.whole_from = main;
+            self.last_missing = main - 1;
             // A compaction leaves one change for each key.
             self.keys_estimate = self.changes as usize;
         } else if is_tombstone {
@@ -289,50 +284,30 @@ impl Survey {
         }
         Ok(())
     }
-
-    fn add_meta(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        match name {
-            schema::COMPACT_SCHEDULED => self.compact_scheduled = Some(compacted(value)?),
-            schema::COMPACT_FINISHED => self.compact_finished = Some(compacted(value)?),
-            schema::STORAGE_VERSION_NAME => {
-                self.version = String::from_utf8_lossy(value).into_owned();
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// -1 if nothing was compacted. An unfinished compaction counts, as when etcd starts.
-    /// If later revisions are missing, the history begins after them.
-    fn compacted_revision(&self) -> i64 {
-        let compacted = self.compact_scheduled.max(self.compact_finished);
-        let compacted = compacted.unwrap_or(-1);
-        // Revision 1 is the empty store.
-        let first = compacted.max(1) + 1;
-        if self.whole_from > first {
-            self.whole_from - 1
-        } else {
-            compacted
-        }
-    }
 }
 
-/// etcd raises the revision of a restored store (`--bump-revision`) by an entry
-/// without a record.
+/// Whether this is the empty row that etcdutl writes for `--bump-revision`.
 pub(super) fn is_raised_revision(record: &[u8]) -> bool {
     record.is_empty()
 }
 
-fn compacted(value: &[u8]) -> Result<i64, &'static str> {
-    let revision = value.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
-    let revision = revision.filter(|revision| (-1..=MAX_REVISION).contains(revision));
-    revision.ok_or("not a revision")
+/// Calls `visit` with each key and value of a bucket, in order.
+pub(super) fn visit_rows(
+    reader: &BoltReader,
+    bucket: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> RowResult<()>,
+) -> Result<(), FileError> {
+    let mut cursor = reader.bucket(bucket);
+    while let Some(entry) = cursor.next_entry()? {
+        visit(entry.key, entry.value).map_err(|problem| row_error(bucket, entry.key, problem))?;
+    }
+    Ok(())
 }
 
-pub(super) fn row_error(bucket: &[u8], key: &[u8], problem: impl Into<String>) -> FileError {
+pub(super) fn row_error(bucket: &[u8], key: &[u8], problem: impl ToString) -> FileError {
     FileError::Row {
         bucket: bucket.escape_ascii().to_string(),
         key: key.escape_ascii().to_string(),
-        problem: problem.into(),
+        problem: problem.to_string(),
     }
 }

@@ -1,9 +1,7 @@
 //! Computes HashKV of a snapshot file. It equals a server's hash of the same data (MNT-20, MNT-21).
 
-use super::file::{FileError, SnapshotFile, row_error};
-use super::fingerprint::{ByHash, Fingerprint, Fingerprints};
+use super::file::{FileError, SnapshotFile, visit_rows};
 use super::schema;
-use crate::bolt::Entry;
 use crate::mvcc::{ChangeKey, HashKv, ReadError};
 use std::collections::HashSet;
 use thiserror::Error;
@@ -20,7 +18,7 @@ pub enum HashError {
 /// The hash at `revision`, or at the latest for 0. Reads the file twice and uses about 60 bytes of
 /// memory per key.
 pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> {
-    let (last, compacted) = (file.revision(), file.compacted_revision);
+    let (last, compacted) = (file.revision(), file.compacted_revision());
     if revision > 0 && revision < compacted {
         return Err(ReadError::Compacted.into());
     }
@@ -28,16 +26,15 @@ pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> 
         return Err(ReadError::FutureRevision.into());
     }
     let hash_revision = if revision == 0 { last } else { revision };
-    let newest = newest_puts(file, hash_revision)?;
-    let is_any_live = !newest.is_empty();
-    let kept: HashSet<(i64, u32)> = newest.into_values().collect();
+    let kept: HashSet<(i64, u32)> = file.newest_puts(hash_revision)?.collect();
     let mut hash = crc32c::crc32c(schema::KEY);
-    visit(file, hash_revision, |entry, (main, sub), is_tombstone| {
-        let is_replaced = main <= compacted && is_any_live && !kept.contains(&(main, sub));
+    visit_rows(&file.reader, schema::KEY, |key, record| {
+        let (main, sub, is_tombstone) = ChangeKey::parse(key)?;
+        let is_replaced = main <= compacted && !kept.is_empty() && !kept.contains(&(main, sub));
         let is_left_out = is_replaced || is_tombstone && main == compacted;
-        if !is_left_out {
-            hash = crc32c::crc32c_append(hash, entry.key);
-            hash = crc32c::crc32c_append(hash, entry.value);
+        if main <= hash_revision && !is_left_out {
+            hash = crc32c::crc32c_append(hash, key);
+            hash = crc32c::crc32c_append(hash, record);
         }
         Ok(())
     })?;
@@ -47,46 +44,4 @@ pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> 
         hash_revision,
         revision: last,
     })
-}
-
-/// Maps each key that is live at `revision` to the revision of its last put.
-pub(super) fn newest_puts(
-    file: &SnapshotFile,
-    revision: i64,
-) -> Result<ByHash<Fingerprint, (i64, u32)>, FileError> {
-    let fingerprints = Fingerprints::default();
-    let mut newest = ByHash::default();
-    visit(file, revision, |entry, at, is_tombstone| {
-        let key = fingerprints.of_change(entry.key, entry.value)?;
-        if is_tombstone {
-            newest.remove(&key);
-        } else {
-            newest.insert(key, at);
-        }
-        Ok(())
-    })?;
-    Ok(newest)
-}
-
-/// Visits each change up to `revision`, with its main and sub revision and its tombstone flag.
-fn visit(
-    file: &SnapshotFile,
-    revision: i64,
-    mut visit: impl FnMut(Entry<'_>, (i64, u32), bool) -> Result<(), &'static str>,
-) -> Result<(), FileError> {
-    let mut cursor = file.reader.bucket(schema::KEY);
-    while let Some(entry) = cursor.next_entry()? {
-        let visited = ChangeKey::parse(entry.key).and_then(|(main, sub, is_tombstone)| {
-            match main <= revision {
-                true => visit(entry, (main, sub), is_tombstone).map(|()| true),
-                false => Ok(false),
-            }
-        });
-        match visited {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(problem) => return Err(row_error(schema::KEY, entry.key, problem)),
-        }
-    }
-    Ok(())
 }

@@ -1,59 +1,47 @@
 //! Finds the last change of each key in a file.
 
 use super::file::{FileError, row_error};
-use super::fingerprint::ByHash;
 use super::schema;
-use crate::bolt::{Entry, ReadAhead, Reader};
+use crate::bolt::{BoltReader, Entry, ReadAhead};
 use crate::mvcc::{Change, Earlier, FoundChange};
+use rustc_hash::FxHashMap;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
-/// An index that grows as the changes of a file are read in order. Keys are not in
-/// it but their hashes; the file itself tells keys apart that have the same.
-pub(super) struct Index<'r> {
-    /// For earlier changes. Keys that are changed in turns have theirs in a row.
+/// Maps each key to its last change, while the file is read in order. To save memory it stores only
+/// a hash of each key, and reads the key from the file to detect a collision.
+pub(super) struct LastChanges<'r> {
+    /// Reads previous changes. These are often adjacent, because clients update keys in cycles.
     file: ReadAhead<'r>,
     hasher: RandomState,
-    last: ByHash<u64, Place>,
-    /// Keys whose hash belongs to another key. There are none, most of the time.
-    others: HashMap<Vec<u8>, Place>,
+    by_hash: FxHashMap<u64, ChangeLocation>,
+    /// The keys whose hash is taken by another key. Usually empty.
+    collisions: HashMap<Vec<u8>, ChangeLocation>,
     /// The revision that is being read.
     main: i64,
-    /// The offsets of its changes, each with the key's last put before the revision.
-    of_main: Vec<(u64, Option<Place>)>,
-    /// Buffers for the result of [`Index::add`].
+    /// For each change in that revision: its offset, and the key's last put before the revision.
+    in_revision: Vec<(u64, Option<ChangeLocation>)>,
+    /// Buffers for the two fields of the [`Earlier`] that [`LastChanges::add`] returns.
     earlier: Vec<u8>,
     before: Vec<u8>,
 }
 
-/// The position of a change: its key, followed by its record.
+/// The location of a change in the file: its row key, followed by its record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct ChangeLocation {
     offset: u64,
     record_len: u32,
     is_tombstone: bool,
 }
 
-impl Place {
-    /// `change` was parsed from `entry`.
-    fn new(change: &Change<'_>, entry: &Entry<'_>) -> Place {
-        Place {
-            offset: entry.offset,
-            record_len: u32::try_from(change.record.len()).expect("the format has 4 bytes for it"),
-            is_tombstone: change.is_tombstone,
-        }
-    }
-
+impl ChangeLocation {
     fn key_len(self) -> usize {
         17 + usize::from(self.is_tombstone)
     }
 
-    fn len(self) -> usize {
-        self.key_len() + self.record_len as usize
-    }
-
     fn bytes<'b>(self, file: &'b mut ReadAhead<'_>) -> Result<&'b [u8], FileError> {
-        Ok(&file.read(self.offset, self.len())?[..self.len()])
+        let len = self.key_len() + self.record_len as usize;
+        Ok(&file.read(self.offset, len)?[..len])
     }
 
     /// Reads the change into `bytes`.
@@ -62,8 +50,7 @@ impl Place {
         file: &mut ReadAhead<'_>,
         bytes: &'b mut Vec<u8>,
     ) -> Result<Change<'b>, FileError> {
-        bytes.clear();
-        bytes.extend_from_slice(self.bytes(file)?);
+        self.bytes(file)?.clone_into(bytes);
         self.change(bytes)
     }
 
@@ -72,7 +59,7 @@ impl Place {
         Change::parse_again(key, record).map_err(|problem| row_error(schema::KEY, key, problem))
     }
 
-    /// Reads the change anew. Cheap for places that follow one another.
+    /// Reads and fully parses the change. This is fast if the calls are in file order.
     pub(super) fn find<'b>(
         self,
         file: &'b mut ReadAhead<'_>,
@@ -82,22 +69,22 @@ impl Place {
     }
 }
 
-impl<'r> Index<'r> {
-    /// With room for so many keys; there may be more.
-    pub(super) fn new(reader: &'r Reader, keys: usize) -> Index<'r> {
-        Index {
+impl<'r> LastChanges<'r> {
+    /// `keys` is the initial capacity.
+    pub(super) fn new(reader: &'r BoltReader, keys: usize) -> LastChanges<'r> {
+        LastChanges {
             file: reader.read_ahead(),
             hasher: RandomState::new(),
-            last: ByHash::with_capacity_and_hasher(keys, Default::default()),
-            others: HashMap::new(),
+            by_hash: FxHashMap::with_capacity_and_hasher(keys, Default::default()),
+            collisions: HashMap::new(),
             main: 0,
-            of_main: Vec::new(),
+            in_revision: Vec::new(),
             earlier: Vec::new(),
             before: Vec::new(),
         }
     }
 
-    /// Adds the next change and returns what its key was before.
+    /// Adds the next change, which was parsed from `entry`. Returns the key's previous change.
     pub(super) fn add(
         &mut self,
         found: &FoundChange<'_>,
@@ -106,23 +93,27 @@ impl<'r> Index<'r> {
         let change = &found.change;
         if change.main != self.main {
             self.main = change.main;
-            self.of_main.clear();
+            self.in_revision.clear();
         }
-        let place = Place::new(change, entry);
-        let Some(earlier_place) = self.replace(found.user_key, place)? else {
-            self.of_main.push((place.offset, None));
+        let location = ChangeLocation {
+            offset: entry.offset,
+            record_len: u32::try_from(change.record.len()).expect("bbolt's lengths have 32 bits"),
+            is_tombstone: change.is_tombstone,
+        };
+        let Some(previous) = self.replace(found.user_key, location)? else {
+            self.in_revision.push((location.offset, None));
             return Ok(None);
         };
-        let earlier = earlier_place.change(&self.earlier)?;
+        let earlier = previous.change(&self.earlier)?;
         let before = if earlier.main == self.main {
-            // A command changes a key twice only through loopholes (TXN-23).
-            let mut changes = self.of_main.iter();
-            let of_main = changes.find(|(offset, _)| *offset == earlier_place.offset);
-            of_main.and_then(|(_, before)| *before)
+            // This search is rare, because few transactions change a key twice (TXN-23).
+            let mut changes = self.in_revision.iter();
+            let found = changes.find(|(offset, _)| *offset == previous.offset);
+            found.and_then(|(_, before)| *before)
         } else {
-            Some(earlier_place).filter(|place| !place.is_tombstone)
+            Some(previous).filter(|location| !location.is_tombstone)
         };
-        self.of_main.push((place.offset, before));
+        self.in_revision.push((location.offset, before));
         let before = match before.filter(|_| earlier.main == self.main) {
             None => None,
             Some(before) => Some(before.read(&mut self.file, &mut self.before)?.record),
@@ -133,18 +124,21 @@ impl<'r> Index<'r> {
         }))
     }
 
-    /// Notes the place of a key's last change. Returns the one before, which
-    /// `earlier` then holds.
-    fn replace(&mut self, key: &[u8], place: Place) -> Result<Option<Place>, FileError> {
+    /// Records a key's last change. Returns the previous one, and reads it into `self.earlier`.
+    fn replace(
+        &mut self,
+        key: &[u8],
+        location: ChangeLocation,
+    ) -> Result<Option<ChangeLocation>, FileError> {
         let hash = self.hasher.hash_one(key);
-        let Some(last) = self.last.get_mut(&hash) else {
-            self.last.insert(hash, place);
+        let Some(last) = self.by_hash.get_mut(&hash) else {
+            self.by_hash.insert(hash, location);
             return Ok(None);
         };
         if last.read(&mut self.file, &mut self.earlier)?.user_key() == Some(key) {
-            return Ok(Some(std::mem::replace(last, place)));
+            return Ok(Some(std::mem::replace(last, location)));
         }
-        let earlier = self.others.insert(key.to_vec(), place);
+        let earlier = self.collisions.insert(key.to_vec(), location);
         if let Some(earlier) = earlier {
             earlier.read(&mut self.file, &mut self.earlier)?;
         }
@@ -152,24 +146,23 @@ impl<'r> Index<'r> {
     }
 
     /// The last change of each key, in file order.
-    pub(super) fn into_places(self) -> Vec<Place> {
-        let mut places: Vec<Place> = self.last.into_values().collect();
-        places.extend(self.others.into_values());
-        places.sort_unstable_by_key(|place| place.offset);
-        places
+    pub(super) fn into_locations(self) -> Vec<ChangeLocation> {
+        let mut locations: Vec<ChangeLocation> = self.by_hash.into_values().collect();
+        locations.extend(self.collisions.into_values());
+        locations.sort_unstable_by_key(|location| location.offset);
+        locations
     }
 }
 
-/// Sorts changes by their user keys, which are all in memory meanwhile.
+/// Sorts changes by user key. This holds all keys in memory.
 pub(super) fn sort_by_user_key(
-    places: Vec<Place>,
+    locations: Vec<ChangeLocation>,
     file: &mut ReadAhead<'_>,
-) -> Result<Vec<Place>, FileError> {
-    let keyed = |place: Place| Ok((place.find(file)?.user_key.into(), place));
-    let mut keyed: Vec<(Box<[u8]>, Place)> = places
-        .into_iter()
-        .map(keyed)
-        .collect::<Result<_, FileError>>()?;
+) -> Result<Vec<ChangeLocation>, FileError> {
+    let mut keyed: Vec<(Box<[u8]>, ChangeLocation)> = Vec::with_capacity(locations.len());
+    for location in locations {
+        keyed.push((location.find(file)?.user_key.into(), location));
+    }
     keyed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-    Ok(keyed.into_iter().map(|(_, place)| place).collect())
+    Ok(keyed.into_iter().map(|(_, location)| location).collect())
 }

@@ -11,7 +11,6 @@
 
 mod cluster;
 mod file;
-mod fingerprint;
 mod hash;
 mod index;
 mod restore;
@@ -22,9 +21,9 @@ mod stream;
 mod tests;
 
 pub use cluster::{ClusterRows, parse_version};
-pub use file::{CHECKSUM_LEN, Checksum, FileError, SnapshotFile, Status};
+pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
-pub use schema::{Member as JsonMember, STORAGE_VERSION};
+pub use schema::{JsonMember, STORAGE_VERSION};
 pub use stream::{Piece, stream};

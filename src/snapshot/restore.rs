@@ -1,14 +1,13 @@
-//! From the file to a data directory.
+//! Creates a data directory from a snapshot file.
 //!
-//! The changes are read in the order of their revisions. To be logged, each needs
-//! the one before it of the same key; so there is an [`Index`] over all keys, some
-//! 30 bytes for each, whatever the size of keys and values.
+//! The changes are read in revision order. Each row of our log column also contains the key's
+//! previous change, which [`LastChanges`] finds. It takes about 30 bytes of memory for each key.
 //!
-//! A restored member has applied the first entry of a new cluster. Its raft log begins
-//! after the state, so members that join later receive the state.
+//! A restored member has applied the first entry of a new cluster. Its raft log begins after that
+//! entry, so members that join later receive a snapshot.
 
-use super::file::{FileError, SnapshotFile, is_raised_revision, row_error};
-use super::index::{Index, sort_by_user_key};
+use super::file::{FileError, SnapshotFile, is_raised_revision, row_error, visit_rows};
+use super::index::{LastChanges, sort_by_user_key};
 use super::schema::{self, Lease};
 use crate::auth::table::Accounts;
 use crate::lease::table::{Checkpoint, LeaseTable};
@@ -24,7 +23,7 @@ use std::io;
 use std::path::Path;
 use thiserror::Error;
 
-/// Why there is no data directory.
+/// Why a restore failed.
 #[derive(Debug, Error)]
 pub enum RestoreError {
     #[error(transparent)]
@@ -37,20 +36,14 @@ pub enum RestoreError {
     Finish(#[source] io::Error),
 }
 
-impl From<crate::bolt::Error> for RestoreError {
-    fn from(error: crate::bolt::Error) -> RestoreError {
-        FileError::from(error).into()
-    }
-}
-
 /// The cluster that a restore founds.
 #[derive(Debug, Clone)]
 pub struct Founding {
     pub identity: Identity,
     /// All members of the new cluster.
     pub members: Vec<Member>,
-    /// By how much the revision is raised. If it is, all history up to there is
-    /// compacted, so that clients which saw later revisions start over.
+    /// Added to the revision. Unless it is 0, all history is also compacted, so that clients which
+    /// have seen later revisions start over.
     pub raise_revision_by: i64,
 }
 
@@ -61,21 +54,17 @@ pub struct Restored {
     pub keys: usize,
 }
 
-/// Rows of leases and alarms in one write.
+/// The number of lease rows in one write.
 const ROWS_PER_BATCH: usize = 10_000;
 
-/// The history's part of the work; the rest are the keys as they are now.
+/// The history's share of the progress bar. Loading the current keys takes the rest.
 const HISTORY_PART: f64 = 0.8;
 
-/// Changes that are read between two reports of how far the work is.
+/// The number of changes between two progress reports.
 const CHANGES_PER_REPORT: u64 = 10_000;
 
-/// Makes a data directory in `dir`, which must be missing or empty, or hold what an
-/// interrupted restore has left. `report` is told now and then which part of the work is
-/// done, from 0 to 1.
-///
-/// # Errors
-/// After a failure the new files are removed.
+/// Creates a data directory in `dir`, which must be missing, empty, or left by an interrupted
+/// restore. `report` receives the progress, from 0 to 1. After an error the new files are removed.
 pub fn restore(
     file: &SnapshotFile,
     dir: &Path,
@@ -99,64 +88,42 @@ pub fn restore(
     Ok(restored)
 }
 
-/// Fills an empty engine on the disk of `dir` with everything but the members.
+/// Loads everything except the members into an empty engine. `dir` must be on the engine's disk.
 pub fn load(
     file: &SnapshotFile,
     engine: &Engine,
     dir: &Path,
     raise_revision_by: i64,
-    report: impl FnMut(f64),
+    mut report: impl FnMut(f64),
 ) -> Result<Restored, RestoreError> {
     let revision = file.revision() + raise_revision_by;
     let compacted_revision = match raise_revision_by {
-        0 => file.compacted_revision,
+        0 => file.compacted_revision(),
         _ => revision,
     };
     let sorts_in_memory = is_short_of_room(file, dir);
-    let loader = match sorts_in_memory {
+    let mut loader = match sorts_in_memory {
         true => Loader::for_sorted_keys(engine, compacted_revision),
         false => Loader::new(engine, compacted_revision),
     };
-    let (keys, attached) = load_keys(file, loader, revision, sorts_in_memory, report)?;
-    load_leases(file, engine, attached)?;
-    load_alarms(file, engine)?;
-    load_accounts(file, engine)?;
-    Ok(Restored { revision, keys })
-}
-
-/// Sorting on disk reads the file sequentially and needs little memory. But it needs up
-/// to the file's size beside the state, which can take twice that size.
-fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
-    fail::fail_point!("restore_short_of_room", |_| true);
-    rustix::fs::statvfs(dir)
-        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 4 < file.reader.byte_size())
-}
-
-/// Loads the key space. Returns the number of keys, and the keys with a lease.
-fn load_keys(
-    file: &SnapshotFile,
-    mut loader: Loader<'_>,
-    revision: i64,
-    sorts_in_memory: bool,
-    mut report: impl FnMut(f64),
-) -> Result<(usize, Vec<(i64, Bytes)>), RestoreError> {
     let mut done = 0;
     let index = read_history(file, |found, earlier| {
         done += 1;
         if done % CHANGES_PER_REPORT == 0 {
-            report(HISTORY_PART * done as f64 / file.changes as f64);
+            report(HISTORY_PART * done as f64 / file.changes() as f64);
         }
         loader.log(found, earlier)
     })?;
     report(HISTORY_PART);
+
     let (mut keys, mut attached) = (0, Vec::new());
     let mut ahead = file.reader.read_ahead();
-    let mut places = index.into_places();
+    let mut locations = index.into_locations();
     if sorts_in_memory {
-        places = sort_by_user_key(places, &mut ahead)?;
+        locations = sort_by_user_key(locations, &mut ahead)?;
     }
-    for place in places {
-        let found = place.find(&mut ahead)?;
+    for location in locations {
+        let found = location.find(&mut ahead)?;
         loader.last(&found)?;
         keys += usize::from(!found.change.is_tombstone);
         if found.lease != 0 {
@@ -165,36 +132,45 @@ fn load_keys(
         }
     }
     loader.finish(revision)?;
-    Ok((keys, attached))
+
+    load_leases(file, engine, attached)?;
+    engine.write(alarms_and_accounts(file)?)?;
+    Ok(Restored { revision, keys })
+}
+
+/// Whether the disk is too full for sorting the keys. Sorting on disk needs little memory, but
+/// takes up to the file's size. The new state takes up to twice that size in addition.
+fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
+    fail::fail_point!("restore_short_of_room", |_| true);
+    rustix::fs::statvfs(dir)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 4 < file.reader.byte_size())
 }
 
 /// Visits each change with its predecessor. Returns the index of the last changes.
 fn read_history<'f>(
     file: &'f SnapshotFile,
     mut visit: impl FnMut(&FoundChange<'_>, Option<Earlier<'_>>) -> Result<(), StorageError>,
-) -> Result<Index<'f>, RestoreError> {
-    let mut index = Index::new(&file.reader, file.keys_estimate);
+) -> Result<LastChanges<'f>, RestoreError> {
+    let mut index = LastChanges::new(&file.reader, file.keys_estimate());
     let mut cursor = file.reader.bucket(schema::KEY);
-    let compacted = file.compacted_revision.max(1);
+    let compacted = file.compacted_revision().max(1);
     let mut last = (compacted, 0);
-    while let Some(entry) = cursor.next_entry()? {
+    while let Some(entry) = cursor.next_entry().map_err(FileError::from)? {
         if is_raised_revision(entry.value) {
             continue;
         }
-        let found = FoundChange::parse(entry.key, entry.value)
-            .map_err(|problem| row_error(schema::KEY, entry.key, problem))?;
+        let damaged = |problem| row_error(schema::KEY, entry.key, problem);
+        let found = FoundChange::parse(entry.key, entry.value).map_err(damaged)?;
         let at = (found.change.main, found.change.sub);
         if at.0 > compacted {
             if !is_next(last, at) {
-                let problem = "changes before it are missing";
-                return Err(row_error(schema::KEY, entry.key, problem).into());
+                return Err(damaged("changes before it are missing").into());
             }
             last = at;
         }
         let earlier = index.add(&found, &entry)?;
         if earlier.is_some_and(|earlier| !found.can_follow(&earlier.change)) {
-            let problem = "the key is created a second time";
-            return Err(row_error(schema::KEY, entry.key, problem).into());
+            return Err(damaged("the key is created a second time").into());
         }
         visit(&found, earlier)?;
     }
@@ -209,12 +185,11 @@ fn is_next((main, sub): (i64, u32), next: (i64, u32)) -> bool {
     }
 }
 
-/// Reads all that a restore would read, and refuses what it would refuse.
+/// Validates the file as a restore would, but writes nothing.
 pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     read_history(file, |_, _| Ok(()))?;
     all_of::<Lease>(file, schema::LEASE)?;
-    alarms(file)?;
-    accounts(file)?;
+    alarms_and_accounts(file)?;
     quotas(file)?;
     Ok(())
 }
@@ -232,13 +207,13 @@ fn load_leases(
     let mut table = LeaseTable::default();
     let mut rows = Batch::new();
     let mut cursor = file.reader.bucket(schema::LEASE);
-    while let Some(entry) = cursor.next_entry()? {
+    while let Some(entry) = cursor.next_entry().map_err(FileError::from)? {
         let damaged = |problem: String| row_error(schema::LEASE, entry.key, problem);
         let lease = Lease::decode(entry.value).map_err(|error| damaged(error.to_string()))?;
         let granted = table.grant(&mut rows, lease.id, lease.ttl_seconds);
         granted.map_err(|error| damaged(error.to_string()))?;
         if lease.remaining_seconds > 0 {
-            // Older than every checkpoint that follows.
+            // Term 0 lets any later checkpoint replace this one.
             let last = Checkpoint {
                 remaining_seconds: lease.remaining_seconds,
                 term: 0,
@@ -249,7 +224,7 @@ fn load_leases(
         write_if_large(engine, &mut rows)?;
     }
     for (lease, key) in attached {
-        // As etcd: a key whose lease is gone stays.
+        // As in etcd, a key whose lease does not exist is kept.
         if table.contains(lease) {
             table.attach(&mut rows, key, lease, 0);
             write_if_large(engine, &mut rows)?;
@@ -258,67 +233,40 @@ fn load_leases(
     Ok(engine.write(rows)?)
 }
 
-/// They stay up until they are disarmed, as after a restore by etcdutl.
-fn load_alarms(file: &SnapshotFile, engine: &Engine) -> Result<(), RestoreError> {
+/// Converts the alarms, users and roles. As with etcdutl, alarms stay active after a restore.
+fn alarms_and_accounts(file: &SnapshotFile) -> Result<Batch, FileError> {
     let mut rows = Batch::new();
-    for alarm in alarms(file)? {
-        put_alarm(&mut rows, &alarm);
-    }
-    Ok(engine.write(rows)?)
-}
-
-fn alarms(file: &SnapshotFile) -> Result<Vec<AlarmMember>, FileError> {
-    let mut alarms = Vec::new();
-    let mut cursor = file.reader.bucket(schema::ALARM);
-    while let Some(entry) = cursor.next_entry()? {
-        let alarm = AlarmMember::decode(entry.key)
-            .map_err(|error| row_error(schema::ALARM, entry.key, error.to_string()))?;
-        alarms.push(alarm);
-    }
-    Ok(alarms)
-}
-
-fn load_accounts(file: &SnapshotFile, engine: &Engine) -> Result<(), RestoreError> {
-    let mut rows = Batch::new();
-    accounts(file)?.put(&mut rows);
-    Ok(engine.write(rows)?)
-}
-
-fn accounts(file: &SnapshotFile) -> Result<Accounts, FileError> {
+    visit_rows(&file.reader, schema::ALARM, |key, _| {
+        put_alarm(&mut rows, &AlarmMember::decode(key)?);
+        Ok(())
+    })?;
     let mut accounts = Accounts {
         is_enabled: false,
-        revision: 0,
+        // As in etcd, the auth revision is at least 1.
+        revision: 1,
         users: all_of(file, schema::AUTH_USERS)?,
         roles: all_of(file, schema::AUTH_ROLES)?,
     };
-    let mut cursor = file.reader.bucket(schema::AUTH);
-    while let Some(entry) = cursor.next_entry()? {
-        match entry.key {
-            schema::AUTH_ENABLED => accounts.is_enabled = entry.value == [1],
-            schema::AUTH_REVISION => {
-                let revision = entry.value.try_into().map_err(|_| {
-                    let problem = "not a revision";
-                    row_error(schema::AUTH, entry.key, problem)
-                })?;
-                accounts.revision = u64::from_be_bytes(revision);
-            }
-            _ => {}
+    visit_rows(&file.reader, schema::AUTH, |key, value| {
+        if key == schema::AUTH_ENABLED {
+            accounts.is_enabled = value == [1];
+        } else if key == schema::AUTH_REVISION {
+            let revision = value.try_into().map_err(|_| "not a revision")?;
+            accounts.revision = u64::from_be_bytes(revision).max(1);
         }
-    }
-    // As etcd when it starts.
-    accounts.revision = accounts.revision.max(1);
-    Ok(accounts)
+        Ok(())
+    })?;
+    accounts.put(&mut rows);
+    Ok(rows)
 }
 
-/// The messages of a bucket, in the order of their names.
+/// Decodes all values of a bucket.
 fn all_of<M: Message + Default>(file: &SnapshotFile, bucket: &[u8]) -> Result<Vec<M>, FileError> {
     let mut messages = Vec::new();
-    let mut cursor = file.reader.bucket(bucket);
-    while let Some(entry) = cursor.next_entry()? {
-        let message = M::decode(entry.value)
-            .map_err(|error| row_error(bucket, entry.key, error.to_string()))?;
-        messages.push(message);
-    }
+    visit_rows(&file.reader, bucket, |_, value| {
+        messages.push(M::decode(value)?);
+        Ok(())
+    })?;
     Ok(messages)
 }
 

@@ -3,13 +3,10 @@
 //! The file begins with its own size, so a dry run comes first. It needs only the lengths
 //! of the records: it reads neither large values nor the sorted records.
 
-use super::schema::{self, ConfState, Lease, Member};
-use crate::auth::table::Accounts;
-use crate::bolt::{Layout, Writer};
+use super::schema::{self, JsonConfState, JsonMember, Lease};
+use crate::bolt::{BoltWriter, Layout};
 use crate::machine::Contents;
 use crate::mvcc::{ChangeKey, Changes, ReadError};
-use crate::proto::authpb::{Role, User};
-use crate::proto::etcdserverpb::AlarmMember;
 use crate::storage::StorageError;
 use prost::Message as _;
 use std::cell::{Cell, RefCell};
@@ -24,7 +21,7 @@ pub enum SaveError {
     Read(#[from] ReadError),
     #[error("cannot write the snapshot: {0}")]
     Write(#[from] io::Error),
-    /// The caller has ended the work.
+    /// The caller has cancelled the snapshot.
     #[error("the snapshot was given up")]
     GivenUp,
 }
@@ -35,7 +32,7 @@ impl From<StorageError> for SaveError {
     }
 }
 
-/// Rows between two calls of `go_on`.
+/// The number of rows between two calls of `go_on`.
 const ROWS_PER_STEP: u64 = 64;
 
 /// Writes the database to the output that `open` returns for its size in bytes.
@@ -47,13 +44,7 @@ pub(super) fn save<F: Write>(
     open: impl FnOnce(u64) -> F,
     go_on: impl FnMut() -> bool,
 ) -> Result<F, SaveError> {
-    let contents = Contents::read(changes)?;
-    let mut small_buckets = Vec::from(small_buckets(changes, &contents));
-    if !contents.quotas.is_empty() {
-        let quotas = (0_u64..).zip(&contents.quotas);
-        let pairs = quotas.map(|(at, quota)| (at.to_be_bytes().to_vec(), quota.encode_to_vec()));
-        small_buckets.push((schema::QUOTAS, pairs.collect()));
-    }
+    let small_buckets = small_buckets(changes, &Contents::read(changes)?);
     let (rows, go_on) = (Cell::new(0_u64), RefCell::new(go_on));
     let pace = || {
         let is_due = rows.replace(rows.get() + 1).is_multiple_of(ROWS_PER_STEP);
@@ -63,16 +54,14 @@ pub(super) fn save<F: Write>(
         Ok(())
     };
 
-    let mut dry_run = Writer::dry_run();
-    dry_run.bucket(schema::KEY)?;
+    let mut dry_run = BoltWriter::dry_run();
     changes.visit_lens(pace, |key, len| {
         pace()?;
         Ok(dry_run.reserve(key.as_ref(), len)?)
     })?;
     let (_, layout) = end_with(dry_run, &small_buckets)?;
 
-    let mut writer = Writer::with_layout(open(layout.byte_size()), layout)?;
-    writer.bucket(schema::KEY)?;
+    let mut writer = BoltWriter::new(open(layout.byte_size()), layout)?;
     changes.visit_paced(pace, |change| {
         pace()?;
         Ok(writer.put(change.key().as_ref(), change.record)?)
@@ -82,99 +71,84 @@ pub(super) fn save<F: Write>(
     Ok(file)
 }
 
-fn end_with<F: Write>(
-    mut writer: Writer<F>,
-    buckets: &[(&[u8], Pairs)],
-) -> io::Result<(F, Layout)> {
-    for (name, pairs) in buckets {
-        writer.bucket(name)?;
-        for (key, value) in pairs {
+/// Rows by bucket and key.
+type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
+
+/// Ends the bucket `key` and writes all others.
+fn end_with<F: Write>(mut writer: BoltWriter<F>, buckets: &Buckets) -> io::Result<(F, Layout)> {
+    writer.end_bucket(schema::KEY)?;
+    let quotas = Some(schema::QUOTAS).filter(|name| buckets.contains_key(name));
+    for name in schema::SMALL_BUCKETS.into_iter().chain(quotas) {
+        for (key, value) in buckets.get(name).into_iter().flatten() {
             writer.put(key, value)?;
         }
+        writer.end_bucket(name)?;
     }
-    writer.end()
+    writer.finish()
 }
 
-type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// All buckets except the keys.
-fn small_buckets(changes: &Changes, contents: &Contents) -> [(&'static [u8], Pairs); 9] {
-    let lease = |lease: &crate::lease::table::LeaseTime| {
-        let message = Lease {
+/// The rows of all buckets except `key`.
+fn small_buckets(changes: &Changes, contents: &Contents) -> Buckets {
+    let mut buckets = Buckets::new();
+    let mut put = |bucket, key: &[u8], value: &[u8]| {
+        let rows = buckets.entry(bucket).or_default();
+        rows.insert(key.to_vec(), value.to_vec());
+    };
+    for lease in &contents.leases {
+        let row = Lease {
             id: lease.id,
             ttl_seconds: lease.ttl_seconds,
             remaining_seconds: lease.remaining_seconds,
         };
-        (lease.id.to_be_bytes().to_vec(), message.encode_to_vec())
-    };
-    let alarm = |alarm: &AlarmMember| (alarm.encode_to_vec(), Vec::new());
-    let member = |member: &crate::proto::etcdserverpb::Member| {
-        (
-            schema::member_key(member.id),
-            to_json(&Member::from(member)),
-        )
-    };
-    let user = |user: &User| (user.name.clone().into(), user.encode_to_vec());
-    let role = |role: &Role| (role.name.clone().into(), role.encode_to_vec());
-    let removed = |&id: &u64| (schema::member_key(id), b"removed".to_vec());
-    let version = (
-        schema::CLUSTER_VERSION.to_vec(),
-        schema::STORAGE_VERSION.into(),
-    );
-    [
-        (schema::LEASE, contents.leases.iter().map(lease).collect()),
-        (schema::ALARM, contents.alarms.iter().map(alarm).collect()),
-        (schema::AUTH, auth(&contents.accounts)),
-        (
-            schema::AUTH_USERS,
-            contents.accounts.users.iter().map(user).collect(),
-        ),
-        (
-            schema::AUTH_ROLES,
-            contents.accounts.roles.iter().map(role).collect(),
-        ),
-        (
-            schema::MEMBERS,
-            contents.members.iter().map(member).collect(),
-        ),
-        (
-            schema::MEMBERS_REMOVED,
-            contents.removed.iter().map(removed).collect(),
-        ),
-        (schema::CLUSTER, Pairs::from([version])),
-        (schema::META, meta(changes, contents)),
-    ]
-}
+        put(schema::LEASE, &row.id.to_be_bytes(), &row.encode_to_vec());
+    }
+    for alarm in &contents.alarms {
+        put(schema::ALARM, &alarm.encode_to_vec(), b"");
+    }
+    for (at, quota) in (0_u64..).zip(&contents.quotas) {
+        put(schema::QUOTAS, &at.to_be_bytes(), &quota.encode_to_vec());
+    }
 
-fn auth(accounts: &Accounts) -> Pairs {
-    let is_enabled = vec![u8::from(accounts.is_enabled)];
-    let revision = accounts.revision.to_be_bytes().to_vec();
-    Pairs::from([
-        (schema::AUTH_ENABLED.to_vec(), is_enabled),
-        (schema::AUTH_REVISION.to_vec(), revision),
-    ])
-}
+    let accounts = &contents.accounts;
+    let (is_enabled, revision) = (u8::from(accounts.is_enabled), accounts.revision);
+    put(schema::AUTH, schema::AUTH_ENABLED, &[is_enabled]);
+    put(schema::AUTH, schema::AUTH_REVISION, &revision.to_be_bytes());
+    for user in &accounts.users {
+        put(schema::AUTH_USERS, &user.name, &user.encode_to_vec());
+    }
+    for role in &accounts.roles {
+        put(schema::AUTH_ROLES, &role.name, &role.encode_to_vec());
+    }
 
-fn meta(changes: &Changes, contents: &Contents) -> Pairs {
-    let (index, term) = contents.applied;
-    let mut meta = Pairs::new();
-    let mut put = |name: &[u8], value: Vec<u8>| meta.insert(name.to_vec(), value);
-    put(schema::APPLIED_INDEX, index.to_be_bytes().to_vec());
-    put(schema::APPLIED_TERM, term.to_be_bytes().to_vec());
-    put(
-        schema::CONF_STATE,
-        to_json(&ConfState::from(&contents.conf)),
-    );
-    put(schema::STORAGE_VERSION_NAME, schema::STORAGE_VERSION.into());
+    let hex = |id: u64| format!("{id:x}").into_bytes();
+    for member in &contents.members {
+        let json = to_json(&JsonMember::from(member));
+        put(schema::MEMBERS, &hex(member.id), &json);
+    }
+    for &id in &contents.removed {
+        put(schema::MEMBERS_REMOVED, &hex(id), b"removed");
+    }
+    let conf_state = JsonConfState {
+        voters: &contents.conf.voters,
+        learners: &contents.conf.learners,
+        auto_leave: false,
+    };
+    put(schema::META, schema::CONF_STATE, &to_json(&conf_state));
+
+    let ((index, term), version) = (contents.applied, schema::STORAGE_VERSION.as_bytes());
+    put(schema::CLUSTER, schema::CLUSTER_VERSION, version);
+    put(schema::META, schema::STORAGE_VERSION_NAME, version);
+    put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
+    put(schema::META, schema::APPLIED_TERM, &term.to_be_bytes());
     if changes.compacted_revision() >= 0 {
         // The file has no compacted rows, even if their removal is still running here.
         let compacted = ChangeKey::new(changes.compacted_revision(), 0, false);
-        put(schema::COMPACT_SCHEDULED, compacted.as_ref().to_vec());
-        put(schema::COMPACT_FINISHED, compacted.as_ref().to_vec());
+        put(schema::META, schema::COMPACT_SCHEDULED, compacted.as_ref());
+        put(schema::META, schema::COMPACT_FINISHED, compacted.as_ref());
     }
-    meta
+    buckets
 }
 
 fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("numbers, texts and lists are JSON")
+    serde_json::to_vec(value).expect("all fields are valid JSON")
 }

@@ -1,20 +1,19 @@
-//! etcd's buckets: their names, and how etcd writes what is in them.
+//! The names and row formats of etcd's buckets.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
-//! | `key` | revision ([`ChangeKey`](crate::mvcc::ChangeKey)) | `mvccpb.KeyValue`, of a tombstone with its key alone |
+//! | `key` | revision ([`ChangeKey`](crate::mvcc::ChangeKey)) | `mvccpb.KeyValue`; a tombstone has only the key |
 //! | `lease` | id (8, big-endian) | [`Lease`] |
 //! | `alarm` | `etcdserverpb.AlarmMember` | nothing |
 //! | `auth` | `authEnabled`, `authRevision` | 1 or 0 (1 byte), the revision (8, big-endian) |
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` |
-//! | `members` | id in hexadecimal | [`Member`] in JSON |
+//! | `members` | id in hexadecimal | [`JsonMember`] |
 //! | `members_removed` | id in hexadecimal | `removed` |
 //! | `cluster` | `clusterVersion`, `downgrade` | the version, [`Downgrade`] in JSON |
 //! | `steleQuotas` | position (8, big-endian) | `stele.space.Quota`; only if there are any, and etcd ignores it |
 //! | `meta` | names | applied index and term, members of the consensus group, compacted revisions, version of the schema |
 
-use crate::machine::Conf;
-use crate::proto::etcdserverpb;
+use crate::proto::etcdserverpb::Member;
 use serde::{Deserialize, Serialize};
 
 pub(super) const KEY: &[u8] = b"key";
@@ -29,10 +28,22 @@ pub(super) const CLUSTER: &[u8] = b"cluster";
 pub(super) const META: &[u8] = b"meta";
 pub(super) const QUOTAS: &[u8] = b"steleQuotas";
 
+/// The buckets that a snapshot has after [`KEY`], even if they are empty.
+pub(super) const SMALL_BUCKETS: [&[u8]; 9] = [
+    LEASE,
+    ALARM,
+    AUTH,
+    AUTH_USERS,
+    AUTH_ROLES,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    CLUSTER,
+    META,
+];
+
 pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
-/// 1 if authentication is on, else 0 (1 byte).
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
@@ -43,8 +54,7 @@ pub(super) const COMPACT_SCHEDULED: &[u8] = b"scheduledCompactRev";
 pub(super) const COMPACT_FINISHED: &[u8] = b"finishedCompactRev";
 pub(super) const STORAGE_VERSION_NAME: &[u8] = b"storageVersion";
 
-/// The version of etcd whose schema is written, which is also what the server says
-/// of its storage.
+/// The etcd version whose schema we write. The server also reports it as its storage version.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
 /// `leasepb.Lease`.
@@ -54,7 +64,7 @@ pub(super) struct Lease {
     pub(super) id: i64,
     #[prost(int64, tag = "2")]
     pub(super) ttl_seconds: i64,
-    /// As of the last checkpoint; 0: as long as granted.
+    /// The remaining time at the last checkpoint. 0 means the full TTL.
     #[prost(int64, tag = "3")]
     pub(super) remaining_seconds: i64,
 }
@@ -62,7 +72,7 @@ pub(super) struct Lease {
 /// A member in etcd's JSON.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct JsonMember {
     id: u64,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
@@ -77,9 +87,9 @@ pub struct Member {
     pub is_promote: bool,
 }
 
-impl From<&etcdserverpb::Member> for Member {
-    fn from(member: &etcdserverpb::Member) -> Member {
-        Member {
+impl From<&Member> for JsonMember {
+    fn from(member: &Member) -> JsonMember {
+        JsonMember {
             id: member.id,
             peer_urls: Some(member.peer_ur_ls.clone()),
             is_learner: member.is_learner,
@@ -90,9 +100,9 @@ impl From<&etcdserverpb::Member> for Member {
     }
 }
 
-impl From<Member> for etcdserverpb::Member {
-    fn from(member: Member) -> etcdserverpb::Member {
-        etcdserverpb::Member {
+impl From<JsonMember> for Member {
+    fn from(member: JsonMember) -> Member {
+        Member {
             id: member.id,
             name: member.name,
             peer_ur_ls: member.peer_urls.unwrap_or_default(),
@@ -111,24 +121,9 @@ pub(super) struct Downgrade {
 
 /// `raftpb.ConfState` in JSON.
 #[derive(Debug, Serialize)]
-pub(super) struct ConfState<'a> {
-    voters: &'a [u64],
+pub(super) struct JsonConfState<'a> {
+    pub(super) voters: &'a [u64],
     #[serde(skip_serializing_if = "<[u64]>::is_empty")]
-    learners: &'a [u64],
-    auto_leave: bool,
-}
-
-impl<'a> From<&'a Conf> for ConfState<'a> {
-    fn from(conf: &'a Conf) -> ConfState<'a> {
-        ConfState {
-            voters: &conf.voters,
-            learners: &conf.learners,
-            auto_leave: false,
-        }
-    }
-}
-
-/// The key of a member in the buckets of members.
-pub(super) fn member_key(id: u64) -> Vec<u8> {
-    format!("{id:x}").into_bytes()
+    pub(super) learners: &'a [u64],
+    pub(super) auto_leave: bool,
 }

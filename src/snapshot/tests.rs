@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::auth::table::Accounts;
-use crate::bolt::{self, tests::fuzz_cases};
+use crate::bolt::tests::{encode, fuzz_cases};
 use crate::lease::table::{LeaseTable, LeaseTime};
 use crate::machine::Contents;
 use crate::machine::members::{Identity, Start};
-use crate::mvcc::{Change, EventsPage, EventsRequest, RangeResult, ReadError, Store, Writer};
+use crate::mvcc::{ChangeKey, EventsPage, EventsRequest, RangeResult, ReadError, Store, Writer};
 use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::{Member, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
@@ -15,9 +15,10 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message as _;
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 use std::sync::{Arc, LazyLock};
+use tempfile::{NamedTempFile, TempDir};
 
 const MEMBER: Identity = Identity {
     cluster_id: 0xcafe,
@@ -55,10 +56,15 @@ struct Fixture {
     store: Store,
     writer: Writer,
     leases: LeaseTable,
+    _root: TempDir,
 }
 
 impl Fixture {
-    fn open(dir: &Path) -> Fixture {
+    /// Opens the data directory `data` in `root`.
+    fn open(root: TempDir) -> Fixture {
+        let dir = &open_data_dir(&root.path().join("data"))
+            .unwrap()
+            .state_dir();
         let settings = storage::Settings {
             block_cache_bytes: 2 << 20,
             memtable_bytes: 1 << 20,
@@ -74,12 +80,22 @@ impl Fixture {
             store,
             writer,
             leases,
+            _root: root,
         }
     }
 
+    /// Opens a restored file, and checks the numbers that the restore has reported.
+    fn restore(bytes: &[u8], raise_revision_by: i64) -> Option<Fixture> {
+        let (root, restored) = try_restore(bytes, raise_revision_by)?;
+        let fixture = Fixture::open(root);
+        assert_eq!(restored.revision, fixture.store.revision());
+        assert_eq!(restored.keys as i64, fixture.store.keys_total());
+        Some(fixture)
+    }
+
     /// A new member that has run these steps.
-    fn after(dir: &Path, steps: &[Step]) -> Fixture {
-        let mut fixture = Fixture::open(dir);
+    fn after(steps: &[Step]) -> Fixture {
+        let mut fixture = Fixture::open(TempDir::new().unwrap());
         let member = Member {
             id: MEMBER.member_id,
             name: "m1".to_owned(),
@@ -115,7 +131,7 @@ impl Fixture {
             Step::Delete(from, to) => self.delete(from, to, false),
             Step::Replace(from, to) => self.delete(from, to, true),
             Step::Compact(back) => {
-                // Refused when there is nothing to compact.
+                // This fails if there is nothing to compact.
                 let _ = self.writer.compact(self.store.revision() - back);
                 self.commit();
                 while self.writer.compaction_step(7).unwrap() {}
@@ -144,12 +160,13 @@ impl Fixture {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        let found = self.store.range(&request).unwrap();
-        let kv = found
-            .kvs
-            .first()
-            .map(|kv| KeyValue::decode(kv.clone()).unwrap());
-        kv.map_or(0, |kv| kv.lease)
+        let found = self.store.range(&request).unwrap().kvs.pop();
+        found.map_or(0, |kv| KeyValue::decode(kv).unwrap().lease)
+    }
+
+    fn events_from(&self, revision: i64) -> Result<EventsPage, ReadError> {
+        let request = EventsRequest::all(revision, usize::MAX, usize::MAX);
+        self.store.events(&request)
     }
 
     fn commit(&mut self) {
@@ -166,25 +183,14 @@ impl Fixture {
             revision,
             ..RangeRequest::default()
         };
-        let revisions = compacted.max(1)..=revision;
+        let hash = |revision| self.store.hash_kv(revision).unwrap().hash;
+        let range = |revision| self.store.range(&all(revision)).unwrap();
+        let first = compacted.max(1);
         let contents = Contents::read(&self.store.changes().unwrap()).unwrap();
         View {
-            hashes: revisions
-                .clone()
-                .map(|revision| self.store.hash_kv(revision).unwrap().hash)
-                .collect(),
-            ranges: revisions
-                .clone()
-                .map(|revision| self.store.range(&all(revision)).unwrap())
-                .collect(),
-            events: self
-                .store
-                .events(&EventsRequest::all(
-                    compacted.max(1),
-                    usize::MAX,
-                    usize::MAX,
-                ))
-                .unwrap(),
+            hashes: (first..=revision).map(hash).collect(),
+            ranges: (first..=revision).map(range).collect(),
+            events: self.events_from(first).unwrap(),
             compacted,
             leases: contents.leases,
             accounts: contents.accounts,
@@ -243,12 +249,28 @@ fn accounts() -> Accounts {
     }
 }
 
-fn founding() -> Founding {
+fn founding(raise_revision_by: i64) -> Founding {
     Founding {
         identity: MEMBER,
         members: Vec::new(),
-        raise_revision_by: 0,
+        raise_revision_by,
     }
+}
+
+fn open(bytes: &[u8], needs_checksum: bool) -> Result<SnapshotFile, FileError> {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    SnapshotFile::open(file.path(), needs_checksum)
+}
+
+/// Restores a file that may be damaged. If it is refused, checks that no directory is left.
+fn try_restore(bytes: &[u8], raise_revision_by: i64) -> Option<(TempDir, Restored)> {
+    let (file, root) = (open(bytes, false).ok()?, TempDir::new().unwrap());
+    let dir = root.path().join("data");
+    let restored = restore(&file, &dir, &founding(raise_revision_by), |_| ()).ok();
+    assert_eq!(restored.is_some(), dir.exists());
+    assert_eq!(restored?.revision, file.revision() + raise_revision_by);
+    Some((root, restored?))
 }
 
 proptest! {
@@ -256,26 +278,17 @@ proptest! {
 
     #[test]
     fn stores_survive_three_rounds(steps in vec(any_step(), 0..80)) {
-        let root = tempfile::tempdir().unwrap();
-        let mut fixture = Fixture::after(&root.path().join("first"), &steps);
-        for round in 0..3 {
-            let view = fixture.view();
-            let path = root.path().join(format!("{round}.db"));
-            fs::write(&path, fixture.stream()).unwrap();
-            let file = SnapshotFile::open(&path, true).unwrap();
+        let mut fixture = Fixture::after(&steps);
+        for _ in 0..3 {
+            let (view, bytes) = (fixture.view(), fixture.stream());
+            let file = open(&bytes, true).unwrap();
             prop_assert_eq!(file.revision(), fixture.store.revision());
             prop_assert_eq!(file.status().unwrap().keys as i64, fixture.store.keys_total());
             let revisions = view.compacted.max(1)..;
             for (revision, &hash) in revisions.zip(&view.hashes) {
                 prop_assert_eq!(hash_kv(&file, revision).unwrap().hash, hash);
             }
-
-            let dir = root.path().join(round.to_string());
-            let restored = restore(&file, &dir, &founding(), |_| ()).unwrap();
-            prop_assert_eq!(restored.revision, fixture.store.revision());
-            prop_assert_eq!(restored.keys as i64, fixture.store.keys_total());
-            let data_dir = open_data_dir(&dir).unwrap();
-            fixture = Fixture::open(&data_dir.state_dir());
+            fixture = Fixture::restore(&bytes, 0).unwrap();
             prop_assert_eq!(fixture.view(), view);
             prop_assert_eq!(Identity::load(&fixture.engine).unwrap(), Some(MEMBER));
         }
@@ -304,42 +317,28 @@ fn any_history() -> impl Strategy<Value = Vec<Invented>> {
     vec(change, 1..30)
 }
 
-/// Writes a database that contains only these changes.
-fn write_history(path: &Path, history: &[Invented]) {
-    let mut writer = bolt::Writer::new(fs::File::create(path).unwrap()).unwrap();
-    writer.bucket(schema::KEY).unwrap();
+/// A database that contains only these changes.
+fn encode_history(history: &[Invented]) -> Vec<u8> {
+    let mut rows = BTreeMap::new();
     let (mut main, mut next_sub) = (2, 0);
     for &(passed, is_tombstone, name, age, version, lease) in history {
         main += passed;
         let sub = if passed > 0 { 0 } else { next_sub };
         next_sub = sub + 1;
-        let of_put = KeyValue {
-            create_revision: main - age,
-            mod_revision: main,
-            version,
-            // Version 0 gives an empty value, as in a tombstone.
-            value: vec![name; 20 * version as usize].into(),
-            lease,
+        let mut record = KeyValue {
+            key: key(name),
             ..KeyValue::default()
         };
-        let record = KeyValue {
-            key: key(name),
-            ..if is_tombstone {
-                KeyValue::default()
-            } else {
-                of_put
-            }
-        };
-        let change = Change {
-            main,
-            sub,
-            is_tombstone,
-            record: &[],
-        };
-        let record = record.encode_to_vec();
-        writer.put(change.key().as_ref(), &record).unwrap();
+        if !is_tombstone {
+            (record.create_revision, record.mod_revision) = (main - age, main);
+            (record.version, record.lease) = (version, lease);
+            // Version 0 gives an empty value, as in a tombstone.
+            record.value = vec![name; 20 * version as usize].into();
+        }
+        let key = ChangeKey::new(main, sub, is_tombstone);
+        rows.insert(key.as_ref().to_vec(), record.encode_to_vec());
     }
-    writer.finish().unwrap();
+    encode(&[(schema::KEY.to_vec(), rows)].into())
 }
 
 proptest! {
@@ -348,19 +347,7 @@ proptest! {
     /// A file with valid pages can still contain an inconsistent history.
     #[test]
     fn damaged_histories_are_refused_or_restored(history in any_history()) {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("it.db");
-        write_history(&path, &history);
-        let Ok(file) = SnapshotFile::open(&path, false) else {
-            return Ok(());
-        };
-        let dir = root.path().join("restored");
-        let restored = restore(&file, &dir, &founding(), |_| ());
-        prop_assert_eq!(restored.is_ok(), dir.exists());
-        if let Ok(restored) = restored {
-            let data_dir = open_data_dir(&dir).unwrap();
-            let fixture = Fixture::open(&data_dir.state_dir());
-            prop_assert_eq!(fixture.store.revision(), restored.revision);
+        if let Some(fixture) = Fixture::restore(&encode_history(&history), 0) {
             fixture.view();
         }
     }
@@ -371,62 +358,39 @@ proptest! {
     fn damaged_files_are_refused_or_restored(
         changes in vec((any::<prop::sample::Index>(), 0..800_usize, any::<u8>()), 1..6),
     ) {
-        static WHOLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-            let root = tempfile::tempdir().unwrap();
-            let mut bytes = saved(root.path());
-            bytes.truncate(bytes.len() - CHECKSUM_LEN);
-            bytes
-        });
-        let mut bytes = WHOLE.clone();
+        let mut bytes = SAVED[..SAVED.len() - CHECKSUM_LEN].to_vec();
         for (page, at, byte) in changes {
             // Damage the start of a page, where its structure is.
-            bytes[page.index(WHOLE.len() / 4096) * 4096 + at] = byte;
+            bytes[page.index(SAVED.len() / 4096) * 4096 + at] = byte;
         }
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("it.db");
-        fs::write(&path, &bytes).unwrap();
-        if let Ok(file) = SnapshotFile::open(&path, false) {
-            let dir = root.path().join("restored");
-            let restored = restore(&file, &dir, &founding(), |_| ());
-            prop_assert_eq!(restored.is_ok(), dir.exists());
-        }
+        try_restore(&bytes, 0);
     }
 }
 
 /// A compaction to revision 0 removes nothing, but clients can see it, so it must be saved.
 #[test]
 fn a_compaction_of_nothing_survives() {
-    let root = tempfile::tempdir().unwrap();
-    let steps = [Step::Put(0, 0, 0), Step::Put(0, 0, 0), Step::Compact(3)];
-    let fixture = Fixture::after(&root.path().join("first"), &steps);
-    let path = root.path().join("saved.db");
-    fs::write(&path, fixture.stream()).unwrap();
-    let file = SnapshotFile::open(&path, true).unwrap();
+    let fixture = Fixture::after(&[Step::Put(0, 0, 0), Step::Put(0, 0, 0), Step::Compact(3)]);
+    let file = open(&fixture.stream(), true).unwrap();
     assert_eq!(fixture.store.compacted_revision(), 0);
-    assert_eq!(file.compacted_revision, 0);
+    assert_eq!(file.compacted_revision(), 0);
 }
 
 /// A snapshot of several pages.
-fn saved(root: &Path) -> Vec<u8> {
-    let steps: Vec<Step> = (0..200)
-        .map(|n| match n {
-            100 => Step::Compact(30),
-            _ => Step::Put((n % 50) as u8, 200, i64::from(n % 4)),
-        })
-        .collect();
-    Fixture::after(&root.join("saved"), &steps).stream()
-}
+static SAVED: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let steps = (0..200).map(|n| match n {
+        100 => Step::Compact(30),
+        _ => Step::Put((n % 50) as u8, 200, i64::from(n % 4)),
+    });
+    Fixture::after(&Vec::from_iter(steps)).stream()
+});
 
 #[test]
-fn cut_files_leave_nothing_behind() {
-    let root = tempfile::tempdir().unwrap();
-    let bytes = saved(root.path());
-    let path = root.path().join("cut.db");
-    for len in (0..bytes.len() - CHECKSUM_LEN).step_by(4096) {
-        for extra in [0, CHECKSUM_LEN] {
-            fs::write(&path, &bytes[..len + extra]).unwrap();
-            assert!(SnapshotFile::open(&path, true).is_err(), "{len}");
-            assert!(SnapshotFile::open(&path, false).is_err(), "{len}");
+fn truncated_files_are_refused() {
+    for len in (0..SAVED.len() - CHECKSUM_LEN).step_by(4096) {
+        for bytes in [&SAVED[..len], &SAVED[..len + CHECKSUM_LEN]] {
+            assert!(open(bytes, true).is_err(), "{len}");
+            assert!(open(bytes, false).is_err(), "{len}");
         }
     }
 }
@@ -434,26 +398,14 @@ fn cut_files_leave_nothing_behind() {
 /// The checksum detects every flipped bit. Without it, invalid files are refused without a panic.
 #[test]
 fn flipped_bits_are_found() {
-    let root = tempfile::tempdir().unwrap();
-    let bytes = saved(root.path());
-    let path = root.path().join("flipped.db");
-    let database_len = bytes.len() - CHECKSUM_LEN;
+    let database_len = SAVED.len() - CHECKSUM_LEN;
     for at in (0..database_len).step_by(997) {
-        let mut flipped = bytes.clone();
+        let mut flipped = SAVED.clone();
         flipped[at] ^= 1 << (at % 8);
-        fs::write(&path, &flipped).unwrap();
-        let error = SnapshotFile::open(&path, true)
-            .err()
-            .expect("a changed file");
+        let error = open(&flipped, true).err().unwrap();
         assert!(matches!(error, FileError::Checksum { .. }), "{error}");
-        fs::write(&path, &flipped[..database_len]).unwrap();
-        if let Ok(file) = SnapshotFile::open(&path, false) {
-            let dir = root.path().join("restored");
-            // If the bit was in a value, the restore succeeds with the changed value.
-            let restored = restore(&file, &dir, &founding(), |_| ());
-            assert_eq!(restored.is_ok(), dir.exists());
-            let _ = fs::remove_dir_all(&dir);
-        }
+        // If the bit was in a value, the restore succeeds with the changed value.
+        try_restore(&flipped[..database_len], 0);
     }
 }
 
@@ -461,20 +413,8 @@ fn flipped_bits_are_found() {
 /// before the snapshot.
 #[test]
 fn values_replaced_before_a_restore_are_removed() {
-    let root = tempfile::tempdir().unwrap();
-    let steps = [Step::Put(0, 9000, 0), Step::Put(0, 9000, 0)];
-    let path = root.path().join("it.db");
-    let saved = Fixture::after(&root.path().join("saved"), &steps).stream();
-    fs::write(&path, saved).unwrap();
-    let file = SnapshotFile::open(&path, true).unwrap();
-    let founding = Founding {
-        raise_revision_by: 1000,
-        ..founding()
-    };
-    let dir = root.path().join("restored");
-    restore(&file, &dir, &founding, |_| ()).unwrap();
-    let data_dir = open_data_dir(&dir).unwrap();
-    let mut fixture = Fixture::open(&data_dir.state_dir());
+    let saved = Fixture::after(&[Step::Put(0, 9000, 0), Step::Put(0, 9000, 0)]).stream();
+    let mut fixture = Fixture::restore(&saved, 1000).unwrap();
     fixture.step(2, &Step::Put(1, 0, 0));
     fixture.step(3, &Step::Compact(0));
     let values = fixture.engine.scan_prefix(Column::Values, b"").unwrap();
@@ -484,82 +424,51 @@ fn values_replaced_before_a_restore_are_removed() {
 /// A running etcd could change the file while we read it.
 #[test]
 fn a_database_in_use_is_refused() {
-    let root = tempfile::tempdir().unwrap();
-    let path = root.path().join("db");
-    fs::write(&path, saved(root.path())).unwrap();
-    let of_etcd = fs::File::open(&path).unwrap();
-    of_etcd.lock().unwrap();
-    let refused = SnapshotFile::open(&path, true).err();
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, &*SAVED).unwrap();
+    file.as_file().lock().unwrap();
+    let refused = SnapshotFile::open(file.path(), true).err();
     assert!(matches!(refused, Some(FileError::InUse)));
-    drop(of_etcd);
-    assert!(SnapshotFile::open(&path, true).is_ok());
+    file.as_file().unlock().unwrap();
+    let _opened = SnapshotFile::open(file.path(), true).unwrap();
+    assert!(file.as_file().try_lock().is_err(), "etcd is locked out");
 }
 
 #[test]
-fn a_raised_revision_gives_up_the_history() {
-    let root = tempfile::tempdir().unwrap();
-    let path = root.path().join("it.db");
-    fs::write(&path, saved(root.path())).unwrap();
-    let file = SnapshotFile::open(&path, true).unwrap();
-    let founding = Founding {
-        raise_revision_by: 1000,
-        ..founding()
-    };
-    let dir = root.path().join("restored");
-    let revision = restore(&file, &dir, &founding, |_| ()).unwrap().revision;
-    assert_eq!(revision, file.revision() + 1000);
-    let data_dir = open_data_dir(&dir).unwrap();
-    let mut fixture = Fixture::open(&data_dir.state_dir());
-    assert_eq!(fixture.store.revision(), revision);
+fn raising_the_revision_compacts_the_history() {
+    let mut fixture = Fixture::restore(&SAVED, 1000).unwrap();
+    let revision = fixture.store.revision();
     assert_eq!(fixture.store.compacted_revision(), revision);
     assert_eq!(fixture.store.keys_total(), 50);
-    let early = fixture
-        .store
-        .events(&EventsRequest::all(revision - 1, 10, 1000));
-    assert_eq!(early, Err(ReadError::Compacted));
+    assert_eq!(fixture.events_from(revision - 1), Err(ReadError::Compacted));
     // The raised revision itself has no events.
-    let events = fixture
-        .store
-        .events(&EventsRequest::all(revision, 10, 1000))
-        .unwrap();
+    let events = fixture.events_from(revision).unwrap();
     assert_eq!(events.next_revision, revision + 1);
     assert!(events.revisions.iter().all(|each| each.events.is_empty()));
 
     fixture.step(0, &Step::Put(7, 1, 0));
     assert_eq!(fixture.store.revision(), revision + 1);
-    let events = fixture
-        .store
-        .events(&EventsRequest::all(revision, 10, 1000))
-        .unwrap();
+    let events = fixture.events_from(revision).unwrap();
     assert_eq!(events.next_revision, revision + 2);
     // A store with a raised revision can be saved again.
-    fs::write(&path, fixture.stream()).unwrap();
-    let again = SnapshotFile::open(&path, true).unwrap();
+    let again = open(&fixture.stream(), true).unwrap();
     assert_eq!(again.revision(), revision + 1);
 }
 
 #[test]
 fn other_files_and_full_directories_are_refused() {
-    let root = tempfile::tempdir().unwrap();
+    let root = TempDir::new().unwrap();
     let path = root.path().join("file");
-    let problem = |needs_checksum| {
-        let opened = SnapshotFile::open(&path, needs_checksum);
-        opened.err().expect("no snapshot").to_string()
-    };
-    assert!(problem(false).contains("No such file"));
-    fs::write(&path, [b'x'; 8192]).unwrap();
-    assert_eq!(
-        problem(true),
-        "snapshot missing hash but --skip-hash-check=false"
-    );
-    assert!(problem(false).contains("not a bbolt database"));
-    let mut writer = bolt::Writer::new(fs::File::create(&path).unwrap()).unwrap();
-    writer.bucket(b"pages").unwrap();
-    writer.finish().unwrap();
-    assert!(problem(false).contains("not etcd's"));
+    let error = |opened: Result<SnapshotFile, FileError>| opened.err().unwrap().to_string();
+    assert!(error(SnapshotFile::open(&path, false)).contains("No such file"));
+    let no_checksum = "snapshot missing hash but --skip-hash-check=false";
+    assert_eq!(error(open(&[b'x'; 8192], true)), no_checksum);
+    assert!(error(open(&[b'x'; 8192], false)).contains("not a bbolt database"));
+    let foreign = encode(&[(b"pages".to_vec(), BTreeMap::new())].into());
+    assert!(error(open(&foreign, false)).contains("not etcd's"));
 
-    fs::write(&path, saved(root.path())).unwrap();
-    let file = SnapshotFile::open(&path, true).unwrap();
-    let error = restore(&file, root.path(), &founding(), |_| ()).unwrap_err();
+    fs::write(&path, "").unwrap();
+    let file = open(&SAVED, true).unwrap();
+    let error = restore(&file, root.path(), &founding(0), |_| ()).unwrap_err();
     assert!(error.to_string().contains("not empty"), "{error}");
 }
