@@ -12,15 +12,15 @@ pub(super) struct RaftRequest {
     #[prost(message, optional, tag = "100")]
     pub(super) header: Option<Header>,
     #[prost(
-        oneof = "Request",
+        oneof = "EtcdRequest",
         tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 1000, 1011, 1012, 1013, 1100, 1101, 1102, 1103, \
                 1104, 1105, 1106, 1107, 1200, 1201, 1202, 1203, 1204, 1300, 1301, 1302, 9900"
     )]
-    pub(super) request: Option<Request>,
+    pub(super) request: Option<EtcdRequest>,
 }
 
 #[derive(Oneof)]
-pub(super) enum Request {
+pub(super) enum EtcdRequest {
     #[prost(message, tag = "3")]
     Range(()),
     #[prost(message, tag = "4")]
@@ -146,7 +146,7 @@ pub(super) struct SnapFile {
 
 /// `raftpb.Snapshot`.
 #[derive(Message)]
-pub(super) struct Snapshot {
+pub(super) struct RaftSnapshot {
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) store: Bytes,
     #[prost(message, required, tag = "2")]

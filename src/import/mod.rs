@@ -11,10 +11,10 @@
 //! this member alone. The import does not decide: it keeps every entry with its index
 //! and term, and keeps the vote, so that raft continues as after a restart of etcd.
 //!
-//! The members of a cluster stop at different indexes. etcd has applied an entry on one
-//! member that stele applies on another, so [`translate`] must preserve its effect.
+//! The members of a cluster stop at different indexes. The same entry may be applied by etcd on
+//! one member and by stele on another, so [`translate`] must preserve its effect.
 //!
-//! etcd's files are only read. [`Replacement`] exchanges them at the very end.
+//! The import only reads etcd's files. [`Replacement`] swaps in the new ones at the end.
 
 mod messages;
 mod source;
@@ -35,14 +35,14 @@ use crate::snapshot::{self, FileError, RestoreError};
 use crate::storage::data_dir::{LockedDir, Replacement};
 use crate::storage::{self, Engine, OpenError, StorageError};
 use crate::wal::{self, Entry, EntryType, WalError};
-use source::Source;
+use source::{EtcdData, Tail};
 pub use translate::Translator;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The options of the member that matter for an import.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct ImportSettings {
     pub wal_dir: Option<PathBuf>,
     pub keeps_etcd_files: bool,
     pub storage: storage::Settings,
@@ -84,11 +84,11 @@ fn unfit(path: &Path, problem: impl ToString) -> ImportError {
     }
 }
 
-/// Imports the etcd member in `dir`. [`LockedDir::open`] must follow.
-pub fn run(dir: &mut LockedDir, settings: &Settings) -> Result<(), ImportError> {
+/// Imports the etcd member in `dir`. The caller must then call [`LockedDir::open`].
+pub fn run(dir: &mut LockedDir, settings: &ImportSettings) -> Result<(), ImportError> {
     info!(data_dir = %dir.path().display(), "importing etcd's data directory");
     let files = Replacement::begin(dir, settings.wal_dir.as_deref())?;
-    let source = Source::read(&files)?;
+    let source = EtcdData::read(&files)?;
     match &source {
         Some(source) => convert(source, &files, settings)?,
         None => {
@@ -100,30 +100,26 @@ pub fn run(dir: &mut LockedDir, settings: &Settings) -> Result<(), ImportError> 
 }
 
 fn convert(
-    source: &Source,
+    source: &EtcdData,
     files: &Replacement<'_>,
-    settings: &Settings,
+    settings: &ImportSettings,
 ) -> Result<(), ImportError> {
     let begun = Instant::now();
-    let (applied, rest) = source.tail.entries.split_at(applied_in_import(source));
+    let tail = &source.tail;
+    let (applied, rest) = tail.entries.split_at(applied_in_import(tail));
     let rest = rest.iter().map(|entry| settings.translator.entry(entry));
     let rest = rest.collect::<Result<Vec<_>, _>>()?;
 
     files.prepare()?;
-    let engine = Arc::new(Engine::open(&files.new_state_dir(), &settings.storage)?);
+    let state_dir = files.new_state_dir();
+    let engine = Arc::new(Engine::open(&state_dir, &settings.storage)?);
     let mut reported = begun;
-    let loaded = snapshot::load(
-        &source.database,
-        &engine,
-        &files.new_state_dir(),
-        0,
-        |part| {
-            if reported.elapsed() >= PROGRESS_INTERVAL {
-                reported = Instant::now();
-                info!(percent = (part * 100.0) as u64, "importing etcd's database");
-            }
-        },
-    )?;
+    let loaded = snapshot::load(&source.database, &engine, &state_dir, 0, |part| {
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            info!(percent = (part * 100.0) as u64, "importing etcd's database");
+        }
+    })?;
     let base = write_cluster(source, applied, &engine, &settings.translator)?;
     engine.flush()?;
 
@@ -132,17 +128,11 @@ fn convert(
         cluster_id: source.identity.cluster_id,
         is_stele: true,
     };
-    wal::create(
-        files.new_wal_dir(),
-        metadata,
-        base,
-        &source.tail.hard_state,
-        &rest,
-    )?;
+    wal::create(files.new_wal_dir(), metadata, base, &tail.hard_state, &rest)?;
     info!(
         keys = loaded.keys,
         revision = loaded.revision,
-        entries_after_database = source.tail.entries.len(),
+        entries_after_database = tail.entries.len(),
         took = ?begun.elapsed(),
         "imported etcd's data"
     );
@@ -150,23 +140,18 @@ fn convert(
 }
 
 /// How many entries the import applies itself: those up to the last committed membership
-/// change. Consensus needs a state that lists this member, and in etcd even the first
-/// members are entries.
-fn applied_in_import(source: &Source) -> usize {
-    let commit = source.tail.hard_state.commit;
-    let is_change =
-        |entry: &Entry| entry.entry_type != EntryType::EntryNormal && entry.index <= commit;
-    source
-        .tail
-        .entries
-        .iter()
-        .rposition(is_change)
-        .map_or(0, |last| last + 1)
+/// change. Consensus needs a state that lists this member, and etcd adds even the initial
+/// members through log entries.
+fn applied_in_import(tail: &Tail) -> usize {
+    let last_change = tail.entries.iter().rposition(|entry| {
+        entry.entry_type != EntryType::EntryNormal && entry.index <= tail.hard_state.commit
+    });
+    last_change.map_or(0, |last| last + 1)
 }
 
 /// Adds the members to the state and applies `entries`. Returns the state's index and term.
 fn write_cluster(
-    source: &Source,
+    source: &EtcdData,
     entries: &[Entry],
     engine: &Arc<Engine>,
     translator: &Translator,
@@ -184,7 +169,7 @@ fn write_cluster(
         let (mut machine, _) = Machine::open(engine.clone())?;
         for entry in source.member_changes.iter().chain(entries) {
             match translator.command(entry)? {
-                // etcd has refused the same commands, and no client waits for the reply.
+                // Ignore a rejection: etcd rejects the same commands, and no client is waiting.
                 Some(command) => _ = machine.apply(entry.index, entry.term, &command)?,
                 None => machine.skip(entry.index, entry.term),
             }

@@ -14,7 +14,7 @@ use crate::storage::data_dir::Replacement;
 use crate::wal::{self, Entry, HardState};
 
 /// The data of a stopped etcd member.
-pub(super) struct Source {
+pub(super) struct EtcdData {
     pub(super) identity: Identity,
     pub(super) database: SnapshotFile,
     /// The members at or before the database's index.
@@ -35,9 +35,9 @@ pub(super) struct Tail {
     pub(super) hard_state: HardState,
 }
 
-impl Source {
+impl EtcdData {
     /// Returns `None` for the empty database that a failed first start of etcd leaves.
-    pub(super) fn read(files: &Replacement<'_>) -> Result<Option<Source>, ImportError> {
+    pub(super) fn read(files: &Replacement<'_>) -> Result<Option<EtcdData>, ImportError> {
         let (snap_dir, wal_dir) = (files.old_snap_dir(), files.old_wal_dir());
         let opened = SnapshotFile::of_locked(files.old_database());
         let Some(metadata) = wal::metadata(wal_dir)?.filter(|log| !log.is_stele) else {
@@ -86,7 +86,7 @@ impl Source {
                 );
             }
         }
-        Ok(Some(Source {
+        Ok(Some(EtcdData {
             identity: Identity {
                 cluster_id: metadata.cluster_id,
                 member_id: metadata.member_id,
@@ -126,7 +126,7 @@ fn read_database(
 }
 
 impl Tail {
-    /// `stored_term` is the database's, or 0 before etcd 3.5.
+    /// Takes the entries after the database's index. Before etcd 3.5, `stored_term` is 0.
     pub(super) fn after(
         (index, stored_term): (u64, u64),
         log: wal::Contents,
@@ -170,11 +170,8 @@ impl Tail {
         let last = entries
             .last()
             .map_or((index, term), |last| (last.index, last.term));
-        if entries
-            .first()
-            .is_some_and(|first| first.index != index + 1)
-            || hard_state.commit > last.0
-        {
+        let has_gap = entries.first().is_some_and(|next| next.index != index + 1);
+        if has_gap || hard_state.commit > last.0 {
             return Err(format!(
                 "entries are missing between the database (index {index}) and the commit index {}; \
                  restore a snapshot, or remove this member and add it again",
@@ -182,7 +179,7 @@ impl Tail {
             ));
         }
         hard_state.commit = hard_state.commit.max(index);
-        // A vote in that term would have been saved before it was sent.
+        // This member has not voted in the later term, because etcd saves a vote before sending it.
         if hard_state.term < last.1 {
             (hard_state.term, hard_state.vote) = (last.1, 0);
         }

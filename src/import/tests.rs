@@ -2,8 +2,7 @@
 
 use prost::Message as _;
 
-use super::messages::{RaftRequest, Request};
-use super::source::Tail;
+use super::messages::{EtcdRequest, RaftRequest};
 use super::*;
 use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 use crate::proto::etcdserverpb::LeaseGrantRequest;
@@ -88,12 +87,12 @@ fn an_unknown_request_is_refused() {
 }
 
 #[test]
-fn a_short_ttl_is_raised_and_a_checkpoint_counts() {
+fn a_short_ttl_is_raised_and_a_checkpoint_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(dir.path(), &storage::Settings::default()).unwrap();
     let (mut machine, _) = Machine::open(Arc::new(engine)).unwrap();
-    let grant = Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 0 });
-    let checkpoint = Request::LeaseCheckpoint(LeaseCheckpoints {
+    let grant = EtcdRequest::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 0 });
+    let checkpoint = EtcdRequest::LeaseCheckpoint(LeaseCheckpoints {
         checkpoints: vec![LeaseCheckpoint {
             id: 7,
             remaining_seconds: 1,

@@ -8,7 +8,7 @@ use std::error::Error;
 use prost::Message as _;
 
 use super::ImportError;
-use super::messages::{ConfChange, Outline, RaftRequest, Request};
+use super::messages::{ConfChange, EtcdRequest, Outline, RaftRequest};
 use crate::auth::{self, table::encode_hash};
 use crate::machine::command::{
     AuthChange, AuthChangeKind as Change, Body, Command, Downgrade, Header, LeaseCheckpoints,
@@ -20,7 +20,7 @@ use crate::wal::{Entry, EntryType};
 
 type Translated<T> = Result<T, Box<dyn Error>>;
 
-/// The options that etcd uses when it applies an entry, and stele before it proposes one.
+/// Options that etcd uses when it applies an entry, but stele uses before it proposes one.
 #[derive(Debug, Clone)]
 pub struct Translator {
     pub min_ttl_seconds: i64,
@@ -105,68 +105,70 @@ impl Translator {
         }
     }
 
-    fn body(&self, entry: &Entry, request: Request) -> Translated<Option<Body>> {
+    fn body(&self, entry: &Entry, request: EtcdRequest) -> Translated<Option<Body>> {
         let auth = |change| {
             Body::AuthChange(AuthChange {
                 change: Some(change),
             })
         };
         Ok(Some(match request {
-            Request::Put(request) => Body::Put(request),
-            Request::DeleteRange(request) => Body::DeleteRange(request),
-            Request::Txn(request) => Body::Txn(request),
-            Request::Compaction(request) => Body::Compaction(request),
-            Request::LeaseGrant(mut request) => {
+            EtcdRequest::Put(request) => Body::Put(request),
+            EtcdRequest::DeleteRange(request) => Body::DeleteRange(request),
+            EtcdRequest::Txn(request) => Body::Txn(request),
+            EtcdRequest::Compaction(request) => Body::Compaction(request),
+            EtcdRequest::LeaseGrant(mut request) => {
                 request.ttl = request.ttl.max(self.min_ttl_seconds);
                 Body::LeaseGrant(request)
             }
-            Request::LeaseRevoke(request) => Body::LeaseRevoke(request),
+            EtcdRequest::LeaseRevoke(request) => Body::LeaseRevoke(request),
             // etcd accepts every checkpoint, in the order of the log.
-            Request::LeaseCheckpoint(request) => Body::LeaseCheckpoint(LeaseCheckpoints {
+            EtcdRequest::LeaseCheckpoint(request) => Body::LeaseCheckpoint(LeaseCheckpoints {
                 term: entry.term,
                 sequence: entry.index,
                 ..request
             }),
-            Request::Alarm(request) => Body::Alarm(request),
-            Request::AuthEnable(request) => auth(Change::Enable(request)),
-            Request::AuthDisable(request) => auth(Change::Disable(request)),
-            Request::UserAdd(mut request) => {
+            EtcdRequest::Alarm(request) => Body::Alarm(request),
+            EtcdRequest::AuthEnable(request) => auth(Change::Enable(request)),
+            EtcdRequest::AuthDisable(request) => auth(Change::Disable(request)),
+            EtcdRequest::UserAdd(mut request) => {
                 self.hash(&mut request.password, &mut request.hashed_password)?;
                 auth(Change::UserAdd(request))
             }
-            Request::UserChangePassword(mut request) => {
+            EtcdRequest::UserChangePassword(mut request) => {
                 self.hash(&mut request.password, &mut request.hashed_password)?;
                 auth(Change::UserChangePassword(request))
             }
-            Request::UserDelete(request) => auth(Change::UserDelete(request)),
-            Request::UserGrantRole(request) => auth(Change::UserGrantRole(request)),
-            Request::UserRevokeRole(request) => auth(Change::UserRevokeRole(request)),
-            Request::RoleAdd(request) => auth(Change::RoleAdd(request)),
-            Request::RoleDelete(request) => auth(Change::RoleDelete(request)),
-            Request::RoleGrantPermission(request) => auth(Change::RoleGrantPermission(request)),
-            Request::RoleRevokePermission(request) => auth(Change::RoleRevokePermission(request)),
-            Request::MemberAttributes(request) => publish(Member {
+            EtcdRequest::UserDelete(request) => auth(Change::UserDelete(request)),
+            EtcdRequest::UserGrantRole(request) => auth(Change::UserGrantRole(request)),
+            EtcdRequest::UserRevokeRole(request) => auth(Change::UserRevokeRole(request)),
+            EtcdRequest::RoleAdd(request) => auth(Change::RoleAdd(request)),
+            EtcdRequest::RoleDelete(request) => auth(Change::RoleDelete(request)),
+            EtcdRequest::RoleGrantPermission(request) => auth(Change::RoleGrantPermission(request)),
+            EtcdRequest::RoleRevokePermission(request) => {
+                auth(Change::RoleRevokePermission(request))
+            }
+            EtcdRequest::MemberAttributes(request) => publish(Member {
                 id: request.member_id,
                 name: request.attributes.name,
                 client_ur_ls: request.attributes.client_urls,
                 ..Member::default()
             }),
-            Request::Downgrade(request) => Body::Downgrade(Downgrade {
+            EtcdRequest::Downgrade(request) => Body::Downgrade(Downgrade {
                 target: request
                     .is_enabled
                     .then(|| parse_version(&request.version))
                     .transpose()?,
             }),
-            // Tokens end with the process, and the cluster continues at stele's version.
-            Request::Authenticate(())
-            | Request::ClusterVersion(())
-            | Request::DowngradeTest(())
-            | Request::Range(())
-            | Request::AuthStatus(())
-            | Request::UserGet(())
-            | Request::UserList(())
-            | Request::RoleGet(())
-            | Request::RoleList(()) => return Ok(None),
+            // These change no stored data, except for the cluster version, which stele sets itself.
+            EtcdRequest::Authenticate(())
+            | EtcdRequest::ClusterVersion(())
+            | EtcdRequest::DowngradeTest(())
+            | EtcdRequest::Range(())
+            | EtcdRequest::AuthStatus(())
+            | EtcdRequest::UserGet(())
+            | EtcdRequest::UserList(())
+            | EtcdRequest::RoleGet(())
+            | EtcdRequest::RoleList(()) => return Ok(None),
         }))
     }
 

@@ -12,13 +12,13 @@ use prost::Message as _;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::messages::{SnapFile, Snapshot};
+use super::messages::{RaftSnapshot, SnapFile};
 use super::{ImportError, unfit};
 use crate::machine::ImportedCluster;
 use crate::proto::etcdserverpb::Member;
 use crate::snapshot::JsonMember;
 
-/// The members in the last snapshot up to `index`. Without a snapshot there are none.
+/// The members in the newest snapshot at or before `index`. Empty if there is no such snapshot.
 pub(super) fn newest(dir: &Path, index: u64) -> Result<ImportedCluster, ImportError> {
     let mut newest = None;
     for entry in fs::read_dir(dir).map_err(|error| unfit(dir, error))? {
@@ -44,7 +44,7 @@ fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Err
     if crc32c::crc32c(&file.snapshot) != file.checksum {
         return Err("the checksum is wrong; delete the file to use the previous one".into());
     }
-    let snapshot = Snapshot::decode(file.snapshot)?;
+    let snapshot = RaftSnapshot::decode(file.snapshot)?;
     let Store { root } = serde_json::from_slice(&snapshot.store)?;
     if root.below(&["1"]).next().is_some() {
         tracing::warn!("the keys of etcd's v2 API are not imported");
@@ -62,7 +62,7 @@ fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Err
         let id = u64::from_str_radix(id, 16)?;
         cluster.members.push(Member {
             id,
-            // From raft's own list: an update of a learner's URLs clears the flag in the JSON.
+            // Use raft's list, because updating a learner's URLs clears the flag in the JSON.
             is_learner: snapshot.metadata.conf_state.learners.contains(&id),
             ..JsonMember::deserialize(Value::Object(fields))?.into()
         });

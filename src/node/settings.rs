@@ -17,8 +17,8 @@ pub(super) fn storage(config: &Config) -> storage::Settings {
     }
 }
 
-pub(super) fn import(config: &Config) -> import::Settings {
-    import::Settings {
+pub(super) fn import(config: &Config) -> import::ImportSettings {
+    import::ImportSettings {
         wal_dir: config.wal_dir.clone(),
         keeps_etcd_files: config.keeps_etcd_files,
         storage: storage(config),
