@@ -11,21 +11,19 @@ mod outbox;
 mod rotation;
 
 use std::fmt;
-use std::fs::{File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use thiserror::Error;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
-use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub use audit::{AuditClass, AuditLog, AuditSettings};
@@ -36,63 +34,58 @@ pub use rotation::Rotation;
 /// The `tracing` target for errors that end the process. They get the level `fatal`, as in etcd.
 pub const FATAL: &str = "stele::fatal";
 
+/// Limit on queued lines: about a megabyte, or a few seconds of heavy logging.
+const MAX_LINES: usize = 4096;
+
 /// What to log, how and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct LogSettings {
+    /// The least severe level that is logged.
     pub level: Level,
-    pub format: Format,
-    pub outputs: Vec<Output>,
+    pub format: LogFormat,
+    pub outputs: Vec<LogOutput>,
     /// Applies to the single file in `outputs`.
     pub rotation: Option<Rotation>,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            level: Level::Info,
-            format: Format::Json,
-            outputs: vec![Output::Stderr],
+impl Default for LogSettings {
+    fn default() -> LogSettings {
+        LogSettings {
+            level: Level::INFO,
+            format: LogFormat::Json,
+            outputs: vec![LogOutput::Stderr],
             rotation: None,
         }
     }
 }
 
-/// The lowest level that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
-    Debug,
-    Info,
-    Warn,
-    Error,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum LogFormat {
     Json,
     Console,
 }
 
 /// Where lines go.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
+pub enum LogOutput {
     Stdout,
     Stderr,
     /// Opened for appending, and created if missing.
     File(PathBuf),
 }
 
-impl Output {
+impl LogOutput {
     /// Parses an entry of `--log-outputs`. `systemd/journal` maps to stderr, because the journal
     /// captures a service's stderr.
-    pub fn from_name(name: &str) -> Output {
+    pub fn from_name(name: &str) -> LogOutput {
         match name {
-            "stdout" => Output::Stdout,
-            "default" | "stderr" | "systemd/journal" => Output::Stderr,
+            "stdout" => LogOutput::Stdout,
+            "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
             name => {
                 let url = name.strip_prefix("file://");
                 let path = url.map(|rest| rest.strip_prefix("localhost").unwrap_or(rest));
                 let path = path.filter(|path| path.starts_with('/'));
-                Output::File(path.unwrap_or(name).into())
+                LogOutput::File(path.unwrap_or(name).into())
             }
         }
     }
@@ -108,15 +101,8 @@ pub enum OpenLogError {
 
 /// Installs the global logger and a hook that logs panics. Only the first call takes effect,
 /// because tests start several servers in one process.
-pub fn init(settings: &Settings) -> Result<(), OpenLogError> {
-    let sinks = open(&settings.outputs, settings.rotation.as_ref())?;
-    let lines = Lines::new(settings.format, sinks).map_err(OpenLogError::Thread)?;
-    let is_first = tracing_subscriber::registry()
-        .with(targets(settings.level))
-        .with(lines)
-        .try_init()
-        .is_ok();
-    if is_first {
+pub fn init(settings: &LogSettings) -> Result<(), OpenLogError> {
+    if subscriber(settings)?.try_init().is_ok() {
         let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             tracing::error!(panic = %panic, "a thread panicked");
@@ -126,188 +112,173 @@ pub fn init(settings: &Settings) -> Result<(), OpenLogError> {
     Ok(())
 }
 
-/// Logs stele's events from `level` up. Libraries log only warnings and errors, because their debug
-/// output would bury ours.
-fn targets(level: Level) -> Targets {
-    let (ours, theirs) = match level {
-        Level::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
-        Level::Info => (LevelFilter::INFO, LevelFilter::WARN),
-        Level::Warn => (LevelFilter::WARN, LevelFilter::WARN),
-        Level::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
-    };
-    Targets::new()
-        .with_default(theirs)
-        .with_target("stele", ours)
-}
-
-fn open(outputs: &[Output], rotation: Option<&Rotation>) -> Result<Vec<Sink>, OpenLogError> {
-    let sink = |output: &Output| match output {
-        Output::Stdout => Ok(Sink::Stdout),
-        Output::Stderr => Ok(Sink::Stderr),
-        Output::File(path) => {
-            let sink = match rotation {
-                Some(rotation) => {
-                    // etcd creates the directory only for a rotated log.
-                    path.parent()
-                        .map_or(Ok(()), std::fs::create_dir_all)
-                        .and_then(|()| RotatingFile::open(path, rotation.clone()))
-                        .map(|file| Sink::Rotating(Mutex::new(file)))
-                }
-                None => {
-                    let file = OpenOptions::new().create(true).append(true).open(path);
-                    file.map(|file| Sink::File(Mutex::new(file)))
-                }
-            };
-            sink.map_err(|source| OpenLogError::File {
-                path: path.clone(),
-                source,
-            })
-        }
-    };
-    outputs.iter().map(sink).collect()
-}
-
-/// Limit on queued lines: about a megabyte, or a few seconds of heavy logging.
-const MAX_LINES: usize = 4096;
-
-enum Sink {
-    Stdout,
-    Stderr,
-    File(Mutex<File>),
-    Rotating(Mutex<RotatingFile>),
-}
-
-impl Sink {
-    /// Ignores write errors, because there is nowhere left to report them.
-    fn write(&self, line: &[u8]) {
-        let _ = match self {
-            Sink::Stdout => io::stdout().lock().write_all(line),
-            Sink::Stderr => io::stderr().lock().write_all(line),
-            Sink::File(file) => file.lock().write_all(line),
-            Sink::Rotating(file) => file.lock().write_all(line),
-        };
+fn subscriber(
+    settings: &LogSettings,
+) -> Result<impl Subscriber + Send + Sync + use<>, OpenLogError> {
+    let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
+    for output in settings.outputs.clone() {
+        sinks.push(match output {
+            LogOutput::Stdout => Box::new(io::stdout()),
+            LogOutput::Stderr => Box::new(io::stderr()),
+            LogOutput::File(path) => open_file(&path, settings.rotation.clone())
+                .map_err(|source| OpenLogError::File { path, source })?,
+        });
     }
+    let outbox = Outbox::start(MAX_LINES, move |line| {
+        for sink in &mut sinks {
+            // There is nowhere left to report a write error.
+            let _ = sink.write_all(line.as_bytes());
+        }
+    });
+    let layer = LineLayer {
+        format: settings.format,
+        is_terminal: match settings.outputs[..] {
+            [LogOutput::Stdout] => io::stdout().is_terminal(),
+            [LogOutput::Stderr] => io::stderr().is_terminal(),
+            _ => false,
+        },
+        outbox: outbox.map_err(OpenLogError::Thread)?,
+    };
+    // Libraries log only warnings and errors, because their debug output would bury ours.
+    let targets = Targets::new()
+        .with_default(settings.level.min(Level::WARN))
+        .with_target("stele", settings.level);
+    Ok(tracing_subscriber::registry().with(targets).with(layer))
 }
 
-/// Formats each event as a line and sends it to all sinks. Ignores spans.
-struct Lines {
-    format: Format,
-    /// The only sink is a terminal: errors are plain text.
+fn open_file(path: &Path, rotation: Option<Rotation>) -> io::Result<Box<dyn Write + Send>> {
+    Ok(match rotation {
+        Some(rotation) => {
+            // etcd creates the directory only for a rotated log.
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            Box::new(RotatingFile::open(path, rotation)?)
+        }
+        None => Box::new(OpenOptions::new().create(true).append(true).open(path)?),
+    })
+}
+
+/// Formats each event as a line and queues it. Ignores spans.
+struct LineLayer {
+    format: LogFormat,
+    /// Whether the only output is a terminal.
     is_terminal: bool,
     outbox: Outbox,
 }
 
-impl Lines {
-    fn new(format: Format, sinks: Vec<Sink>) -> io::Result<Lines> {
-        let is_terminal = match sinks.as_slice() {
-            [Sink::Stdout] => io::stdout().is_terminal(),
-            [Sink::Stderr] => io::stderr().is_terminal(),
-            _ => false,
-        };
-        let outbox = Outbox::start(MAX_LINES, move |line| {
-            for sink in &sinks {
-                sink.write(line.as_bytes());
-            }
-        })?;
-        Ok(Lines {
-            format,
-            is_terminal,
-            outbox,
-        })
-    }
-
-    /// Logs how many lines were dropped, if any.
-    fn tell_lost(&self) {
+impl<S: Subscriber> Layer<S> for LineLayer {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let lost = self.outbox.take_lost();
-        if lost == 0 {
-            return;
+        if lost > 0 {
+            let report = Line {
+                level: "warn",
+                caller: "logging/outbox.rs".to_owned(),
+                message: "log lines were lost: they were not read".to_owned(),
+                fields: vec![("lines", lost.into())],
+            };
+            self.outbox.send(report.format(self.format));
         }
-        let (time, caller) = (timestamp(), "logging/outbox.rs");
-        let message = "log lines were lost: they were not read";
-        self.outbox.send(match self.format {
-            Format::Json => format!(
-                "{{\"level\":\"warn\",\"ts\":\"{time}\",\"caller\":\"{caller}\",\"msg\":\"{message}\",\"lines\":{lost}}}\n"
-            ),
-            Format::Console => {
-                format!("{time}\twarn\t{caller}\t{message}\t{{\"lines\":{lost}}}\n")
-            }
+        self.outbox.send(match *event.metadata().level() {
+            Level::ERROR if self.is_terminal => Line::of(event).plain_text(),
+            _ => Line::of(event).format(self.format),
         });
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Lines {
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let is_error = *event.metadata().level() == tracing::Level::ERROR;
-        let mut line = match self.format {
-            _ if is_error && self.is_terminal => plain_line(event),
-            Format::Json => json_line(event),
-            Format::Console => console_line(event),
+struct Line {
+    level: &'static str,
+    /// `file:line`, relative to `src/`.
+    caller: String,
+    message: String,
+    fields: Vec<(&'static str, Value)>,
+}
+
+impl Line {
+    fn of(event: &Event<'_>) -> Line {
+        let metadata = event.metadata();
+        let file = metadata.file().and_then(|file| file.rsplit("src/").next());
+        let mut line = Line {
+            level: match *metadata.level() {
+                Level::ERROR if metadata.target() == FATAL => "fatal",
+                Level::ERROR => "error",
+                Level::WARN => "warn",
+                Level::INFO => "info",
+                _ => "debug",
+            },
+            caller: match file.zip(metadata.line()) {
+                Some((file, line)) => format!("{file}:{line}"),
+                None => metadata.target().to_owned(),
+            },
+            message: String::new(),
+            fields: Vec::new(),
         };
-        line.push('\n');
-        self.tell_lost();
-        self.outbox.send(line);
+        event.record(&mut line);
+        line
+    }
+
+    fn add(&mut self, field: &Field, value: impl Into<Value>) {
+        match (field.name(), value.into()) {
+            ("message", Value::String(text)) => self.message = text,
+            // Skip the metadata that the `log` bridge adds.
+            (name, _) if name.starts_with("log.") => {}
+            other => self.fields.push(other),
+        }
+    }
+
+    fn format(self, format: LogFormat) -> String {
+        let (time, level, caller, message) = (timestamp(), self.level, self.caller, self.message);
+        if format == LogFormat::Console {
+            let mut text = format!("{time}\t{level}\t{caller}\t{message}");
+            if !self.fields.is_empty() {
+                text += &format!("\t{}", Value::from_iter(self.fields));
+            }
+            return text + "\n";
+        }
+        // A JSON map would sort the fields.
+        let mut text = format!(r#"{{"level":"{level}","ts":"{time}""#);
+        let first = [("caller", caller.into()), ("msg", message.into())];
+        for (name, value) in first.into_iter().chain(self.fields) {
+            text += &format!(",{}:{value}", Value::from(name));
+        }
+        text + "}\n"
+    }
+
+    /// The message, then each field on a line of its own.
+    fn plain_text(self) -> String {
+        let mut text = format!("stele: {}\n", self.message);
+        for (name, value) in self.fields {
+            text += &match value {
+                Value::String(value) => format!("  {name}: {}\n", value.replace('\n', "\n  ")),
+                value => format!("  {name}: {value}\n"),
+            };
+        }
+        // Text from a client must not control the terminal.
+        text.replace(|c: char| c.is_control() && c != '\n', " ")
     }
 }
 
-/// Formats `level`, `ts`, `caller` and `msg`, followed by the event's fields in their given order.
-fn json_line(event: &Event<'_>) -> String {
-    let fields = Fields::of(event);
-    let mut line = format!(
-        r#"{{"level":"{}","ts":"{}","caller":{},"msg":{}"#,
-        level_name(event),
-        timestamp(),
-        Value::from(caller(event)),
-        Value::from(fields.message),
-    );
-    for (name, value) in fields.others {
-        line += &format!(",{}:{value}", Value::from(name));
+impl Visit for Line {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.add(field, format!("{value:?}"));
     }
-    line.push('}');
-    line
-}
 
-/// Formats time, level, caller and message, separated by tabs, then the fields as a JSON object.
-fn console_line(event: &Event<'_>) -> String {
-    let fields = Fields::of(event);
-    let level = level_name(event);
-    let mut line = format!(
-        "{}\t{level}\t{}\t{}",
-        timestamp(),
-        caller(event),
-        fields.message
-    );
-    if !fields.others.is_empty() {
-        let others: Map<String, Value> = fields
-            .others
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect();
-        line += &format!("\t{}", Value::Object(others));
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field, value);
     }
-    line
-}
 
-/// The message, then each field on a line of its own.
-fn plain_line(event: &Event<'_>) -> String {
-    let fields = Fields::of(event);
-    let mut line = format!("stele: {}", fields.message);
-    for (name, value) in fields.others {
-        let text = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
-        line += &format!("\n  {name}: {}", text.replace('\n', "\n  "));
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field, value);
     }
-    // Text from a client must not control the terminal.
-    line.replace(|c: char| c.is_control() && c != '\n', " ")
-}
 
-fn level_name(event: &Event<'_>) -> &'static str {
-    match *event.metadata().level() {
-        tracing::Level::ERROR if event.metadata().target() == FATAL => "fatal",
-        tracing::Level::ERROR => "error",
-        tracing::Level::WARN => "warn",
-        tracing::Level::INFO => "info",
-        _ => "debug",
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field, value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field, value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.add(field, value);
     }
 }
 
@@ -319,159 +290,60 @@ pub fn timestamp() -> String {
     text
 }
 
-/// The event's `file:line`, relative to `src/`.
-fn caller(event: &Event<'_>) -> String {
-    let metadata = event.metadata();
-    match (metadata.file(), metadata.line()) {
-        (Some(file), Some(line)) => {
-            let file = file.rsplit_once("src/").map_or(file, |(_, file)| file);
-            format!("{file}:{line}")
-        }
-        _ => metadata.target().to_owned(),
-    }
-}
-
-/// The fields of an event as JSON values.
-#[derive(Default)]
-struct Fields {
-    message: String,
-    others: Vec<(&'static str, Value)>,
-}
-
-impl Fields {
-    fn of(event: &Event<'_>) -> Fields {
-        let mut fields = Fields::default();
-        event.record(&mut fields);
-        fields
-    }
-
-    fn add(&mut self, field: &Field, value: Value) {
-        // Skip the metadata that the `log` bridge adds.
-        if field.name().starts_with("log.") {
-            return;
-        }
-        self.others.push((field.name(), value));
-    }
-
-    fn add_text(&mut self, field: &Field, text: String) {
-        if field.name() == "message" {
-            self.message = text;
-        } else {
-            self.add(field, Value::from(text));
-        }
-    }
-}
-
-impl Visit for Fields {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add_text(field, format!("{value:?}"));
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.add_text(field, value.to_owned());
-    }
-
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, Value::from(value));
-    }
-
-    fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, Value::from(value));
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tracing::{debug, error, info, warn};
+
     use super::*;
 
-    /// Runs `log` and returns its output in `format`.
-    fn line(format: Format, log: impl FnOnce()) -> String {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let sinks = open(&[Output::File(path.clone())], None).unwrap();
-        let subscriber = tracing_subscriber::registry()
-            .with(targets(Level::Info))
-            .with(Lines::new(format, sinks).unwrap());
-        tracing::subscriber::with_default(subscriber, log);
-        std::fs::read_to_string(path).unwrap()
-    }
-
-    fn is_timestamp(text: &str) -> bool {
-        let shape = "0000-00-00T00:00:00.000000Z";
-        text.len() == shape.len()
-            && text.bytes().zip(shape.bytes()).all(|(byte, shape)| {
-                if shape == b'0' {
-                    byte.is_ascii_digit()
-                } else {
-                    byte == shape
-                }
-            })
+    /// Runs `log` and returns its output, with zeros for the digits of the time and the caller.
+    fn line(format: LogFormat, log: impl FnOnce()) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let settings = LogSettings {
+            format,
+            outputs: vec![LogOutput::File(file.path().into())],
+            ..LogSettings::default()
+        };
+        tracing::subscriber::with_default(subscriber(&settings).unwrap(), log);
+        let text = fs::read_to_string(file).unwrap();
+        let (head, rest) = text.split_at(text.find(".rs:").map_or(0, |at| at + ".rs:000".len()));
+        head.replace(char::is_numeric, "0") + rest
     }
 
     #[test]
     fn json_lines_have_the_shape_of_etcd() {
-        let line = line(Format::Json, || {
-            tracing::warn!(
-                member_id = "8e9e",
-                took_ms = 5_u64,
-                ok = true,
-                "slow \"apply\""
-            );
-        });
-        let rest = line.strip_prefix(r#"{"level":"warn","ts":""#).unwrap();
-        let (timestamp, rest) = rest.split_once(r#"","caller":"logging.rs:"#).unwrap();
-        assert!(is_timestamp(timestamp), "{timestamp}");
-        let (_, rest) = rest.split_once(r#"","msg":"#).unwrap();
-        let expected = r#""slow \"apply\"","member_id":"8e9e","took_ms":5,"ok":true}"#;
-        assert_eq!(rest, format!("{expected}\n"));
+        let log = || warn!(id = "8e9e", ms = 5_u64, ok = true, "slow \"apply\"");
+        let head = r#""level":"warn","ts":"0000-00-00T00:00:00.000000Z","caller":"logging.rs:000""#;
+        let rest = r#""msg":"slow \"apply\"","id":"8e9e","ms":5,"ok":true"#;
+        assert_eq!(line(LogFormat::Json, log), format!("{{{head},{rest}}}\n"));
     }
 
     #[test]
     fn console_lines_are_separated_by_tabs() {
-        let line = line(Format::Console, || {
-            tracing::info!(revision = 7, "compacted");
-        });
-        let cells: Vec<&str> = line.trim_end().split('\t').collect();
-        assert!(is_timestamp(cells[0]), "{line}");
-        assert_eq!(cells[1], "info");
-        assert!(cells[2].starts_with("logging.rs:"), "{line}");
-        assert_eq!(cells[3..], ["compacted", r#"{"revision":7}"#]);
+        assert_eq!(
+            line(LogFormat::Console, || info!(revision = 7, "compacted")),
+            "0000-00-00T00:00:00.000000Z\tinfo\tlogging.rs:000\tcompacted\t{\"revision\":7}\n"
+        );
     }
 
     #[test]
-    fn what_ends_the_process_is_fatal() {
-        let line = line(Format::Json, || {
-            tracing::error!(target: FATAL, "cannot start");
-        });
+    fn errors_that_end_the_process_are_fatal() {
+        let line = line(LogFormat::Json, || error!(target: FATAL, "cannot start"));
         assert!(line.starts_with(r#"{"level":"fatal","ts":""#), "{line}");
     }
 
     #[test]
     fn lower_levels_and_chatty_libraries_are_left_out() {
-        assert_eq!(line(Format::Json, || tracing::debug!("detail")), "");
-        assert_eq!(
-            line(Format::Json, || tracing::info!(target: "h2", "frame")),
-            ""
-        );
+        assert_eq!(line(LogFormat::Json, || debug!("detail")), "");
+        assert_eq!(line(LogFormat::Json, || info!(target: "h2", "frame")), "");
     }
 
     #[test]
     fn outputs_have_names() {
-        assert_eq!(Output::from_name("stdout"), Output::Stdout);
+        assert_eq!(LogOutput::from_name("stdout"), LogOutput::Stdout);
         for name in ["default", "stderr", "systemd/journal"] {
-            assert_eq!(Output::from_name(name), Output::Stderr);
+            assert_eq!(LogOutput::from_name(name), LogOutput::Stderr);
         }
-        assert_eq!(
-            Output::from_name("/var/log/x"),
-            Output::File("/var/log/x".into())
-        );
+        assert_eq!(LogOutput::from_name("/x"), LogOutput::File("/x".into()));
     }
 }

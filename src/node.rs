@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::auth::JwtError;
-use crate::config::{Config, ConfigError, SelfMades};
+use crate::config::{AutoTls, Config, ConfigError};
 use crate::consensus::transfer::OutgoingSnapshots;
 use crate::consensus::{self, Consensus, Peers, ProposeError};
 use crate::http::listener::{BindError, PortServices};
@@ -393,7 +393,7 @@ async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
     let config = config.clone();
     let opening = move || -> Result<LockedDir, StartError> {
         let data_dir = LockedDir::new(&config.data_dir)?;
-        let SelfMades { client, peer } = &config.self_made;
+        let AutoTls { client, peer } = &config.self_made;
         for self_made in [client, peer].into_iter().flatten() {
             self_made.make_if_missing()?;
         }

@@ -16,7 +16,7 @@ const FULL_BELOW_BYTES: u64 = 64 << 20;
 /// How deep the server's files are in the data directory: `member/snap/state/CURRENT`.
 const DEPTH: usize = 4;
 
-/// What is wrong with a directory and how to repair it; `None` if nothing is found.
+/// Describes the directory's problem and how to repair it. `None` if it has no problem.
 pub(super) fn diagnose(dir: &Path) -> Option<String> {
     let dir = std::path::absolute(dir).ok()?;
     // If the directory could not be created, the cause is in its parent.
@@ -47,7 +47,7 @@ pub(super) fn diagnose(dir: &Path) -> Option<String> {
     ))
 }
 
-/// The first path that belongs to another user and is closed to this one, with its owner.
+/// The first path that another user owns and this user cannot access, with its owner.
 fn find_foreign(path: &Path, depth: usize) -> Option<(PathBuf, u32)> {
     let owner = path.metadata().ok()?.uid();
     let is_denied = access(path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS);

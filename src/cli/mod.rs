@@ -1,12 +1,12 @@
-//! The command line: what to do, and the exit code.
+//! The command line: chooses what to run, and returns the exit code.
 //!
-//! Serving is the default ([`serve`]), with options that [`crate::config`] reads as
-//! etcd does. What works on snapshots and on data directories that nobody uses is a
-//! subcommand ([`tools`]). Called by the name `etcdutl` the program is nothing but
-//! these, so that scripts made for it run as they are.
+//! The default is to [`serve`], with etcd's options ([`crate::config`]). The subcommands
+//! ([`tools`]) work on snapshots, on data directories and on running members. Under the name
+//! `etcdutl` the program has only the subcommands, so scripts for etcdutl run unchanged.
 
 mod client;
 mod diagnosis;
+mod failure;
 mod health;
 mod inspect;
 mod pages;
@@ -14,21 +14,23 @@ mod print;
 mod progress;
 mod restore;
 mod serve;
+mod snapshot_path;
 mod systemd;
 mod tools;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
-/// The whole process, from its arguments to its exit code.
+/// Runs the process and returns its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if tools::is_called_etcdutl() {
+    if is_called_etcdutl() {
         return tools::run(args);
     }
     let word = |position: usize| args.get(position).and_then(|arg| arg.to_str());
     match (word(1), word(2)) {
-        (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&pages::help()),
+        (Some("help"), None | Some("serve" | "--help" | "-h")) => print(&tools::help()),
         (Some("help"), _) => tools::run(args),
         (Some(name), _) if tools::has(name) => tools::run(args),
         (Some(name @ ("grpc-proxy" | "gateway")), _) => {
@@ -40,8 +42,12 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints to stdout. A reader that has gone away (`stele --help | head`) is no
-/// failure.
+fn is_called_etcdutl() -> bool {
+    let program = std::env::args_os().next();
+    program.is_some_and(|path| Path::new(&path).ends_with("etcdutl"))
+}
+
+/// Prints to stdout. A closed pipe (`stele --help | head`) is not a failure.
 fn print(text: &str) -> ExitCode {
     use std::io::Write as _;
     let _ = std::io::stdout().write_all(text.as_bytes());

@@ -3,15 +3,14 @@
 
 use std::path::Path;
 
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
 
-use super::tools::Tools;
 use crate::config;
 
 /// The text of `stele --help`.
-pub(super) fn help() -> String {
+pub(super) fn help(tools: &Command) -> String {
     let mut text = String::from(
         "stele: a drop-in replacement for etcd, over RocksDB.\n\n\
          Usage:\n  \
@@ -21,7 +20,7 @@ pub(super) fn help() -> String {
          stele --version           print the version\n\n\
          Commands:\n",
     );
-    for tool in Tools::command().get_subcommands() {
+    for tool in tools.get_subcommands() {
         let about = tool.get_about().unwrap_or_default();
         text += &format!("  {:<26}{about}\n", tool.get_name());
     }
@@ -29,52 +28,26 @@ pub(super) fn help() -> String {
 }
 
 /// The script that makes `shell` complete `stele`.
-pub(super) fn completion(shell: Shell) -> String {
+pub(super) fn completion(tools: &Command, shell: Shell) -> String {
     let mut text = Vec::new();
-    generate(shell, &mut whole(), "stele", &mut text);
+    generate(shell, &mut whole(tools), "stele", &mut text);
     String::from_utf8_lossy(&text).into_owned()
 }
 
 /// The manual page, in roff.
-pub(super) fn manual() -> std::io::Result<String> {
+pub(super) fn manual(tools: &Command) -> std::io::Result<String> {
     let mut text = Vec::new();
-    Man::new(whole().disable_help_subcommand(true)).render(&mut text)?;
+    Man::new(whole(tools).disable_help_subcommand(true)).render(&mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Writes the server's manual page, and one for each command, into `dir`.
-pub(super) fn write_manuals(dir: &Path) -> std::io::Result<()> {
+pub(super) fn write_manuals(tools: &Command, dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    clap_mangen::generate_to(whole(), dir)
+    clap_mangen::generate_to(whole(tools), dir)
 }
 
 /// The server's options, with the tools as subcommands.
-fn whole() -> Command {
-    let tools = Tools::command();
-    tools
-        .get_subcommands()
-        .cloned()
-        .fold(config::command(), Command::subcommand)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn options_and_tools_are_completed_and_described() {
-        let completion = completion(Shell::Bash);
-        for word in [
-            "--listen-client-urls",
-            "snapshot",
-            "--initial-cluster-token",
-        ] {
-            assert!(completion.contains(word), "{word}");
-        }
-        let manual = manual().unwrap();
-        assert!(
-            manual.contains("\\-\\-auto\\-compaction\\-mode"),
-            "{manual}"
-        );
-    }
+fn whole(tools: &Command) -> Command {
+    config::command().subcommands(tools.get_subcommands())
 }

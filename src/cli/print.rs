@@ -2,7 +2,6 @@
 
 use crate::mvcc::HashKv;
 use crate::snapshot::SnapshotStatus;
-use serde::Serialize;
 
 /// `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,15 +10,6 @@ pub(super) enum Form {
     Table,
     Fields,
     Json,
-}
-
-/// A result, prepared for every output format.
-pub(super) struct Answer {
-    /// The table's column names.
-    columns: Vec<&'static str>,
-    cells: Vec<String>,
-    fields: Vec<(&'static str, String)>,
-    json: String,
 }
 
 impl Form {
@@ -33,108 +23,59 @@ impl Form {
         })
     }
 
-    pub(super) fn show(self, answer: &Answer) -> String {
+    pub(super) fn status(self, status: &SnapshotStatus) -> String {
+        let (hash, revision, keys, bytes) =
+            (status.hash, status.revision, status.keys, status.bytes);
+        let version = &status.version;
         match self {
-            Form::Simple => format!("{}\n", answer.cells.join(", ")),
-            Form::Json => format!("{}\n", answer.json),
-            Form::Fields => {
-                let line = |(name, value): &(&str, String)| format!("\"{name}\" : {value}\n");
-                answer.fields.iter().map(line).collect()
-            }
-            Form::Table => answer.table(),
-        }
-    }
-}
-
-impl Answer {
-    pub(super) fn status(status: &SnapshotStatus) -> Answer {
-        Answer {
-            columns: vec!["hash", "revision", "total keys", "total size", "version"],
-            cells: vec![
-                format!("{:x}", status.hash),
-                status.revision.to_string(),
-                status.keys.to_string(),
-                rounded_bytes(status.bytes),
-                status.version.clone(),
-            ],
-            fields: vec![
-                ("Hash", status.hash.to_string()),
-                ("Revision", status.revision.to_string()),
-                ("Keys", status.keys.to_string()),
-                ("Size", status.bytes.to_string()),
-                ("Version", status.version.clone()),
-            ],
-            json: to_json(status),
+            Form::Json => serde_json::to_string(status).expect("all fields are valid JSON") + "\n",
+            Form::Fields => format!(
+                "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {keys}\n\
+                 \"Size\" : {bytes}\n\"Version\" : {version}\n"
+            ),
+            Form::Simple | Form::Table => self.row([
+                ("HASH", format!("{hash:x}")),
+                ("REVISION", revision.to_string()),
+                ("TOTAL KEYS", keys.to_string()),
+                ("TOTAL SIZE", rounded_bytes(bytes)),
+                ("VERSION", version.clone()),
+            ]),
         }
     }
 
-    pub(super) fn hash_kv(hash: &HashKv) -> Answer {
-        #[derive(Serialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Json {
-            hash: u32,
-            hash_revision: i64,
-            compact_revision: i64,
-        }
-        let cells = vec![
-            hash.hash.to_string(),
-            hash.hash_revision.to_string(),
-            hash.compact_revision.to_string(),
-        ];
-        let names = ["Hash", "Hash revision", "Compact revision"];
-        Answer {
-            columns: vec!["hash", "hash revision", "compact revision"],
-            fields: names.into_iter().zip(cells.clone()).collect(),
-            cells,
-            json: to_json(&Json {
-                hash: hash.hash,
-                hash_revision: hash.hash_revision,
-                compact_revision: hash.compact_revision,
-            }),
+    pub(super) fn hash_kv(self, hash: &HashKv) -> String {
+        let (hash, revision, compacted) = (hash.hash, hash.hash_revision, hash.compact_revision);
+        match self {
+            Form::Json => format!(
+                "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}\n"
+            ),
+            Form::Fields => format!(
+                "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\
+                 \"Compact revision\" : {compacted}\n"
+            ),
+            Form::Simple | Form::Table => self.row([
+                ("HASH", hash.to_string()),
+                ("HASH REVISION", revision.to_string()),
+                ("COMPACT REVISION", compacted.to_string()),
+            ]),
         }
     }
 
-    /// Draws a header and one right-aligned row.
-    fn table(&self) -> String {
-        let heads: Vec<String> = self
-            .columns
-            .iter()
-            .map(|name| name.to_uppercase())
-            .collect();
-        let widths: Vec<usize> = heads
-            .iter()
-            .zip(&self.cells)
-            .map(|(head, cell)| head.len().max(cell.len()))
-            .collect();
-        let rule = |left: &str, between: &str, right: &str| {
-            let parts = widths.iter().map(|width| "─".repeat(width + 2));
-            format!("{left}{}{right}\n", parts.collect::<Vec<_>>().join(between))
-        };
-        let row = |cells: &mut dyn Iterator<Item = String>| {
-            format!("│{}│\n", cells.collect::<Vec<_>>().join("│"))
-        };
-        let mut head = heads
-            .iter()
-            .zip(&widths)
-            .map(|(head, width)| format!(" {head:^width$} "));
-        let mut body = self
-            .cells
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!(" {cell:>width$} "));
-        [
-            rule("┌", "┬", "┐"),
-            row(&mut head),
-            rule("├", "┼", "┤"),
-            row(&mut body),
-            rule("└", "┴", "┘"),
-        ]
-        .concat()
+    /// Formats pairs of header and value as a table with one row, or as a list of the values.
+    fn row<const N: usize>(self, columns: [(&str, String); N]) -> String {
+        if self == Form::Simple {
+            return columns.map(|(_, value)| value).join(", ") + "\n";
+        }
+        let (mut rules, mut headers, mut values) = (Vec::new(), String::new(), String::new());
+        for (header, value) in columns {
+            let width = header.len().max(value.len());
+            rules.push("─".repeat(width + 2));
+            headers += &format!(" {header:^width$} │");
+            values += &format!(" {value:>width$} │");
+        }
+        let [top, middle, bottom] = ["┬", "┼", "┴"].map(|joint| rules.join(joint));
+        format!("┌{top}┐\n│{headers}\n├{middle}┤\n│{values}\n└{bottom}┘\n")
     }
-}
-
-fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("numbers and texts are JSON")
 }
 
 /// Returns printable text unchanged, and escapes anything else.
@@ -160,12 +101,8 @@ pub(super) fn rounded_bytes(bytes: u64) -> String {
     }
     let power = (bytes as f64).log(1000.0).floor();
     let number = (bytes as f64 / 1000_f64.powf(power) * 10.0 + 0.5).floor() / 10.0;
-    let unit = UNITS[power as usize];
-    if number < 10.0 {
-        format!("{number:.1} {unit}")
-    } else {
-        format!("{number:.0} {unit}")
-    }
+    let decimals = usize::from(number < 10.0);
+    format!("{number:.decimals$} {}", UNITS[power as usize])
 }
 
 #[cfg(test)]

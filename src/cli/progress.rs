@@ -3,36 +3,36 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-pub(super) struct Progress {
+pub(super) struct ProgressBar {
     /// When the bar was last drawn. `None` if stderr is not a terminal.
     drawn_at: Option<Instant>,
     is_drawn: bool,
 }
 
-impl Progress {
+impl ProgressBar {
     const INTERVAL: Duration = Duration::from_millis(200);
 
-    pub(super) fn new() -> Progress {
-        Progress {
+    pub(super) fn new() -> ProgressBar {
+        ProgressBar {
             drawn_at: io::stderr().is_terminal().then(Instant::now),
             is_drawn: false,
         }
     }
 
-    /// `part` ranges from 0 to 1. `of_what` is printed after the bar.
-    pub(super) fn show(&mut self, part: f64, of_what: impl FnOnce() -> String) {
+    /// `part` ranges from 0 to 1. `label` is printed after the bar.
+    pub(super) fn show(&mut self, part: f64, label: impl FnOnce() -> String) {
         let Some(drawn_at) = &mut self.drawn_at else {
             return;
         };
-        if drawn_at.elapsed() >= Progress::INTERVAL {
+        if drawn_at.elapsed() >= ProgressBar::INTERVAL {
             *drawn_at = Instant::now();
             self.is_drawn = true;
-            eprint!("\r{} {}", bar(part), of_what());
+            eprint!("\r{} {}", bar(part), label());
         }
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressBar {
     /// Erases the bar before other output follows.
     fn drop(&mut self) {
         if self.is_drawn {
@@ -54,12 +54,9 @@ mod tests {
     use super::bar;
 
     #[test]
-    fn bars_have_one_length() {
-        assert_eq!(bar(0.0), format!("[{}]   0 %", "-".repeat(30)));
-        assert_eq!(
-            bar(0.5),
-            format!("[{}{}]  50 %", "#".repeat(15), "-".repeat(15))
-        );
-        assert_eq!(bar(1.2), format!("[{}] 100 %", "#".repeat(30)));
+    fn all_bars_have_the_same_length() {
+        assert_eq!(bar(0.0), "[------------------------------]   0 %");
+        assert_eq!(bar(0.5), "[###############---------------]  50 %");
+        assert_eq!(bar(1.2), "[##############################] 100 %");
     }
 }

@@ -1,18 +1,17 @@
-//! `snapshot restore`: the data directory of a new cluster's member, made from a snapshot.
+//! `snapshot restore`: creates the data directory for a member of a new cluster.
 //!
-//! Where Bitnami's variables ask for it, a server does so by itself before its first start
-//! ([`before_first_start`]).
+//! With Bitnami's variables, a server can do this itself ([`before_first_start`]).
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use tracing::info;
 
-use super::progress::Progress;
-use super::tools::{EXIT_BAD_ARGS, EXIT_ERROR, Failure, SnapshotPath, is_called_etcdutl};
-use crate::config::{self, Bootstrap, Config, Request, Start};
-use crate::machine::members::Identity;
-use crate::proto::etcdserverpb::Member;
+use super::failure::{EXIT_BAD_ARGS, EXIT_ERROR, Failure};
+use super::is_called_etcdutl;
+use super::progress::ProgressBar;
+use super::snapshot_path::SnapshotPath;
+use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::snapshot::{self, Founding, SnapshotFile};
 use crate::storage::data_dir::{DirContent, NewDataDir};
 
@@ -64,7 +63,7 @@ impl RestoreOptions {
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
         let path = self.path.existing("snapshot restore")?;
-        // The same options make the same member when a server is started with them.
+        // Parse them as a server's options, so that both compute the same ids.
         let mut args = vec![
             format!("--name={}", self.name),
             format!("--initial-cluster={}", self.initial_cluster),
@@ -77,10 +76,10 @@ impl RestoreOptions {
         if let Some(dir) = &self.data_dir {
             args.push(format!("--data-dir={}", dir.display()));
         }
-        let Request::Serve(mut config) = config::read(args, [])? else {
+        let Action::Serve(mut config) = config::read(args, [])? else {
             unreachable!("options of a server were given");
         };
-        let Start::New(bootstrap) = config.initial.start(&config.name)? else {
+        let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
             unreachable!("a new cluster is the default");
         };
         // Scripts for the first release expect NAME.stele. A server prefers that name, so it
@@ -91,7 +90,12 @@ impl RestoreOptions {
         {
             config.data_dir = format!("{}.stele", config.name).into();
         }
-        check_free(&config.data_dir)?;
+        // Check the directory first, because the file may take long to read.
+        let dir = &config.data_dir;
+        if !NewDataDir::is_free(dir).unwrap_or(false) {
+            let text = format!("data-dir {dir:?} not empty or could not be read");
+            return Err(Failure::new(EXIT_ERROR, text));
+        }
         let file = SnapshotFile::open(path, !self.skip_hash_check)?;
         if self.bump_revision > MAX_BUMPED_REVISION.saturating_sub(file.revision()).max(0) {
             let text = format!(
@@ -100,9 +104,9 @@ impl RestoreOptions {
             );
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
-        let mut progress = Progress::new();
-        let founding = founding(&bootstrap, self.bump_revision);
-        let restored = snapshot::restore(&file, &config.data_dir, &founding, |part| {
+        let mut progress = ProgressBar::new();
+        let founding = founding(bootstrap, self.bump_revision);
+        let restored = snapshot::restore(&file, dir, &founding, |part| {
             progress.show(part, || format!("of {} changes", file.changes()));
         })?;
         drop(progress);
@@ -110,19 +114,16 @@ impl RestoreOptions {
             "restored {} keys at revision {} to {}, added member {:x} to cluster {:x}",
             restored.keys,
             restored.revision,
-            config.data_dir.display(),
-            bootstrap.member_id,
-            bootstrap.cluster_id,
+            dir.display(),
+            founding.identity.member_id,
+            founding.identity.cluster_id,
         );
         Ok(String::new())
     }
 }
 
-/// Fills the data directory from the snapshot that the options name for it, unless this
-/// member has data or gets them from a cluster that takes it in.
-///
-/// # Errors
-/// When the file or the directory cannot be used. The directory is left as it was.
+/// Restores the configured initial snapshot, unless this member has data or joins an existing
+/// cluster. After an error the directory is unchanged.
 pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     let Some(path) = &config.initial_snapshot else {
         return Ok(());
@@ -132,38 +133,20 @@ pub(super) fn before_first_start(config: &Config) -> Result<(), Failure> {
     {
         return Ok(());
     }
-    let Start::New(bootstrap) = config.initial.start(&config.name)? else {
+    let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
         return Ok(());
     };
     let file = SnapshotFile::open(path, true)?;
-    let restored = snapshot::restore(&file, &config.data_dir, &founding(&bootstrap, 0), |_| {})?;
+    let restored = snapshot::restore(&file, &config.data_dir, &founding(bootstrap, 0), |_| {})?;
     let snapshot::Restored { revision, keys } = restored;
     info!(file = %path.display(), keys, revision, "restored a snapshot");
     Ok(())
 }
 
-fn founding(bootstrap: &Bootstrap, raise_revision_by: i64) -> Founding {
-    let member = |known: &config::Known| Member {
-        id: known.id,
-        name: known.name.clone(),
-        peer_ur_ls: known.peer_urls.clone(),
-        ..Member::default()
-    };
+fn founding(bootstrap: Bootstrap, raise_revision_by: i64) -> Founding {
     Founding {
-        identity: Identity {
-            cluster_id: bootstrap.cluster_id,
-            member_id: bootstrap.member_id,
-        },
-        members: bootstrap.members.iter().map(member).collect(),
+        identity: bootstrap.identity,
+        members: bootstrap.members,
         raise_revision_by,
     }
-}
-
-/// Looked at before the file, which may take long to read.
-fn check_free(dir: &Path) -> Result<(), Failure> {
-    if NewDataDir::is_free(dir).unwrap_or(false) {
-        return Ok(());
-    }
-    let text = format!("data-dir {dir:?} not empty or could not be read");
-    Err(Failure::new(EXIT_ERROR, text))
 }

@@ -1,9 +1,5 @@
-//! Serving: the process around a [`Node`].
-//!
-//! Options are read by [`crate::config`]; this file sets up what belongs to the
-//! process rather than to a member (logging, descriptors, the runtime, signals,
-//! systemd), runs a node, and maps how it ends to an exit code: 0 after a signal, 1
-//! after an error, 2 if the command line could not be read.
+//! Runs a [`Node`] and sets up its process: logging, file descriptors, the runtime, signals and
+//! systemd. The exit code is 0 after a signal, 1 after an error, and 2 for a usage error.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -13,8 +9,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
 use super::diagnosis::diagnose;
-use super::{pages, print, restore, systemd};
-use crate::config::{self, Config, ConfigError, Request};
+use super::{print, restore, systemd, tools};
+use crate::config::{self, Action, Config, ConfigError};
 use crate::node::{Ending, Node, SERVER_VERSION, StartError};
 use crate::storage::OpenError;
 use crate::{logging, metrics};
@@ -23,24 +19,24 @@ use crate::{logging, metrics};
 /// has stopped. All data is durable by then.
 const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long systemd waits for this member's cluster. A unit must not be taken
-/// for failed because the other members are not there yet. etcd waits without a limit.
+/// How long systemd waits for this member's cluster. The unit must not fail just because the
+/// other members have not started yet. etcd waits without a limit.
 const READY_LIMIT: Duration = Duration::from_secs(5);
 
-/// Serves with these options until it is stopped.
+/// Parses the options and serves until the process is stopped.
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let request = arguments(args).and_then(|args| config::read(args, variables()));
     match request {
-        Ok(Request::Serve(config)) => serve(*config),
-        Ok(Request::Help) => print(&pages::help()),
-        Ok(Request::Version) => print(&version_text()),
-        Err(error) if error.is_usage() => {
-            eprintln!("{error}\n{}", config::usage());
+        Ok(Action::Serve(config)) => serve(*config),
+        Ok(Action::Help) => print(&tools::help()),
+        Ok(Action::Version) => print(&version_text()),
+        Err(ConfigError::Usage(error)) => {
+            eprintln!("{error}\n{}", config::USAGE);
             ExitCode::from(2)
         }
         Err(error) => {
-            // How to log was among the options, so this is logged by default.
-            if logging::init(&logging::Settings::default()).is_err() {
+            // The log options may be the invalid ones, so use the default settings.
+            if logging::init(&logging::LogSettings::default()).is_err() {
                 eprintln!("{error}");
             }
             error!(target: logging::FATAL, %error, "cannot start");
@@ -52,7 +48,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
 fn arguments(args: impl Iterator<Item = OsString>) -> Result<Vec<String>, ConfigError> {
     let text = |arg: OsString| {
         arg.into_string()
-            .map_err(|arg| ConfigError::BadSyntax(arg.to_string_lossy().into_owned()))
+            .map_err(|arg| ConfigError::Usage(format!("not a flag: {}", arg.display())))
     };
     args.map(text).collect()
 }
@@ -135,25 +131,24 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// Options that show in metrics, or decide what is measured.
+/// Passes the options that concern metrics to that module.
 fn measure_options(config: &Config) {
     metrics::set_extensive(config.has_extensive_metrics);
-    // etcd shows no limit as the largest number.
+    // Like etcd, report "no limit" as the largest number.
     let quota = config
         .quota_bytes
         .and_then(|bytes| i64::try_from(bytes).ok());
     metrics::SERVER_QUOTA_BACKEND_BYTES.set(quota.unwrap_or(i64::MAX));
     for feature in &config.features {
-        let labels = [feature.name, feature.stage.name()];
         metrics::SERVER_FEATURE_ENABLED
-            .with_label_values(&labels)
+            .with_label_values(&[feature.name, feature.stage])
             .set(feature.is_on.into());
     }
 }
 
 /// Runs a node until a signal or until it fails.
 async fn run_node(config: Config) -> ExitCode {
-    // Signals are ours from before the start, so that none is missed.
+    // Listen before the node starts, so that no signal is missed.
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
         Err(error) => {
@@ -180,39 +175,35 @@ async fn run_node(config: Config) -> ExitCode {
     };
     let serving = async {
         report_readiness(&node).await;
-        std::future::pending::<()>().await;
+        std::future::pending().await
     };
-    let has_failed = tokio::select! {
+    let code = tokio::select! {
         signal = signals.next() => {
             info!(signal, "stopping");
-            false
+            ExitCode::SUCCESS
         }
         ending = node.wait() => match ending {
             Ending::Failed => {
                 error!(cause = find_cause(), "stopping, since this member cannot go on");
-                true
+                ExitCode::FAILURE
             }
             Ending::Removed => {
                 error!("the member has been permanently removed from the cluster; its data directory must be deleted");
-                false
+                ExitCode::SUCCESS
             }
         },
-        () = serving => false,
+        never = serving => never,
     };
     systemd::notify("STOPPING=1");
     let mut stopping = std::pin::pin!(node.stop());
     loop {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
-            // Supervisors send several. The stop has a time limit, so they are ignored.
+            // Supervisors repeat the signal. Ignore it, because the stop has a time limit.
             signal = signals.next() => info!(signal, "stopping already"),
         }
     }
-    if has_failed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    }
+    code
 }
 
 fn is_about_files(error: &StartError) -> bool {
@@ -227,7 +218,7 @@ fn is_about_files(error: &StartError) -> bool {
     )
 }
 
-/// Tells systemd when clients are served, or after [`READY_LIMIT`] that they are not yet.
+/// Notifies systemd once clients are served, or after [`READY_LIMIT`] at the latest.
 async fn report_readiness(node: &Node) {
     match tokio::time::timeout(READY_LIMIT, node.ready()).await {
         Ok(Ok(())) => systemd::notify("READY=1"),
@@ -264,7 +255,7 @@ impl Signals {
         })
     }
 
-    /// The name of the next one.
+    /// Waits for a signal and returns its name.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "interrupt",
@@ -280,20 +271,9 @@ mod tests {
     #[test]
     fn the_version_begins_with_the_four_lines_of_etcd() {
         let text = version_text();
-        let names: Vec<&str> = text
-            .lines()
-            .filter_map(|line| line.split(": ").next())
-            .collect();
-        assert_eq!(
-            names,
-            [
-                "etcd Version",
-                "Git SHA",
-                "Go Version",
-                "Go OS/Arch",
-                "stele Version"
-            ]
-        );
+        let names = text.lines().filter_map(|line| line.split(": ").next());
+        let expected = "etcd Version, Git SHA, Go Version, Go OS/Arch, stele Version";
+        assert_eq!(Vec::from_iter(names).join(", "), expected);
         assert!(text.starts_with("etcd Version: 3.7.4\n"));
     }
 }

@@ -1,52 +1,23 @@
-//! The tools for snapshots and for data directories of stopped members.
-//!
-//! Options, outputs and exit codes are etcdutl's, and of `snapshot save` etcdctl's:
-//! 0 when it is done, 1 after an error, 4 for a form that `--write-out` does not
-//! have, 5 when a snapshot could not be fetched, 128 for arguments that make no
-//! sense.
+//! The list of subcommands. Their options, outputs and exit codes are those of etcdutl, except
+//! that `snapshot save` follows etcdctl.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use super::client::{QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
+use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
-use super::print::{Answer, Form};
+use super::print::Form;
 use super::restore::RestoreOptions;
+use super::snapshot_path::SnapshotPath;
 use super::{pages, print};
 use crate::node::SERVER_VERSION;
 use crate::snapshot::{self, SnapshotFile};
 use crate::storage::{Engine, IncompleteState, Settings, open_data_dir};
-
-pub(super) const EXIT_ERROR: u8 = 1;
-pub(super) const EXIT_BAD_FEATURE: u8 = 4;
-pub(super) const EXIT_INTERRUPTED: u8 = 5;
-pub(super) const EXIT_BAD_ARGS: u8 = 128;
-
-/// Why a tool ends without having done its work.
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) code: u8,
-    pub(super) text: String,
-}
-
-impl Failure {
-    pub(super) fn new(code: u8, text: impl ToString) -> Failure {
-        let text = text.to_string();
-        Failure { code, text }
-    }
-}
-
-/// All errors of the work itself are of one kind for a script.
-impl<E: std::error::Error> From<E> for Failure {
-    fn from(error: E) -> Failure {
-        Failure::new(EXIT_ERROR, error)
-    }
-}
 
 /// Works on snapshots and on data directories that no server uses.
 #[derive(Debug, Parser)]
@@ -118,22 +89,20 @@ enum SnapshotTool {
     Restore(RestoreOptions),
 }
 
-/// Whether the first argument names a tool. Otherwise the server is meant.
+/// Whether there is a subcommand with this name.
 pub(super) fn has(name: &str) -> bool {
     Tools::command()
         .get_subcommands()
         .any(|tool| tool.get_name() == name)
 }
 
-/// Whether the program runs under the name `etcdutl`.
-pub(super) fn is_called_etcdutl() -> bool {
-    let program = std::env::args_os().next().map(PathBuf::from);
-    program.is_some_and(|path| path.ends_with("etcdutl"))
+/// The text of `stele --help`.
+pub(super) fn help() -> String {
+    pages::help(&Tools::command())
 }
 
-/// Moves options that precede the tool's name to the end. etcdutl takes
-/// them there too, and Kubernetes' manual restores with `etcdutl --data-dir DIR snapshot
-/// restore FILE`.
+/// Moves the options before the subcommand to the end. etcdutl accepts them in both places, and
+/// the Kubernetes manual uses `etcdutl --data-dir DIR snapshot restore FILE`.
 fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     let mut args = args.into_iter();
     let mut ordered: Vec<OsString> = args.next().into_iter().collect();
@@ -158,7 +127,7 @@ fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     ordered
 }
 
-/// Runs what the arguments, the program's name among them, ask for.
+/// Runs a subcommand. `args` begins with the program's name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
     let tools = match Tools::try_parse_from(name_first(args)) {
         Ok(tools) => tools,
@@ -166,7 +135,7 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
             eprint!("{error}");
             return ExitCode::from(EXIT_ERROR);
         }
-        // Help, which was asked for.
+        // clap reports `--help` as an error.
         Err(error) => return print(&error.to_string()),
     };
     match tools.run() {
@@ -179,7 +148,7 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
 }
 
 impl Tools {
-    /// Returns what is to be printed.
+    /// Returns the text for stdout.
     fn run(self) -> Result<String, Failure> {
         let form = Form::parse(&self.write_out)
             .ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, "unsupported output format"));
@@ -187,16 +156,12 @@ impl Tools {
             Tool::Snapshot(SnapshotTool::Save(options)) => options.run(),
             Tool::Snapshot(SnapshotTool::Status(path)) => {
                 let path = path.existing("snapshot status")?;
-                let form = form?;
-                let file = SnapshotFile::open(path, false)?;
-                Ok(form.show(&Answer::status(&file.status()?)))
+                Ok(form?.status(&SnapshotFile::open(path, false)?.status()?))
             }
             Tool::Snapshot(SnapshotTool::Restore(options)) => options.run(),
             Tool::Hashkv { file, rev } => {
                 check_exists(&file)?;
-                let form = form?;
-                let hash = snapshot::hash_kv(&SnapshotFile::open(&file, false)?, rev)?;
-                Ok(form.show(&Answer::hash_kv(&hash)))
+                Ok(form?.hash_kv(&snapshot::hash_kv(&SnapshotFile::open(&file, false)?, rev)?))
             }
             Tool::Inspect(options) => {
                 inspect::run(options, is_json(form?, "inspect")?).map(|()| String::new())
@@ -206,15 +171,11 @@ impl Tools {
             Tool::Quota(tool) => tool.run(is_json(form?, "quota")?),
             Tool::Defrag { data_dir } => defragment(&data_dir),
             Tool::Healthcheck(options) => options.run(),
-            Tool::Completion { shell } => Ok(pages::completion(shell)),
-            Tool::Man { out_dir: None } => Ok(pages::manual()?),
-            Tool::Man { out_dir: Some(dir) } => match pages::write_manuals(&dir) {
-                Ok(()) => Ok(String::new()),
-                Err(error) => Err(Failure::new(
-                    EXIT_ERROR,
-                    format!("{}: {error}", dir.display()),
-                )),
-            },
+            Tool::Completion { shell } => Ok(pages::completion(&Tools::command(), shell)),
+            Tool::Man { out_dir: None } => Ok(pages::manual(&Tools::command())?),
+            Tool::Man { out_dir: Some(dir) } => pages::write_manuals(&Tools::command(), &dir)
+                .map(|()| String::new())
+                .map_err(|error| Failure::new(EXIT_ERROR, format!("{}: {error}", dir.display()))),
             Tool::Version => {
                 let api = SERVER_VERSION.rsplit_once('.').map_or("", |(api, _)| api);
                 Ok(format!(
@@ -222,38 +183,6 @@ impl Tools {
                     env!("CARGO_PKG_VERSION")
                 ))
             }
-        }
-    }
-}
-
-// One file. clap accepts any number, so that a wrong number gets etcdutl's error and exit code.
-#[derive(Debug, Args)]
-pub(super) struct SnapshotPath {
-    #[arg(hide = true, value_name = "FILE")]
-    pub(super) files: Vec<PathBuf>,
-}
-
-impl SnapshotPath {
-    pub(super) fn existing(&self, tool: &str) -> Result<&Path, Failure> {
-        let [file] = self.files.as_slice() else {
-            let text = format!("{tool} requires exactly one argument");
-            return Err(Failure::new(EXIT_BAD_ARGS, text));
-        };
-        check_exists(file)?;
-        Ok(file)
-    }
-}
-
-pub(super) fn check_exists(path: &Path) -> Result<(), Failure> {
-    match path.metadata() {
-        Ok(_) => Ok(()),
-        Err(error) => {
-            let reason = match error.kind() {
-                ErrorKind::NotFound => "no such file or directory".to_owned(),
-                _ => error.to_string(),
-            };
-            let text = format!("stat {}: {reason}", path.display());
-            Err(Failure::new(EXIT_ERROR, text))
         }
     }
 }
@@ -276,7 +205,7 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
     let engine = Engine::open(&dir.state_dir(), &Settings::default())?;
     engine.compact_all();
     engine.flush()?;
-    // Where etcdutl writes it, and in its words.
+    // etcdutl prints the same text to stderr.
     eprintln!("finished defragmenting directory {}", dir.path().display());
     Ok(String::new())
 }
@@ -286,7 +215,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_may_stand_before_the_tool() {
+    fn options_and_tools_are_completed_and_described() {
+        let completion = pages::completion(&Tools::command(), clap_complete::Shell::Bash);
+        assert!(completion.contains("--listen-client-urls") && completion.contains("snapshot"));
+        assert!(completion.contains("--initial-cluster-token"));
+        let manual = pages::manual(&Tools::command()).unwrap();
+        assert!(manual.contains(r"\-\-auto\-compaction\-mode"), "{manual}");
+    }
+
+    #[test]
+    fn options_may_precede_the_subcommand() {
         let ordered = |line: &str| {
             let args = name_first(line.split(' ').map(OsString::from).collect());
             args.join(" ".as_ref()).into_string().unwrap()

@@ -4,11 +4,13 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use zeroize::Zeroizing;
 
-use super::source::Values;
+use super::source::FlagValues;
 use super::value::parse_duration;
-use super::{ConfigError, flags, invalid};
+use super::{ConfigError, flags, invalid, note_list};
+use crate::auth::JwtSettings;
 
 /// etcd's error text for any invalid `--auth-token`.
 const INVALID_OPTIONS: &str = "auth: invalid auth options";
@@ -54,13 +56,7 @@ pub enum AuthToken {
     /// A random string that each member keeps in memory.
     Simple,
     /// A signed token, which needs no state on the server.
-    Jwt {
-        /// The JWT algorithm, such as `RS256`.
-        method: String,
-        public_key: Option<PathBuf>,
-        private_key: Option<PathBuf>,
-        ttl: Duration,
-    },
+    Jwt(JwtSettings),
 }
 
 /// The JWT algorithms that etcd supports.
@@ -69,7 +65,7 @@ const SIGN_METHODS: [&str; 13] = [
     "HS384", "HS512", "EdDSA",
 ];
 
-pub(super) fn auth(values: &Values, notices: &mut Vec<String>) -> Result<Auth, ConfigError> {
+pub(super) fn auth(values: &FlagValues, notices: &mut Vec<String>) -> Result<Auth, ConfigError> {
     let cost = values.get(flags::BCRYPT_COST);
     let bcrypt_cost = if BCRYPT_COSTS.contains(&cost) {
         u32::try_from(cost).expect("it is at most 31")
@@ -95,48 +91,33 @@ pub(super) fn auth(values: &Values, notices: &mut Vec<String>) -> Result<Auth, C
 fn token(text: &str, notices: &mut Vec<String>) -> Result<AuthToken, ConfigError> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
-    let mut options: Vec<(&str, &str)> = Vec::new();
+    let mut options = IndexMap::new();
     for part in parts {
         match part.split('=').collect::<Vec<&str>>()[..] {
-            [name, value] if options.iter().all(|(known, _)| *known != name) => {
-                options.push((name, value));
-            }
+            [name, value] if !options.contains_key(name) => options.insert(name, value),
             _ => return invalid(INVALID_OPTIONS),
-        }
+        };
     }
     match kind {
         "" => Ok(AuthToken::None),
         "simple" => Ok(AuthToken::Simple),
-        "jwt" => jwt(&options, notices),
+        "jwt" => jwt(options, notices).map_or_else(|| invalid(INVALID_OPTIONS), Ok),
         _ => invalid(INVALID_OPTIONS),
     }
 }
 
-fn jwt(options: &[(&str, &str)], notices: &mut Vec<String>) -> Result<AuthToken, ConfigError> {
-    let option = |wanted: &str| {
-        let value = options.iter().find(|(name, _)| *name == wanted)?.1;
-        Some(value).filter(|value| !value.is_empty())
+fn jwt(mut options: IndexMap<&str, &str>, notices: &mut Vec<String>) -> Option<AuthToken> {
+    let mut take = |name: &str| options.shift_remove(name).filter(|value| !value.is_empty());
+    let method = take("sign-method").filter(|method| SIGN_METHODS.contains(method))?;
+    let ttl = take("ttl").map_or(Ok(DEFAULT_JWT_TTL), parse_duration);
+    let settings = JwtSettings {
+        method: method.to_owned(),
+        public_key: take("pub-key").map(PathBuf::from),
+        private_key: take("priv-key").map(PathBuf::from),
+        ttl: ttl.ok()?,
     };
-    const KNOWN: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
-    let unknown = options.iter().filter(|(name, _)| !KNOWN.contains(name));
-    let unknown: Vec<&str> = unknown.map(|(name, _)| *name).collect();
-    if !unknown.is_empty() {
-        notices.push(format!("unknown JWT options: {}", unknown.join(", ")));
-    }
-    let method = option("sign-method").filter(|method| SIGN_METHODS.contains(method));
-    let ttl = match option("ttl").map(parse_duration) {
-        None => Ok(DEFAULT_JWT_TTL),
-        Some(ttl) => ttl,
-    };
-    match (method, ttl) {
-        (Some(method), Ok(ttl)) => Ok(AuthToken::Jwt {
-            method: method.to_owned(),
-            public_key: option("pub-key").map(PathBuf::from),
-            private_key: option("priv-key").map(PathBuf::from),
-            ttl,
-        }),
-        _ => invalid(INVALID_OPTIONS),
-    }
+    note_list(notices, "unknown JWT options", options.keys());
+    Some(AuthToken::Jwt(settings))
 }
 
 #[cfg(test)]
@@ -150,13 +131,13 @@ mod tests {
         assert_eq!(read("simple,ttl=5m"), Ok(AuthToken::Simple));
         assert_eq!(read(""), Ok(AuthToken::None));
         let full = "jwt,pub-key=a.pub,priv-key=a,sign-method=RS256,ttl=10m";
-        let jwt = AuthToken::Jwt {
+        let jwt = JwtSettings {
             method: "RS256".to_owned(),
             public_key: Some("a.pub".into()),
             private_key: Some("a".into()),
             ttl: Duration::from_secs(600),
         };
-        assert_eq!(read(full), Ok(jwt));
+        assert_eq!(read(full), Ok(AuthToken::Jwt(jwt)));
         for bad in [
             "fancy",
             "jwt",

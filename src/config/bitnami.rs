@@ -2,15 +2,13 @@
 //!
 //! Compose files and charts written for that image configure it by variables
 //! that etcd does not know: `ALLOW_NONE_AUTHENTICATION`, `ETCD_ROOT_PASSWORD`,
-//! `ETCD_CFG_...`, and `..._FILE` for secrets. There shell scripts act on them
-//! before etcd starts; here the server reads them itself, so nothing runs
-//! unprotected in between.
+//! `ETCD_CFG_...`, and `..._FILE` for secrets. Bitnami's image handles them in shell scripts.
+//! stele reads them itself, so it never serves clients before the password is set.
 //!
 //! They take effect only with [`SWITCH`], which stele's image sets. Elsewhere the same
 //! names may belong to a backup script, and etcd ignores them.
 //!
-//! Names, defaults and the text of the refusal are that image's
-//! (`libetcd.sh`, `etcd-env.sh`).
+//! The names, defaults and error texts are from that image's `libetcd.sh` and `etcd-env.sh`.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -18,8 +16,8 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::flags::{self, FLAGS, Flag, variable};
-use super::source::value_of;
-use super::value::Kind;
+use super::source::{Variables, value_of};
+use super::value::FlagKind;
 use super::{ConfigError, Password, invalid};
 
 /// Set to `yes` in the image's environment, so it also applies to a replaced entry point.
@@ -48,7 +46,7 @@ const SNAPSHOTS_DIR: &str = "ETCD_INIT_SNAPSHOTS_DIR";
 const SNAPSHOT_FILENAME: &str = "ETCD_INIT_SNAPSHOT_FILENAME";
 const DISASTER_RECOVERY: &str = "ETCD_DISASTER_RECOVERY";
 
-/// Those of etcd that may come from a file as well, like all of [`OWN`].
+/// etcd's variables that have a `_FILE` variant. All variables in [`OWN`] have one too.
 const FROM_FILES: &[&str] = &[
     "ETCD_ADVERTISE_CLIENT_URLS",
     "ETCD_AUTO_TLS",
@@ -75,18 +73,17 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("advertise-client-urls", "http://127.0.0.1:2379"),
 ];
 
-/// Where the snapshot is looked for.
 const DEFAULT_SNAPSHOTS_DIR: &str = "/init-snapshot";
 
-/// A configuration file that is mounted here is used.
+/// If a configuration file is mounted here, the server uses it.
 const MOUNTED_FILE: &str = "/opt/bitnami/etcd/conf/etcd.yaml";
 
 /// Prefix that sets any flag and overrides etcd's own variable for it.
 const ANY_FLAG: &str = "ETCD_CFG_";
 
-/// What the variables ask for that no option of etcd does.
+/// The settings for which etcd has no option.
 #[derive(Debug, Default)]
-pub(super) struct Beyond {
+pub(super) struct BitnamiSettings {
     pub(super) root_password: Option<Password>,
     pub(super) initial_snapshot: Option<PathBuf>,
 }
@@ -98,68 +95,56 @@ pub(super) struct Beyond {
 /// If a required password or snapshot is missing, or if ignoring the variables would
 /// hide existing data.
 pub(super) fn translate(
-    variables: &mut Vec<(String, String)>,
+    variables: &mut Variables,
     is_given: impl Fn(&str) -> bool,
     notices: &mut Vec<String>,
-) -> Result<Beyond, ConfigError> {
-    // An empty variable is as good as none.
-    variables.retain(|(name, value)| !value.is_empty() || !is_own(name));
-    if !variables.iter().any(|(name, _)| is_own(name)) {
-        return Ok(Beyond::default());
+) -> Result<BitnamiSettings, ConfigError> {
+    // An empty variable counts as unset.
+    variables.retain(|name, value| !value.is_empty() || !is_own(name));
+    let own = Vec::from_iter(variables.keys().filter(|name| is_own(name)).cloned());
+    if own.is_empty() {
+        return Ok(BitnamiSettings::default());
     }
     if !is_yes(variables, SWITCH) {
         check_no_hidden_data(Path::new(DATA_DIR), variables, is_given)?;
-        ignore(variables, notices);
-        return Ok(Beyond::default());
+        variables.retain(|name, _| !is_own(name));
+        notices.push(format!(
+            "variables of Bitnami's image are ignored: {}; set {SWITCH}=yes to use them",
+            own.join(", ")
+        ));
+        return Ok(BitnamiSettings::default());
     }
     read_files(variables, notices);
     check(variables, notices)?;
     let password = |text: &str| Password(Zeroizing::new(text.to_owned()));
-    let beyond = Beyond {
+    let bitnami = BitnamiSettings {
         root_password: value_of(variables, ROOT_PASSWORD).map(password),
         initial_snapshot: initial_snapshot(variables)?,
     };
-    variables.retain(|(name, _)| !OWN.contains(&name.as_str()));
+    variables.retain(|name, _| !OWN.contains(&name.as_str()));
     take_any_flags(variables);
     for (flag, default) in DEFAULTS {
-        let name = variable(flag);
-        let is_set = variables
-            .iter()
-            .any(|(other, value)| *other == name && !value.is_empty());
-        if !is_set && !is_given(flag) {
-            variables.retain(|(other, _)| *other != name);
-            variables.push((name, (*default).to_owned()));
+        if value_of(variables, &variable(flag)).is_none() && !is_given(flag) {
+            variables.insert(variable(flag), (*default).to_owned());
         }
     }
     let file = variable("config-file");
-    if Path::new(MOUNTED_FILE).exists() && value_of(variables, &file).is_none() {
-        variables.push((file, MOUNTED_FILE.to_owned()));
+    if Path::new(MOUNTED_FILE).exists() {
+        variables.entry(file).or_insert(MOUNTED_FILE.to_owned());
     }
-    Ok(beyond)
+    Ok(bitnami)
 }
 
 fn is_own(name: &str) -> bool {
-    let is_from_file = name
-        .strip_suffix("_FILE")
-        .is_some_and(|name| OWN.contains(&name));
-    OWN.contains(&name) || is_from_file || flag_of(name).is_some()
-}
-
-/// Removes Bitnami's variables, with a notice that names them.
-fn ignore(variables: &mut Vec<(String, String)>, notices: &mut Vec<String>) {
-    let ignored = variables.extract_if(.., |(name, _)| is_own(name));
-    let names: Vec<String> = ignored.map(|(name, _)| name).collect();
-    notices.push(format!(
-        "variables of Bitnami's image are ignored: {}; set {SWITCH}=yes to use them",
-        names.join(", ")
-    ));
+    let plain = name.strip_suffix("_FILE").unwrap_or(name);
+    OWN.contains(&name) || OWN.contains(&plain) || flag_of(name).is_some()
 }
 
 /// A member that ran with Bitnami's defaults has its data in `dir`. Without them it would
 /// serve an empty database from another directory.
 fn check_no_hidden_data(
     dir: &Path,
-    variables: &[(String, String)],
+    variables: &Variables,
     is_given: impl Fn(&str) -> bool,
 ) -> Result<(), ConfigError> {
     let is_set = |flag| is_given(flag) || value_of(variables, &variable(flag)).is_some();
@@ -174,35 +159,27 @@ fn check_no_hidden_data(
     ))
 }
 
-fn is_yes(variables: &[(String, String)], name: &str) -> bool {
+fn is_yes(variables: &Variables, name: &str) -> bool {
     let value = value_of(variables, name).unwrap_or_default();
-    ["1", "yes", "true"]
-        .iter()
-        .any(|yes| value.eq_ignore_ascii_case(yes))
+    matches!(value.to_ascii_lowercase().as_str(), "1" | "yes" | "true")
 }
 
 /// `X_FILE` names the file that holds the value of `X`.
-fn read_files(variables: &mut Vec<(String, String)>, notices: &mut Vec<String>) {
+fn read_files(variables: &mut Variables, notices: &mut Vec<String>) {
     for name in OWN.iter().chain(FROM_FILES) {
         let from_file = format!("{name}_FILE");
         let Some(path) = value_of(variables, &from_file).map(str::to_owned) else {
             continue;
         };
+        variables.shift_remove(&from_file);
         match std::fs::read_to_string(&path) {
-            Ok(text) => {
-                variables.retain(|(other, _)| other != name && *other != from_file);
-                let text = text.trim_end_matches('\n').to_owned();
-                variables.push(((*name).to_owned(), text));
-            }
-            Err(error) => {
-                variables.retain(|(other, _)| *other != from_file);
-                notices.push(format!("{from_file} is ignored: {path}: {error}"));
-            }
+            Ok(text) => _ = variables.insert((*name).into(), text.trim_end_matches('\n').into()),
+            Err(error) => notices.push(format!("{from_file} is ignored: {path}: {error}")),
         }
     }
 }
 
-fn check(variables: &[(String, String)], notices: &mut Vec<String>) -> Result<(), ConfigError> {
+fn check(variables: &Variables, notices: &mut Vec<String>) -> Result<(), ConfigError> {
     let is_yes = |name| is_yes(variables, name);
     if value_of(variables, ROOT_PASSWORD).is_some() {
         // A password takes precedence over ALLOW_NONE.
@@ -228,8 +205,8 @@ fn check(variables: &[(String, String)], notices: &mut Vec<String>) -> Result<()
     Ok(())
 }
 
-/// The file with which a new cluster begins. It must be there at later starts as well.
-fn initial_snapshot(variables: &[(String, String)]) -> Result<Option<PathBuf>, ConfigError> {
+/// The snapshot that a new cluster starts from. The file must also exist at later starts.
+fn initial_snapshot(variables: &Variables) -> Result<Option<PathBuf>, ConfigError> {
     if !is_yes(variables, FROM_SNAPSHOT) {
         return Ok(None);
     }
@@ -259,73 +236,43 @@ fn flag_of(name: &str) -> Option<&'static Flag> {
 }
 
 /// Replaces each `ETCD_CFG_` variable with etcd's variable for its flag.
-fn take_any_flags(variables: &mut Vec<(String, String)>) {
-    let mut taken: Vec<_> = variables
-        .extract_if(.., |(name, _)| flag_of(name).is_some())
-        .collect();
-    // Of two names for one flag the shorter wins, so a certificate and its key stay a pair.
+fn take_any_flags(variables: &mut Variables) {
+    let mut taken = Vec::from_iter(variables.extract_if(.., |name, _| flag_of(name).is_some()));
+    // If two variables set one flag, the shorter name wins. This keeps a certificate with its key.
     taken.sort_by_key(|(name, _)| Reverse(name.len()));
     for (name, mut value) in taken {
         let flag = flag_of(&name).expect("only variables with a flag were taken");
         // In a configuration file a duration is a number of nanoseconds.
-        if flag.kind == Kind::Duration && value.bytes().all(|b| b.is_ascii_digit()) {
+        if flag.kind == FlagKind::Duration && value.bytes().all(|b| b.is_ascii_digit()) {
             value.push_str("ns");
         }
-        let own = flag.variable();
-        variables.retain(|(other, _)| *other != own);
-        variables.push((own, value));
+        variables.insert(variable(flag.name), value);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::tests::{config, error, variables};
 
-    type Outcome = Result<(Vec<(String, String)>, Vec<String>), ConfigError>;
-
-    fn owned(variables: &[(&str, &str)]) -> Vec<(String, String)> {
-        let pair = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
-        variables.iter().map(pair).collect()
-    }
-
-    fn in_image(variables: &[(&str, &str)]) -> Vec<(String, String)> {
-        owned(&[variables, &[(SWITCH, "yes")]].concat())
-    }
-
-    fn translated(variables: &[(&str, &str)], given: &[&str]) -> Outcome {
-        let (mut variables, mut notices) = (in_image(variables), Vec::new());
-        translate(&mut variables, |flag| given.contains(&flag), &mut notices)?;
-        variables.retain(|(name, _)| name != SWITCH);
-        variables.sort();
-        Ok((variables, notices))
-    }
-
-    fn texts(variables: &[(String, String)]) -> Vec<String> {
-        let text = |(name, value): &(String, String)| format!("{name}={value}");
-        variables.iter().map(text).collect()
-    }
+    const IN_IMAGE: &str = "STELE_BITNAMI_VARIABLES=yes ALLOW_NONE_AUTHENTICATION=yes";
 
     #[test]
-    fn etcds_own_variables_are_left_alone() {
-        let (variables, notices) =
-            translated(&[("ETCD_NAME", "a"), ("ETCD_CERT_FILE", "/cert")], &[]).unwrap();
-        assert_eq!(texts(&variables), ["ETCD_CERT_FILE=/cert", "ETCD_NAME=a"]);
-        assert!(notices.is_empty(), "{notices:?}");
+    fn variables_of_etcd_and_kubernetes_are_unchanged() {
+        let others = "ETCD_NAME=a ETCD_CERT_FILE=/cert ETCD_CFG_SERVICE_PORT=80";
+        let before = variables(&format!("{SWITCH}=yes {others}"));
+        let (mut after, mut notices) = (before.clone(), Vec::new());
+        translate(&mut after, |_| false, &mut notices).unwrap();
+        assert_eq!((after, notices), (before, vec![]));
     }
 
     #[test]
     fn outside_the_image_each_variable_is_only_named_in_a_notice() {
-        for name in OWN
-            .iter()
-            .chain(&["ETCD_CFG_NAME", "ETCD_ROOT_PASSWORD_FILE"])
-        {
-            let (mut variables, mut notices) = (owned(&[(name, "true")]), Vec::new());
-            let beyond =
-                translate(&mut variables, |flag| flag == "data-dir", &mut notices).unwrap();
-            assert!(beyond.root_password.is_none(), "{name}");
-            assert_eq!(variables, []);
-            let advice = format!("{name}; set {SWITCH}=yes");
-            assert!(notices[0].contains(&advice), "{notices:?}");
+        for name in [OWN, &["ETCD_CFG_NAME", "ETCD_ROOT_PASSWORD_FILE"]].concat() {
+            let config = config(&format!("{name}=true --data-dir=d"));
+            assert_eq!(config.auth.root_password, None, "{name}");
+            assert_eq!((&*config.given, config.notices.len()), ("--data-dir=d", 1));
+            assert!(config.notices[0].contains(&format!("{name}; set {SWITCH}=yes")));
         }
     }
 
@@ -333,22 +280,13 @@ mod tests {
     fn ignoring_the_variables_does_not_hide_data() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_str().unwrap();
-        let start = |given: &str| {
-            let mut variables = owned(&[("ETCD_CFG_DATA_DIR", path)]);
-            translate(&mut variables, |flag| flag == given, &mut Vec::new())
-        };
-        start("name").unwrap();
+        let line = format!("ETCD_CFG_DATA_DIR={path}");
+        config(&line);
         std::fs::create_dir(dir.path().join("member")).unwrap();
-        let error = start("name").unwrap_err().to_string();
+        let error = error(&line);
         assert!(error.contains(path) && error.contains(SWITCH), "{error}");
-        start("data-dir").unwrap();
-        check_no_hidden_data(dir.path(), &[], |_| false).unwrap_err();
-    }
-
-    #[test]
-    fn variables_of_a_kubernetes_service_are_not_bitnamis() {
-        let service = [("ETCD_CFG_SERVICE_PORT", "80")];
-        assert_eq!(translated(&service, &[]).unwrap().0, owned(&service));
+        config(&format!("{line} --data-dir=d"));
+        check_no_hidden_data(dir.path(), &Variables::new(), |_| false).unwrap_err();
     }
 
     #[test]
@@ -360,123 +298,77 @@ mod tests {
             ("ETCD_CFG_CLIENT_CERT_AUTH", "client-cert-auth"),
             ("ETCD_CFG_CLIENT_CRL_FILE", "client-crl-file"),
             ("ETCD_CFG_PEER_ALLOWED_CN", "peer-cert-allowed-cn"),
+            ("ETCD_CFG_PEER_CERT_FILE", "peer-cert-file"),
             ("ETCD_CFG_PEER_CLIENT_CERT_FILE", "peer-client-cert-file"),
         ] {
-            let mut variables = owned(&[(name, "x")]);
-            take_any_flags(&mut variables);
-            assert_eq!(variables, owned(&[(&variable(flag), "x")]));
+            assert_eq!(flag_of(name).unwrap().name, flag);
         }
-        let mut both = owned(&[
-            ("ETCD_CFG_KEY_FILE", "a"),
-            ("ETCD_CFG_CLIENT_KEY_FILE", "b"),
-        ]);
+        let mut both = variables("ETCD_CFG_KEY_FILE=a ETCD_CFG_CLIENT_KEY_FILE=b");
         take_any_flags(&mut both);
-        assert_eq!(texts(&both), ["ETCD_KEY_FILE=a"]);
+        assert_eq!(both, variables("ETCD_KEY_FILE=a"));
     }
 
     #[test]
     fn a_start_without_password_must_be_allowed() {
-        let refused = translated(&[("ETCD_ON_K8S", "yes"), (ALLOW_NONE, "no")], &[]);
-        let text = refused.unwrap_err().to_string();
-        assert!(
-            text.starts_with("The ETCD_ROOT_PASSWORD environment variable is empty"),
-            "{text}"
-        );
-        let (variables, notices) = translated(&[(ALLOW_NONE, "yes")], &[]).unwrap();
-        assert_eq!(
-            texts(&variables),
-            [
-                "ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379",
-                "ETCD_DATA_DIR=/bitnami/etcd/data",
-                "ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379"
-            ]
-        );
-        assert_eq!(notices.len(), 1, "{notices:?}");
+        let error = error(&format!("{SWITCH}=yes ETCD_ON_K8S=yes {ALLOW_NONE}=no"));
+        assert!(error.starts_with("The ETCD_ROOT_PASSWORD environment variable is empty"));
+        assert_eq!(config(IN_IMAGE).notices.len(), 1);
     }
 
     #[test]
-    fn the_password_of_root_is_taken_and_never_shown() {
+    fn the_root_password_is_read_and_never_shown() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "secret\n").unwrap();
-        let path = file.path().to_str().unwrap();
-        for variable in [(ROOT_PASSWORD, "secret"), ("ETCD_ROOT_PASSWORD_FILE", path)] {
-            let (mut variables, mut notices) = (in_image(&[variable]), Vec::new());
-            let password = translate(&mut variables, |_| false, &mut notices);
-            let password = password.unwrap().root_password.unwrap();
-            assert_eq!(*password.0, "secret");
-            let shown = format!("{password:?} {variables:?} {notices:?}");
-            assert!(!shown.contains("secret"), "{shown}");
-            assert!(notices.is_empty(), "{notices:?}");
+        for rest in ["=secret", &format!("_FILE={}", file.path().display())] {
+            let config = config(&format!("{SWITCH}=yes {ROOT_PASSWORD}{rest}"));
+            assert!(!format!("{config:?}").contains("secret"));
+            assert_eq!(*config.auth.root_password.unwrap().0, "secret");
+            assert_eq!(config.notices, [""; 0]);
         }
     }
 
     #[test]
     fn a_new_cluster_may_begin_with_a_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let set = |name: &str| {
-            let dir = dir.path().to_str().unwrap();
-            let set = [
-                (ALLOW_NONE, "yes"),
-                (FROM_SNAPSHOT, "yes"),
-                (SNAPSHOTS_DIR, dir),
-                (SNAPSHOT_FILENAME, name),
-            ];
-            translate(&mut in_image(&set), |_| false, &mut Vec::new())
-        };
-        let refused = set("missing").unwrap_err().to_string();
-        assert!(refused.contains("but no snapshot was found"), "{refused}");
-        set("").expect_err("the directory is none");
+        let path = dir.path().display();
+        let no_name = format!("{IN_IMAGE} {FROM_SNAPSHOT}=yes {SNAPSHOTS_DIR}={path}");
+        let line = format!("{no_name} {SNAPSHOT_FILENAME}=db");
+        assert!(error(&no_name).contains("but no snapshot was found"));
+        assert!(error(&line).contains("but no snapshot was found"));
         std::fs::write(dir.path().join("db"), "").unwrap();
-        let found = set("db").unwrap().initial_snapshot;
-        assert_eq!(found, Some(dir.path().join("db")));
+        assert_eq!(config(&line).initial_snapshot, Some(dir.path().join("db")));
     }
 
     #[test]
-    fn defaults_give_way_to_what_is_given() {
-        let set = [(ALLOW_NONE, "1"), ("ETCD_DATA_DIR", "/data")];
-        let given = ["listen-client-urls", "advertise-client-urls"];
-        let (variables, ..) = translated(&set, &given).unwrap();
-        assert_eq!(texts(&variables), ["ETCD_DATA_DIR=/data"]);
+    fn flags_and_variables_override_the_defaults() {
+        let defaults = "--data-dir=/bitnami/etcd/data --listen-client-urls=http://0.0.0.0:2379 \
+                        --advertise-client-urls=http://127.0.0.1:2379";
+        assert_eq!(config(IN_IMAGE).given, defaults);
+        let urls = "--listen-client-urls=http://localhost:1 --advertise-client-urls=http://a:1";
+        let line = format!("{SWITCH}=yes {ALLOW_NONE}=1 ETCD_DATA_DIR=/data {urls}");
+        assert_eq!(config(&line).given, format!("--data-dir=/data {urls}"));
     }
 
     #[test]
     fn values_may_come_from_files() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from a file\n").unwrap();
-        let path = file.path().to_str().unwrap();
-        let set = [
-            (ALLOW_NONE, "yes"),
-            ("ETCD_NAME", "other"),
-            ("ETCD_NAME_FILE", path),
-            ("ETCD_LOG_LEVEL_FILE", "/nowhere"),
-        ];
-        let (variables, notices) = translated(&set, &[]).unwrap();
-        assert!(texts(&variables).contains(&"ETCD_NAME=from a file".to_owned()));
-        // That nobody needs a password, and the file that is not there.
-        assert_eq!(notices.len(), 2, "{notices:?}");
+        let config = config(&format!(
+            "{IN_IMAGE} ETCD_NAME=other ETCD_NAME_FILE={} ETCD_LOG_LEVEL_FILE=/nowhere",
+            file.path().display()
+        ));
+        assert_eq!(config.name, "from a file");
+        // One notice is about the missing file, and one about the missing password.
+        assert_eq!(config.notices.len(), 2, "{:?}", config.notices);
     }
 
     #[test]
     fn any_flag_has_a_variable() {
-        let set = [
-            (ALLOW_NONE, "yes"),
-            ("ETCD_CFG_MAX_TXN_OPS", "10"),
-            ("ETCD_MAX_TXN_OPS", "20"),
-            ("ETCD_CFG_PEER_CERT_FILE", "/cert"),
-            ("ETCD_CFG_GRPC_KEEPALIVE_TIMEOUT", "3000000000"),
-        ];
-        let (variables, ..) = translated(&set, &[]).unwrap();
-        let texts = texts(&variables);
-        for expected in [
-            "ETCD_MAX_TXN_OPS=10",
-            "ETCD_PEER_CERT_FILE=/cert",
-            "ETCD_GRPC_KEEPALIVE_TIMEOUT=3000000000ns",
-        ] {
-            assert!(
-                texts.contains(&expected.to_owned()),
-                "{expected}: {texts:?}"
-            );
-        }
-        assert!(!texts.iter().any(|text| text.contains("=20")));
+        let config = config(&format!(
+            "{IN_IMAGE} ETCD_CFG_MAX_TXN_OPS=10 ETCD_MAX_TXN_OPS=20 \
+             ETCD_CFG_GRPC_KEEPALIVE_TIMEOUT=3000000000"
+        ));
+        assert_eq!(config.max_txn_ops, 10);
+        assert_eq!(config.connections.ping_timeout.as_millis(), 3000);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::features::{Feature, is_on};
-use super::source::Values;
+use super::source::FlagValues;
 use super::{ConfigError, flags, invalid};
 
 /// etcd's upper limit. A longer election timeout is probably a mistake.
@@ -36,7 +36,7 @@ pub struct Cluster {
     pub is_forced_new: bool,
 }
 
-pub(super) fn cluster(values: &Values, features: &[Feature]) -> Result<Cluster, ConfigError> {
+pub(super) fn cluster(values: &FlagValues, features: &[Feature]) -> Result<Cluster, ConfigError> {
     let interval = values.get(flags::CORRUPT_CHECK_TIME);
     let Ok(max_learners) = u32::try_from(values.get(flags::MAX_LEARNERS)) else {
         return invalid("--max-learners must not be below 0");
@@ -60,7 +60,7 @@ pub(super) fn cluster(values: &Values, features: &[Feature]) -> Result<Cluster, 
 }
 
 /// Returns the heartbeat interval and the election timeout.
-pub(super) fn raft_times(values: &Values) -> Result<(Duration, Duration), ConfigError> {
+pub(super) fn raft_times(values: &FlagValues) -> Result<(Duration, Duration), ConfigError> {
     let heartbeat = values.get(flags::HEARTBEAT_INTERVAL);
     let election = values.get(flags::ELECTION_TIMEOUT);
     if heartbeat == 0 {

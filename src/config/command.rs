@@ -5,7 +5,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, ValueHint};
 
 use super::flags::{FLAGS, Flag, Group};
-use super::value::Kind;
+use super::value::FlagKind;
 
 /// `stele [flags]`, with the options that the help text shows.
 pub fn command() -> Command {
@@ -33,7 +33,7 @@ fn argument(flag: &'static Flag) -> Arg {
     }
     let argument = argument.action(ArgAction::Set).value_hint(hint(flag.name));
     let argument = match flag.kind {
-        Kind::Choice(choices) => argument.value_parser(PossibleValuesParser::new(choices)),
+        FlagKind::Choice(choices) => argument.value_parser(PossibleValuesParser::new(choices)),
         _ => argument,
     };
     match flag.default {

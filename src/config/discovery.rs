@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::source::Values;
+use super::source::FlagValues;
 use super::tls::key_pair;
 use super::{ConfigError, flags, invalid, path};
 use crate::http::tls::{ClientTls, Trust};
@@ -40,7 +40,7 @@ pub struct ServiceDiscovery {
 }
 
 /// Rejects a configuration with more than one source of initial members.
-pub(super) fn discovery(values: &Values) -> Result<Option<Discovery>, ConfigError> {
+pub(super) fn discovery(values: &FlagValues) -> Result<Option<Discovery>, ConfigError> {
     let domain = values.get(flags::DISCOVERY_SRV);
     let endpoints = values.get(flags::DISCOVERY_ENDPOINTS);
     let token = values.get(flags::DISCOVERY_TOKEN);
@@ -77,7 +77,7 @@ pub(super) fn discovery(values: &Values) -> Result<Option<Discovery>, ConfigErro
 }
 
 /// TLS is used if insecure transport is off, or if a certificate, a CA or skip-verify is set.
-fn tls(values: &Values) -> Result<Option<ClientTls>, ConfigError> {
+fn tls(values: &FlagValues) -> Result<Option<ClientTls>, ConfigError> {
     let trusts_anybody = values.get(flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY);
     let ca_file = path(values, flags::DISCOVERY_CACERT);
     let cert_file = path(values, flags::DISCOVERY_CERT);
@@ -98,7 +98,7 @@ fn tls(values: &Values) -> Result<Option<ClientTls>, ConfigError> {
 }
 
 /// The password comes from its own flag or from `name:password`.
-fn user(values: &Values) -> Option<(String, String)> {
+fn user(values: &FlagValues) -> Option<(String, String)> {
     let name = values.get(flags::DISCOVERY_USER);
     let password = values.get(flags::DISCOVERY_PASSWORD);
     if name.is_empty() {

@@ -1,9 +1,9 @@
 //! Handles options that have no effect in stele. None is ignored silently: each causes either a
 //! warning with the reason or a startup error.
 
-use super::flags::{FLAGS, Fate, Flag};
-use super::source::Values;
-use super::{ConfigError, flags, invalid};
+use super::flags::{FLAGS, Flag, Support};
+use super::source::FlagValues;
+use super::{ConfigError, flags, invalid, note_list};
 
 /// Options that etcd has deprecated, with its exact warnings, because scripts search for them.
 const DEPRECATED: &[(&str, &str)] = &[
@@ -31,12 +31,10 @@ pub struct WithoutEffect {
 /// All options without effect, except those that etcd itself has ignored since 2.0.
 pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
     let without = |flag: &'static Flag| {
-        let (is_for_good, reason) = match flag.fate {
-            Fate::Later(reason) => (false, reason),
-            Fate::NoCounterpart(reason) => (true, reason),
-            Fate::Works | Fate::Refused(_) | Fate::RenamedTo(_) | Fate::Gate(_) | Fate::Dropped => {
-                return None;
-            }
+        let (is_for_good, reason) = match flag.support {
+            Support::Later(reason) => (false, reason),
+            Support::NoCounterpart(reason) => (true, reason),
+            _ => return None,
         };
         Some(WithoutEffect {
             flag: flag.name,
@@ -48,39 +46,30 @@ pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
 }
 
 /// Rejects the options that cannot safely be ignored, and adds a warning for the ignored ones.
-pub(super) fn check(values: &Values, notices: &mut Vec<String>) -> Result<(), ConfigError> {
-    for flag in FLAGS.iter().filter(|flag| values.is_moved(flag)) {
-        if let Fate::Refused(why) = flag.fate {
-            return invalid(format!("--{}: {why}", flag.name));
+pub(super) fn check(values: &FlagValues, notices: &mut Vec<String>) -> Result<(), ConfigError> {
+    let (mut ignored, mut obsolete) = (Vec::new(), Vec::new());
+    for flag in FLAGS.iter().filter(|flag| values.is_given(flag)) {
+        let name = flag.name;
+        if let Some((_, text)) = DEPRECATED.iter().find(|(other, _)| *other == name) {
+            notices.push(format!("--{name} {text}"));
+        }
+        match flag.support {
+            Support::Dropped => obsolete.push(format!("--{name} (obsolete in etcd, ignored)")),
+            _ if !values.differs_from_default(flag) => {}
+            Support::Refused(why) => return invalid(format!("--{name}: {why}")),
+            Support::Later(why) | Support::NoCounterpart(why) => {
+                ignored.push(format!("--{name} ({why})"));
+            }
+            Support::Works | Support::RenamedTo(_) | Support::Gate(_) => {}
         }
     }
-    check_unused(values)?;
-    let named = |name| flags::find(name).is_some_and(|flag| values.is_named(flag));
-    let deprecated = DEPRECATED.iter().filter(|(name, _)| named(name));
-    notices.extend(deprecated.map(|(name, text)| format!("--{name} {text}")));
-    let without = without_effect()
-        .filter(|each| flags::find(each.flag).is_some_and(|flag| values.is_moved(flag)));
-    let mut parts: Vec<String> = without
-        .map(|each| format!("--{} ({})", each.flag, each.reason))
-        .collect();
-    let dropped = FLAGS.iter().filter(|flag| flag.fate == Fate::Dropped);
-    let dropped = dropped.filter(|flag| values.is_named(flag));
-    parts.extend(dropped.map(|flag| format!("--{} (obsolete in etcd, ignored)", flag.name)));
-    if !parts.is_empty() {
-        notices.push(format!(
-            "flags accepted without effect: {}",
-            parts.join(", ")
-        ));
+    ignored.extend(obsolete);
+    note_list(notices, "flags accepted without effect", ignored);
+    // As in etcd, even an ignored option must have a valid value.
+    if values.get(flags::DISCOVERY_FALLBACK) == "proxy" {
+        return invalid(
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
+        );
     }
     Ok(())
-}
-
-/// As in etcd, even an ignored option must have a valid value.
-fn check_unused(values: &Values) -> Result<(), ConfigError> {
-    match values.get(flags::DISCOVERY_FALLBACK).as_str() {
-        "proxy" => invalid(
-            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
-        ),
-        _ => Ok(()),
-    }
 }

@@ -1,35 +1,31 @@
-//! The table of flags: names, kinds, defaults and what becomes of each.
+//! The table of flags: name, type, default, and whether stele supports it.
 //!
-//! All options of an etcd server are here, because a drop-in must start with
-//! whatever unit file, manifest or compose file it finds. The table is data:
-//! the command line, the environment, the configuration file, the help text
-//! and the warnings about options without effect are all driven by it. What
-//! the values mean is in the parent module.
+//! It lists every option of etcd, because stele must start with any existing unit file,
+//! manifest or compose file. The parsers, the help text and the warnings about ignored options
+//! all use this table. The parent module interprets the values.
 
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use super::value::{Kind, Typed};
+use super::value::{FlagKind, Typed};
 use crate::http::Url;
 use Group::*;
 
-/// One option, under all its names.
+/// One option: a flag, its environment variable and its key in a configuration file.
 pub(super) struct Flag {
-    /// Without dashes. The environment variable is derived from it.
+    /// The name without leading dashes. The environment variable is derived from it.
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: FlagKind,
     /// In the syntax of the command line.
     pub(super) default: &'static str,
     pub(super) group: Group,
-    pub(super) fate: Fate,
-    /// Keys from the top of the configuration file, separated by slashes;
-    /// empty if the file cannot hold this option.
+    pub(super) support: Support,
+    /// The path of keys in a configuration file, such as `a/b`. Empty if a file cannot set it.
     pub(super) file_key: &'static str,
     pub(super) help: &'static str,
 }
 
-/// By which the value of an option is read, with its type: a name that is in no
-/// row of the table, or a value taken for another, does not compile.
+/// A typed reference to a flag. Reading an unknown flag, or using the wrong type, does not compile.
 pub(super) struct Key<T> {
     pub(super) flag: &'static Flag,
     value: PhantomData<T>,
@@ -78,31 +74,30 @@ impl Group {
 
 /// How a given option is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Support {
     Works,
-    /// Accepted, and named in a warning: what it is for comes later.
+    /// Not implemented yet. The option is ignored with a warning.
     Later(&'static str),
-    /// Accepted, and named in a warning: what it is for has no counterpart here.
+    /// Does not apply to stele. The option is ignored with a warning.
     NoCounterpart(&'static str),
-    /// Going on without it would be a surprise, so the start is refused.
+    /// Cannot safely be ignored, so the start fails.
     Refused(&'static str),
     /// An older name of another flag.
     RenamedTo(&'static str),
     /// An older name of a feature gate.
     Gate(&'static str),
-    /// Means nothing since long ago: named in a warning.
+    /// Obsolete in etcd too. The option is ignored with a warning.
     Dropped,
 }
 
-/// A row with the usual values: supported, with the same name in the file. Its
-/// kind comes from the type before it.
+/// A supported flag that has the same name in a configuration file. `flags!` sets its kind.
 const fn flag(name: &'static str, default: &'static str, group: Group, help: &'static str) -> Flag {
     Flag {
         name,
-        kind: Kind::Text,
+        kind: FlagKind::Text,
         default,
         group,
-        fate: Fate::Works,
+        support: Support::Works,
         file_key: name,
         help,
     }
@@ -110,37 +105,37 @@ const fn flag(name: &'static str, default: &'static str, group: Group, help: &'s
 
 /// The older name of `new`, which has the same type.
 const fn renamed(name: &'static str, new: &'static str) -> Flag {
-    flag(name, "", Old, "").fate(Fate::RenamedTo(new))
+    flag(name, "", Old, "").support(Support::RenamedTo(new))
 }
 
 /// The older name of the feature gate `gate`.
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
-    flag(name, "false", Old, "").fate(Fate::Gate(gate))
+    flag(name, "false", Old, "").support(Support::Gate(gate))
 }
 
-/// Given up by etcd before its release 2.0, still parsed, as a bare switch.
+/// A flag that has had no effect since etcd 2.0. It needs no value.
 const fn dropped(name: &'static str) -> Flag {
-    let mut flag = flag(name, "", Old, "").fate(Fate::Dropped).file("");
-    flag.kind = Kind::Switch;
+    let mut flag = flag(name, "", Old, "").support(Support::Dropped).file("");
+    flag.kind = FlagKind::Switch;
     flag
 }
 
 impl Flag {
-    const fn fate(mut self, fate: Fate) -> Flag {
-        self.fate = fate;
+    const fn support(mut self, support: Support) -> Flag {
+        self.support = support;
         self
     }
 
     const fn later(self, why: &'static str) -> Flag {
-        self.fate(Fate::Later(why))
+        self.support(Support::Later(why))
     }
 
     const fn no_counterpart(self, why: &'static str) -> Flag {
-        self.fate(Fate::NoCounterpart(why))
+        self.support(Support::NoCounterpart(why))
     }
 
     const fn refused(self, why: &'static str) -> Flag {
-        self.fate(Fate::Refused(why))
+        self.support(Support::Refused(why))
     }
 
     const fn file(mut self, key: &'static str) -> Flag {
@@ -149,13 +144,13 @@ impl Flag {
     }
 
     const fn one_of(mut self, choices: &'static [&'static str]) -> Flag {
-        self.kind = Kind::Choice(choices);
+        self.kind = FlagKind::Choice(choices);
         self
     }
 
-    /// Of the kind that values of the row's type have, unless it said another.
-    const fn of(mut self, kind: Kind) -> Flag {
-        if matches!(self.kind, Kind::Text) {
+    /// Sets the kind, unless the row has already chosen one.
+    const fn of(mut self, kind: FlagKind) -> Flag {
+        if matches!(self.kind, FlagKind::Text) {
             self.kind = kind;
         }
         self
@@ -165,14 +160,9 @@ impl Flag {
     pub(super) fn is_secret(&self) -> bool {
         matches!(self.name, "discovery-user" | "discovery-password")
     }
-
-    /// The environment variable that fills this flag.
-    pub(super) fn variable(&self) -> String {
-        variable(self.name)
-    }
 }
 
-/// The environment variable that fills the flag of this name, if there is one.
+/// The name of a flag's environment variable.
 pub(super) fn variable(flag: &str) -> String {
     VARIABLE_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
 }
@@ -180,7 +170,6 @@ pub(super) fn variable(flag: &str) -> String {
 /// The prefix of the flags' environment variables.
 pub(super) const VARIABLE_PREFIX: &str = "ETCD_";
 
-/// The flag of this name.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
@@ -197,8 +186,7 @@ pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
         .map(|(_, flag)| flag)
 }
 
-/// Makes a key of each row (of `_` none, since nobody reads the value), and the
-/// list of all.
+/// Defines a [`Key`] for each row, and the list `FLAGS`. A row is named `_` if no code reads it.
 macro_rules! flags {
     ($($key:tt: $kind:ty = $flag:expr;)*) => {
         $(pub(super) const $key: Key<$kind> = Key {
@@ -216,7 +204,7 @@ const NO_PAUSES: &str = "a compaction drops whole files and needs no pauses";
 const DISCOVERY_GONE: &str =
     "the discovery of etcd's second version is gone, as in etcd 3.7; use --discovery-endpoints";
 
-// One row, one line: as a table it can be read, folded it cannot.
+// Keep each row on one line, so that this reads as a table.
 flags! {
     // Member
     NAME: String = flag("name", "default", Member, "Name of this member.");
@@ -398,107 +386,62 @@ flags! {
     _: bool = dropped("snapshot");
     _: bool = dropped("v");
     _: bool = dropped("vv");
-    _: bool = flag("enable-v2", "false", Old, "").fate(Fate::Dropped);
-    _: String = flag("proxy", "off", Old, "").fate(Fate::Dropped);
-    _: bool = flag("debug", "false", Old, "").fate(Fate::Dropped);
+    _: bool = flag("enable-v2", "false", Old, "").support(Support::Dropped);
+    _: String = flag("proxy", "off", Old, "").support(Support::Dropped);
+    _: bool = flag("debug", "false", Old, "").support(Support::Dropped);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Rows of etcd's list: flag, variable, file key, default.
-    fn etcd_rows() -> impl Iterator<Item = Vec<&'static str>> {
+    #[test]
+    fn the_table_has_the_names_and_defaults_of_etcd() {
         let lines = include_str!("../../tests/data/flags.tsv").lines();
-        lines
-            .skip_while(|line| !line.starts_with("flag\t"))
-            .skip(1)
-            .map(|l| l.split('\t').collect())
-    }
-
-    #[test]
-    fn the_table_holds_all_options_of_etcd_and_their_names() {
-        for row in etcd_rows() {
-            let name = row[0].strip_prefix("--").unwrap();
+        let rows = lines.skip_while(|line| !line.starts_with("flag\t")).skip(1);
+        let ours = FLAGS.iter().filter(|flag| flag.group != Stele);
+        assert_eq!(ours.count(), rows.clone().count());
+        for row in rows {
+            let cells: Vec<&str> = row.split('\t').collect();
+            let (name, default) = (cells[0].strip_prefix("--").unwrap(), cells[4]);
             let flag = find(name).unwrap_or_else(|| panic!("--{name} is missing"));
-            if row[1] != "(none)" {
-                assert_eq!(flag.variable(), row[1]);
-            }
-            assert_eq!(flag.file_key, file_key(name, row[2]), "key of --{name}");
-        }
-        let ours = FLAGS.iter().filter(|flag| flag.group != Stele).count();
-        assert_eq!(
-            ours,
-            etcd_rows().count(),
-            "every other flag is one of etcd's"
-        );
-    }
-
-    /// The list writes nested keys as `a: {b: {c}}`, with remarks in
-    /// parentheses, and nothing where the key is the flag's name.
-    fn file_key(name: &str, cell: &str) -> String {
-        if cell == "(not in file)" {
-            return String::new();
-        }
-        let cell = cell.split(" (").next().unwrap_or_default();
-        let keys = cell.replace(": {", "/").replace('}', "");
-        if keys.is_empty() {
-            name.to_owned()
-        } else {
-            keys
-        }
-    }
-
-    #[test]
-    fn defaults_are_those_of_etcd() {
-        for row in etcd_rows() {
-            let name = row[0].strip_prefix("--").unwrap();
-            // Empty ones, those that depend on others, and the one deviation.
-            if row[4].contains(['(', '$']) || row[4].starts_with("as the") || row[4] == "-" {
+            assert!(["(none)", &variable(name)].contains(&cells[1]), "{row}");
+            assert_eq!(flag.file_key, file_key(name, cells[2]), "{row}");
+            // Skip the defaults that are empty or depend on other options.
+            if default.contains(['(', '$']) || default.starts_with("as the") || default == "-" {
                 continue;
             }
-            let flag = find(name).unwrap();
-            if flag.kind == Kind::Duration {
-                assert_eq!(
-                    flag.kind.parse(flag.default),
-                    flag.kind.parse(row[4]),
-                    "--{name}"
-                );
+            if flag.kind == FlagKind::Duration {
+                let parse = |text| flag.kind.parse(text);
+                assert_eq!(parse(flag.default), parse(default), "{row}");
             } else if name != "initial-cluster" {
-                assert_eq!(flag.default, row[4], "--{name}");
+                assert_eq!(flag.default, default, "{row}");
             }
         }
     }
 
+    /// Converts a cell of flags.tsv, which writes nested keys as `a: {b: {c}}` and remarks in
+    /// parentheses. An empty cell means that the key is the flag's name.
+    fn file_key(name: &str, cell: &str) -> String {
+        match cell.split(" (").next().unwrap() {
+            "(not in file)" => String::new(),
+            "" => name.to_owned(),
+            keys => keys.replace(": {", "/").replace('}', ""),
+        }
+    }
+
     #[test]
-    fn rows_are_sound() {
-        for (position, flag) in FLAGS.iter().enumerate() {
-            assert!(
-                FLAGS[..position]
-                    .iter()
-                    .all(|other| other.name != flag.name),
-                "{}",
-                flag.name
-            );
-            if flag.fate == Fate::Dropped || !flag.default.is_empty() {
-                assert!(
-                    flag.kind == Kind::Switch || flag.kind.parse(flag.default).is_ok(),
-                    "{}",
-                    flag.name
-                );
+    fn rows_are_consistent() {
+        let mut names = std::collections::HashSet::new();
+        for flag @ Flag { name, kind, .. } in FLAGS {
+            assert!(names.insert(name), "{name} has two rows");
+            if flag.support == Support::Dropped || !flag.default.is_empty() {
+                kind.parse(flag.default).expect(name);
             }
-            if let Fate::RenamedTo(new) = flag.fate {
-                assert_eq!(find(new).unwrap().kind, flag.kind, "{}", flag.name);
-            }
-            if let Fate::Gate(gate) = flag.fate {
-                assert!(
-                    super::super::features::find(gate).is_some(),
-                    "{}",
-                    flag.name
-                );
-            }
-            if flag.group != Old && flag.fate == Fate::Works {
-                assert!(!flag.help.is_empty(), "{}", flag.name);
+            match flag.support {
+                Support::RenamedTo(new) => assert_eq!(find(new).unwrap().kind, *kind, "{name}"),
+                Support::Gate(_) => _ = crate::config::tests::config(&format!("--{name}")),
+                _ => assert!(flag.group == Old || !flag.help.is_empty(), "{name}"),
             }
         }
     }

@@ -1,7 +1,5 @@
 //! Generates the help text from the table of flags.
 
-use std::fmt::Write as _;
-
 use super::flags::{FLAGS, Group};
 
 /// The column where descriptions start. After a longer flag they start on the next line.
@@ -11,9 +9,7 @@ const HELP_COLUMN: usize = 42;
 const WIDTH: usize = 110;
 
 /// The hint printed after an invalid command line.
-pub fn usage() -> String {
-    "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n".to_owned()
-}
+pub const USAGE: &str = "Usage: stele [serve] [flags]\n\nAll flags and commands: stele --help\n";
 
 /// The flag syntax, followed by all flags by group.
 pub fn help() -> String {
@@ -25,19 +21,11 @@ pub fn help() -> String {
     );
     for (group, heading) in Group::SHOWN {
         text += &format!("\n{heading}:\n");
-        for flag in FLAGS
-            .iter()
-            .filter(|flag| flag.group == group && !flag.help.is_empty())
-        {
-            let default = if flag.default.is_empty() {
-                "''"
-            } else {
-                flag.default
-            };
-            let name = if flag.kind.is_switch() && default == "false" {
-                format!("  --{}", flag.name)
-            } else {
-                format!("  --{} {default}", flag.name)
+        for flag in FLAGS.iter().filter(|flag| flag.group == group) {
+            let name = match flag.default {
+                "false" if flag.kind.is_switch() => format!("  --{}", flag.name),
+                "" => format!("  --{} ''", flag.name),
+                default => format!("  --{} {default}", flag.name),
             };
             write_entry(&mut text, &name, flag.help);
         }
@@ -47,22 +35,15 @@ pub fn help() -> String {
 
 fn write_entry(text: &mut String, name: &str, help: &str) {
     let mut line = format!("{name:HELP_COLUMN$}");
-    if line.len() > HELP_COLUMN {
-        text.push_str(&line);
-        text.push('\n');
-        line = " ".repeat(HELP_COLUMN);
-    }
-    for word in help.split(' ') {
-        if line.len() + 1 + word.len() > WIDTH {
-            text.push_str(line.trim_end());
-            text.push('\n');
+    for (position, word) in help.split(' ').enumerate() {
+        let is_long_name = position == 0 && name.len() > HELP_COLUMN;
+        if is_long_name || line.len() + 1 + word.len() > WIDTH {
+            *text += &format!("{}\n", line.trim_end());
             line = " ".repeat(HELP_COLUMN);
         }
-        // Writing to a String cannot fail.
-        let _ = write!(line, " {word}");
+        line += &format!(" {word}");
     }
-    text.push_str(&line);
-    text.push('\n');
+    *text += &format!("{line}\n");
 }
 
 #[cfg(test)]
@@ -72,12 +53,12 @@ mod tests {
     #[test]
     fn the_help_text_names_every_flag_that_works() {
         let text = help();
-        for name in [
-            "data-dir",
-            "listen-client-urls",
-            "auto-compaction-retention",
-        ] {
-            assert!(text.contains(&format!("  --{name} ")), "{name}");
+        for flag in FLAGS.iter().filter(|flag| flag.group != Group::Old) {
+            assert!(
+                text.contains(&format!("  --{}", flag.name)),
+                "{}",
+                flag.name
+            );
         }
         assert!(text.contains("\nOnly in stele:\n  --stele-cache-bytes 134217728 "));
         assert!(!text.contains("experimental-"));

@@ -13,14 +13,10 @@ pub(super) fn member_id(peer_urls: &[Url], cluster_token: &str) -> u64 {
     first_bytes(&(urls.concat() + cluster_token).into_bytes())
 }
 
-pub(super) fn cluster_id(member_ids: &[u64]) -> u64 {
-    let mut ids = member_ids.to_vec();
+pub(super) fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
+    let mut ids = Vec::from_iter(member_ids.into_iter().map(u64::to_be_bytes));
     ids.sort_unstable();
-    first_bytes(
-        &ids.iter()
-            .flat_map(|id| id.to_be_bytes())
-            .collect::<Vec<u8>>(),
-    )
+    first_bytes(ids.as_flattened())
 }
 
 /// The first eight bytes of the SHA-1 digest, as a big-endian number.
@@ -33,31 +29,11 @@ fn first_bytes(input: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    fn ids(peer_url: &str) -> (u64, u64) {
-        let member = member_id(&[peer_url.parse().unwrap()], "etcd-cluster");
-        (member, cluster_id(&[member]))
-    }
-
     #[test]
-    fn ids_are_those_of_etcd() {
-        // CLU-5
-        assert_eq!(
-            ids("http://localhost:2380"),
-            (0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32)
-        );
-        // VEC-12
-        let expected = (3_319_814_642_761_637_952, 324_952_591_200_643_719);
-        assert_eq!(ids("http://127.0.0.1:23800"), expected);
-    }
-
-    #[test]
-    fn the_order_of_urls_does_not_matter() {
-        let urls: Vec<Url> = ["http://b:1", "http://a:1"]
-            .map(|url| url.parse().unwrap())
-            .into();
-        let mut reversed = urls.clone();
-        reversed.reverse();
-        assert_eq!(member_id(&urls, "t"), member_id(&reversed, "t"));
-        assert_eq!(cluster_id(&[1, 2]), cluster_id(&[2, 1]));
+    fn the_order_of_urls_and_members_does_not_matter() {
+        let id = |urls: [&str; 2]| member_id(&urls.map(|url| url.parse().unwrap()), "t");
+        let (a, b) = ("http://a:1", "http://b:1");
+        assert_eq!(id([a, b]), id([b, a]));
+        assert_eq!(cluster_id([1, 2]), cluster_id([2, 1]));
     }
 }

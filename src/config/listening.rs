@@ -1,7 +1,7 @@
 //! Options for listen and advertise URLs, connection keep-alives, and allowed origins and hosts.
 
 use super::flags::{self, Key};
-use super::source::Values;
+use super::source::FlagValues;
 use super::{ConfigError, invalid};
 use crate::http::{AllowLists, Url, listener};
 
@@ -18,7 +18,7 @@ pub struct Listen {
     pub sockets: listener::SocketOptions,
 }
 
-pub(super) fn listen(values: &Values) -> Result<Listen, ConfigError> {
+pub(super) fn listen(values: &FlagValues) -> Result<Listen, ConfigError> {
     let urls = |key: Key<Vec<Url>>| {
         let urls = values.get(key);
         match urls.iter().find_map(|url| url.check_bindable().err()) {
@@ -44,11 +44,11 @@ pub(super) fn listen(values: &Values) -> Result<Listen, ConfigError> {
     Ok(listen)
 }
 
-pub(super) fn advertise_client_urls(values: &Values) -> Result<Vec<Url>, ConfigError> {
+pub(super) fn advertise_client_urls(values: &FlagValues) -> Result<Vec<Url>, ConfigError> {
     // As in etcd, a configuration file may omit the advertise URLs.
-    if values.is_given(flags::LISTEN_CLIENT_URLS)
-        && !values.is_given(flags::ADVERTISE_CLIENT_URLS)
-        && !values.is_from_file()
+    if values.is_given(flags::LISTEN_CLIENT_URLS.flag)
+        && !values.is_given(flags::ADVERTISE_CLIENT_URLS.flag)
+        && !values.is_from_file
     {
         return invalid(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
@@ -58,7 +58,7 @@ pub(super) fn advertise_client_urls(values: &Values) -> Result<Vec<Url>, ConfigE
 }
 
 /// Reads and validates a list of advertise URLs.
-pub(super) fn advertised(values: &Values, key: Key<Vec<Url>>) -> Result<Vec<Url>, ConfigError> {
+pub(super) fn advertised(values: &FlagValues, key: Key<Vec<Url>>) -> Result<Vec<Url>, ConfigError> {
     let (urls, name) = (values.get(key), key.flag.name);
     if urls.is_empty() {
         return invalid(format!("--{name} must name a URL"));
@@ -69,7 +69,7 @@ pub(super) fn advertised(values: &Values, key: Key<Vec<Url>>) -> Result<Vec<Url>
     }
 }
 
-pub(super) fn connections(values: &Values) -> listener::PortSettings {
+pub(super) fn connections(values: &FlagValues) -> listener::PortSettings {
     let ping_interval = values.get(flags::GRPC_KEEPALIVE_INTERVAL);
     listener::PortSettings {
         from: "client",
@@ -81,7 +81,7 @@ pub(super) fn connections(values: &Values) -> listener::PortSettings {
 }
 
 /// Each CORS origin must be `*` or a URL without a path.
-pub(super) fn access(values: &Values) -> Result<AllowLists, ConfigError> {
+pub(super) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
     let origins = values.get(flags::CORS);
     for origin in &origins {
         if origin != "*"

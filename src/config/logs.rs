@@ -4,19 +4,23 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tracing::Level;
 
-use super::source::Values;
-use super::{ConfigError, flags, invalid, one_of};
-use crate::logging::{self, AuditClass, AuditSettings, Format, Level, Output, Rotation};
+use super::source::FlagValues;
+use super::{ConfigError, flags, invalid};
+use crate::logging::{AuditClass, AuditSettings, LogFormat, LogOutput, LogSettings, Rotation};
 
 pub(super) fn logs(
-    values: &Values,
+    values: &FlagValues,
     notices: &mut Vec<String>,
-) -> Result<logging::Settings, ConfigError> {
-    one_of(values, flags::LOGGER, &["zap"])?;
+) -> Result<LogSettings, ConfigError> {
+    let logger = values.get(flags::LOGGER);
+    if logger != "zap" {
+        return invalid(format!("--logger is {logger:?}, must be one of: zap"));
+    }
     let format = match values.get(flags::LOG_FORMAT).as_str() {
-        "" | "json" => Format::Json,
-        "console" => Format::Console,
+        "" | "json" => LogFormat::Json,
+        "console" => LogFormat::Console,
         other => {
             return invalid(format!(
                 "unknown log format: {other}, supported values json, console"
@@ -27,41 +31,44 @@ pub(super) fn logs(
     if names.len() > 1 && names.iter().any(|name| name == "default") {
         return invalid("multi logoutput for \"default\" is not supported yet");
     }
-    let mut outputs: Vec<Output> = names.iter().map(|name| Output::from_name(name)).collect();
+    let mut outputs: Vec<LogOutput> = names
+        .iter()
+        .map(|name| LogOutput::from_name(name))
+        .collect();
     if outputs.is_empty() {
-        outputs.push(Output::Stderr);
+        outputs.push(LogOutput::Stderr);
     }
-    let rotation = match values.get(flags::ENABLE_LOG_ROTATION) {
-        true => {
-            check_single_file(&outputs)?;
-            Some(rotation(values, notices)?)
-        }
-        false => None,
-    };
-    Ok(logging::Settings {
+    let rotates = values.get(flags::ENABLE_LOG_ROTATION);
+    let is_file = |output: &&LogOutput| matches!(output, LogOutput::File(_));
+    if rotates && outputs.iter().filter(is_file).count() != 1 {
+        return invalid(
+            "--log-outputs requires a single file path when --log-rotate-config-json is defined",
+        );
+    }
+    Ok(LogSettings {
+        rotation: rotates.then(|| rotation(values, notices)).transpose()?,
         level: level(&values.get(flags::LOG_LEVEL))?,
         format,
         outputs,
-        rotation,
     })
 }
 
 /// Settings of the audit log, if it is enabled. It is always rotated.
 pub(super) fn audit(
-    values: &Values,
+    values: &FlagValues,
     notices: &mut Vec<String>,
 ) -> Result<Option<AuditSettings>, ConfigError> {
     let Some(path) = super::path(values, flags::STELE_AUDIT_LOG) else {
         return Ok(None);
     };
-    let class = |name: &String| {
-        let mut known = AuditClass::NAMES.iter();
-        match known.find(|(known, _)| known == name) {
-            Some((_, class)) => Ok(*class),
-            None => invalid(format!(
-                "--stele-audit-log-classes has {name:?}, must be of: read, write, auth, admin"
-            )),
-        }
+    let class = |name: &String| match name.as_str() {
+        "read" => Ok(AuditClass::Read),
+        "write" => Ok(AuditClass::Write),
+        "auth" => Ok(AuditClass::Auth),
+        "admin" => Ok(AuditClass::Admin),
+        _ => invalid(format!(
+            "--stele-audit-log-classes has {name:?}, must be of: read, write, auth, admin"
+        )),
     };
     let classes = values.get(flags::STELE_AUDIT_LOG_CLASSES);
     let prefixes = values.get(flags::STELE_AUDIT_LOG_PREFIXES);
@@ -76,11 +83,11 @@ pub(super) fn audit(
 /// Parses a log level, ignoring case as etcd does.
 fn level(text: &str) -> Result<Level, ConfigError> {
     match text.to_ascii_lowercase().as_str() {
-        "debug" => Ok(Level::Debug),
-        "info" | "" => Ok(Level::Info),
-        "warn" | "warning" => Ok(Level::Warn),
-        // `Error` is our highest level and includes fatal errors.
-        "error" | "dpanic" | "panic" | "fatal" => Ok(Level::Error),
+        "debug" => Ok(Level::DEBUG),
+        "info" | "" => Ok(Level::INFO),
+        "warn" | "warning" => Ok(Level::WARN),
+        // `ERROR` is our highest level and includes fatal errors.
+        "error" | "dpanic" | "panic" | "fatal" => Ok(Level::ERROR),
         _ => invalid(format!(
             "--log-level is {text:?}, must be one of: debug, info, warn, error, panic, fatal"
         )),
@@ -104,36 +111,19 @@ struct RotationOptions {
 const DEFAULT_MAX_MEGABYTES: u64 = 100;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-fn check_single_file(outputs: &[Output]) -> Result<(), ConfigError> {
-    let files = outputs
-        .iter()
-        .filter(|output| matches!(output, Output::File(_)));
-    if files.count() != 1 {
-        return invalid(
-            "--log-outputs requires a single file path when --log-rotate-config-json is defined",
-        );
-    }
-    Ok(())
+fn parse_rotation(json: &str) -> serde_json::Result<RotationOptions> {
+    let options = serde_json::from_str::<Map<String, Value>>(json)?.into_iter();
+    // Go matches JSON keys case-insensitively.
+    let options = options.map(|(key, value)| (key.to_ascii_lowercase(), value));
+    serde_json::from_value(options.collect())
 }
 
-fn rotation(values: &Values, notices: &mut Vec<String>) -> Result<Rotation, ConfigError> {
-    let options = values.get(flags::LOG_ROTATION_CONFIG_JSON);
-    let options: Map<String, Value> = match serde_json::from_str(&options) {
-        Ok(options) => options,
-        Err(error) if error.is_data() => {
-            return invalid(format!("invalid log rotation config: {error}"));
-        }
-        Err(error) => {
-            return invalid(format!("improperly formatted log rotation config: {error}"));
-        }
-    };
-    // Go matches JSON keys case-insensitively.
-    let options = options.into_iter();
-    let options = options.map(|(key, value)| (key.to_ascii_lowercase(), value));
-    let options: RotationOptions = match serde_json::from_value(Value::Object(options.collect())) {
-        Ok(options) => options,
-        Err(error) => return invalid(format!("invalid log rotation config: {error}")),
-    };
+fn rotation(values: &FlagValues, notices: &mut Vec<String>) -> Result<Rotation, ConfigError> {
+    let json = values.get(flags::LOG_ROTATION_CONFIG_JSON);
+    let options = parse_rotation(&json).or_else(|error| match error.is_data() {
+        true => invalid(format!("invalid log rotation config: {error}")),
+        false => invalid(format!("improperly formatted log rotation config: {error}")),
+    })?;
     if options.localtime {
         notices.push("names of rotated log files are in UTC, whatever localtime says".to_owned());
     }

@@ -1,13 +1,11 @@
-//! Options, from their raw texts to one validated [`Config`].
+//! Parses and validates the server's options into one [`Config`].
 //!
-//! `flags` is the table of all options, `source` collects their values
-//! from the command line, the environment or a file, `value` reads single
-//! values, and this file checks them against each other and gives each part
-//! of the node its own small settings. No module below the node sees a `Config`.
+//! `flags` is the table of all options. `source` collects their values from the command line, the
+//! environment or a file, and `value` parses each one. The other files validate one group of
+//! options each. No module below `node` sees a `Config`.
 //!
-//! Two promises: an option is never dropped in silence (it works, or it is
-//! named in [`Config::notices`], or the start is refused), and nothing here
-//! changes the disk.
+//! An option is never ignored silently: it works, causes a warning in [`Config::notices`], or
+//! fails the start. This module does not write to the disk.
 
 mod auth;
 mod bitnami;
@@ -23,6 +21,8 @@ mod initial;
 mod listening;
 mod logs;
 mod source;
+#[cfg(test)]
+pub(crate) mod tests;
 mod tls;
 mod traces;
 mod value;
@@ -41,26 +41,25 @@ pub use cluster::Cluster;
 pub use command::command;
 pub use discovery::{Discovery, DnsDiscovery, ServiceDiscovery};
 pub use effect::{WithoutEffect, without_effect};
-pub use features::{Feature, Stage};
+pub use features::Feature;
 use flags::Key;
-pub use help::{help, usage};
-pub use initial::{Bootstrap, Initial, Joining, Known, Start};
+pub use help::{USAGE, help};
+pub use initial::{Bootstrap, FirstStart, Initial, Joining};
 pub use listening::Listen;
-use source::{Values, value_of};
-pub use tls::{PeerTls, SelfMades};
+use source::{FlagValues, Variables, value_of};
+pub use tls::{AutoTls, PeerTls};
 pub use value::parse_duration;
 
-/// Requests above this size are legal but unwise (etcd's limit for a remark).
-const REMARKABLE_REQUEST_BYTES: u64 = 10 << 20;
+/// As in etcd, a larger `--max-request-bytes` causes a warning.
+const MAX_RECOMMENDED_REQUEST_BYTES: u64 = 10 << 20;
 
 /// The quota when none is given (MNT-12).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// A call that takes longer is slow, when nothing else is said.
+/// Used when `--warning-unary-request-duration` is 0.
 const DEFAULT_SLOW_REQUEST: Duration = Duration::from_millis(300);
 
-/// The interval of progress notifications when none is given, and the
-/// shortest one.
+/// The default and the minimum of `--watch-progress-notify-interval`.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -71,7 +70,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Whether an import keeps etcd's files.
     pub keeps_etcd_files: bool,
-    /// Where the log is, if not in the data directory.
+    /// The raft log's directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
     pub initial: Initial,
     /// The snapshot that a member of a new cluster begins with.
@@ -81,68 +80,63 @@ pub struct Config {
     pub advertise_client_urls: Vec<Url>,
     /// Settings of connections to all listeners.
     pub connections: listener::PortSettings,
-    /// TLS of all `https` and `unixs` listeners. There if there is one.
+    /// TLS for the client and metrics listeners. `None` if none of them uses TLS.
     pub tls: Option<crate::http::tls::ServerTls>,
-    /// TLS between members.
     pub peer_tls: PeerTls,
-    /// Those of the certificates above that are to be made if they are missing.
-    pub self_made: SelfMades,
-    /// Where connections to other members come from; none: the system chooses.
+    /// The certificates to generate if their files are missing.
+    pub self_made: AutoTls,
+    /// The source address of connections to peers. `None` lets the system choose.
     pub peer_local_address: Option<IpAddr>,
     /// Access rules of the plain HTTP paths.
     pub access: AllowLists,
-    /// How users prove who they are.
     pub auth: Auth,
-    /// Whether `/v3/` is to be served.
+    /// Whether to serve the JSON gateway at `/v3/`.
     pub has_gateway: bool,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
     pub cluster: Cluster,
-    /// Whether the log goes unsynced. Acknowledged writes may then be lost.
+    /// Whether to skip syncing the raft log. Acknowledged writes may then be lost.
     pub unsafe_no_fsync: bool,
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
-    /// Size of the store above which writes are refused; none: no limit.
+    /// Writes are refused if the store is larger than this. `None` means no limit.
     pub quota_bytes: Option<u64>,
-    /// Memory for blocks of the store that are read.
+    /// The size of RocksDB's block cache.
     pub cache_bytes: usize,
-    /// Memory for answers until their clients have them.
+    /// The memory limit for responses that have not been sent yet.
     pub max_inflight_bytes: usize,
-    /// From this length on values are stored apart.
+    /// Values of at least this size are stored separately from their keys.
     pub large_value_bytes: usize,
     pub auto_compaction: Option<AutoCompaction>,
     pub watch_progress_interval: Duration,
-    /// Applying a command for longer than this is logged.
+    /// A command is logged if applying it takes longer than this.
     pub slow_apply: Duration,
-    /// So is a call that takes longer than this, with its steps.
+    /// A call is logged, with its steps, if it takes longer than this.
     pub slow_request: Duration,
     /// Whether histograms of gRPC calls are measured.
     pub has_extensive_metrics: bool,
     pub features: Vec<Feature>,
-    pub log: logging::Settings,
-    /// Where calls are logged; none: nowhere.
+    pub log: logging::LogSettings,
     pub audit: Option<logging::AuditSettings>,
-    /// Where traces go; none: nowhere.
     pub traces: Option<TraceSettings>,
     /// The options that were given, as on a command line, without secrets.
     pub given: String,
-    /// Warnings about the options, to be logged as
-    /// warnings once logging is set up.
+    /// Warnings about the options. The caller logs them once logging is set up.
     pub notices: Vec<String>,
 }
 
-/// When history is dropped without being asked.
+/// How much history automatic compaction keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// History older than this.
+    /// The revisions that are younger than this.
     Periodic(Duration),
-    /// Revisions further back than this.
+    /// This many revisions.
     Revision(i64),
 }
 
 /// The action that a command line asks for.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
+pub enum Action {
     Serve(Box<Config>),
     Help,
     Version,
@@ -150,58 +144,24 @@ pub enum Request {
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConfigError {
-    #[error("unknown flag: --{0}{hint}", hint = did_you_mean(.0))]
-    UnknownFlag(String),
-    #[error("not a flag: {0}")]
-    BadSyntax(String),
-    #[error("flag needs a value: --{0}")]
-    NoArgument(&'static str),
-    #[error("invalid value {text:?} for flag -{flag}: {reason}")]
-    BadArgument {
-        flag: &'static str,
-        text: String,
-        reason: String,
-    },
-    #[error("{0:?} is not a valid flag")]
-    Leftover(String),
-    #[error("invalid value {text:?} for environment variable {name}: {reason}")]
-    BadVariable {
-        name: String,
-        text: String,
-        reason: String,
-    },
-    #[error(
-        "environment variable {name} conflicts with flag --{flag}; unset the one or leave out the other"
-    )]
-    ShadowedVariable { name: String, flag: &'static str },
-    #[error("configuration file {}: {reason}", path.display())]
-    BadFile { path: PathBuf, reason: String },
+    /// The command line is malformed. The process prints its usage and exits with 2.
+    #[error("{0}")]
+    Usage(String),
+    /// The options are not valid. The process logs the error and exits with 1.
     #[error("{0}")]
     Invalid(String),
 }
 
-impl ConfigError {
-    /// Whether the command line itself could not be read. The process then
-    /// shows its usage and exits with 2; any other error is logged, and the
-    /// exit code is 1.
-    pub fn is_usage(&self) -> bool {
-        matches!(
-            self,
-            ConfigError::UnknownFlag(_)
-                | ConfigError::BadSyntax(_)
-                | ConfigError::NoArgument(_)
-                | ConfigError::BadArgument { .. }
-        )
-    }
-}
-
-fn did_you_mean(name: &str) -> String {
-    let hint = flags::most_similar(name).map(|flag| format!("; did you mean --{}?", flag.name));
-    hint.unwrap_or_default()
-}
-
 fn invalid<T>(text: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::Invalid(text.into()))
+}
+
+/// Adds the notice `label: a, b, c`, unless there are no items.
+fn note_list(notices: &mut Vec<String>, label: &str, items: impl IntoIterator<Item: ToString>) {
+    let items = Vec::from_iter(items.into_iter().map(|item| item.to_string()));
+    if !items.is_empty() {
+        notices.push(format!("{label}: {}", items.join(", ")));
+    }
 }
 
 /// Reads the options of a process: its arguments without the program's name,
@@ -209,64 +169,54 @@ fn invalid<T>(text: impl Into<String>) -> Result<T, ConfigError> {
 pub fn read(
     args: impl IntoIterator<Item = String>,
     variables: impl IntoIterator<Item = (String, String)>,
-) -> Result<Request, ConfigError> {
-    let mut values = Values::from_args(args)?;
+) -> Result<Action, ConfigError> {
+    let mut values = FlagValues::from_args(args)?;
     if values.get(flags::HELP) {
-        return Ok(Request::Help);
+        return Ok(Action::Help);
     }
     if values.get(flags::VERSION) {
-        return Ok(Request::Version);
+        return Ok(Action::Version);
     }
-    let mut variables: Vec<(String, String)> = variables.into_iter().collect();
+    let mut variables = Variables::from_iter(variables);
     let mut notices = Vec::new();
-    let is_given = |name: &str| flags::find(name).is_some_and(|flag| values.is_named(flag));
-    let beyond = bitnami::translate(&mut variables, is_given, &mut notices)?;
-    match config_file(&values, &variables) {
+    let is_given = |name: &str| flags::find(name).is_some_and(|flag| values.is_given(flag));
+    let bitnami = bitnami::translate(&mut variables, is_given, &mut notices)?;
+    let file_in_variable = value_of(&variables, CONFIG_FILE_VARIABLE).map(PathBuf::from);
+    match path(&values, flags::CONFIG_FILE).or(file_in_variable) {
         Some(path) => {
-            let ignored = ignored_beside_file(&values, &variables);
-            if !ignored.is_empty() {
-                notices.push(format!(
-                    "options come from {} alone; other flags and environment variables are ignored: {}",
-                    path.display(),
-                    ignored.join(", ")
-                ));
-            }
-            values = Values::from_file(&path)?;
+            let label = format!(
+                "options come from {} alone; other flags and environment variables are ignored",
+                path.display()
+            );
+            note_list(&mut notices, &label, overridden_by_file(&values, variables));
+            values = FlagValues::from_file(&path)?;
         }
         None => values.add_variables(variables, &mut notices)?,
     }
     let mut config = Config::check(values, notices)?;
-    config.auth.root_password = beyond.root_password;
-    config.initial_snapshot = beyond.initial_snapshot;
-    Ok(Request::Serve(Box::new(config)))
+    config.auth.root_password = bitnami.root_password;
+    config.initial_snapshot = bitnami.initial_snapshot;
+    Ok(Action::Serve(Box::new(config)))
 }
 
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
 /// The names of the flags and variables that a configuration file overrides.
-fn ignored_beside_file(values: &Values, variables: &[(String, String)]) -> Vec<String> {
+fn overridden_by_file(values: &FlagValues, variables: Variables) -> Vec<String> {
     let given = flags::FLAGS
         .iter()
-        .filter(|flag| values.is_named(flag) && flag.name != flags::CONFIG_FILE.flag.name)
+        .filter(|flag| values.is_given(flag) && flag.name != flags::CONFIG_FILE.flag.name)
         .map(|flag| format!("--{}", flag.name));
     let variables = variables
-        .iter()
-        .map(|(name, _)| name.clone())
+        .into_keys()
         .filter(|name| name.starts_with(flags::VARIABLE_PREFIX) && name != CONFIG_FILE_VARIABLE);
     given.chain(variables).collect()
 }
 
-/// The configuration file; a flag comes before the variable.
-fn config_file(values: &Values, variables: &[(String, String)]) -> Option<PathBuf> {
-    let given = Some(values.get(flags::CONFIG_FILE)).filter(|path| !path.is_empty());
-    let variable = || value_of(variables, CONFIG_FILE_VARIABLE).map(str::to_owned);
-    given.or_else(variable).map(PathBuf::from)
-}
-
 impl Config {
-    fn check(mut values: Values, mut notices: Vec<String>) -> Result<Config, ConfigError> {
+    fn check(mut values: FlagValues, mut notices: Vec<String>) -> Result<Config, ConfigError> {
         let given = values.to_line();
-        let old_gates = values.take_old_names(&mut notices);
+        let gates = values.take_old_names(&mut notices) + &values.get(flags::FEATURE_GATES);
         effect::check(&values, &mut notices)?;
         let values = &values;
 
@@ -277,7 +227,8 @@ impl Config {
         let tls = tls::settings(values, &listen, &self_made, &mut notices)?;
         let peer_tls = tls::peer_settings(values, &listen, &self_made, &mut notices)?;
         let (heartbeat, election_timeout) = cluster::raft_times(values)?;
-        let features = feature_gates(values, old_gates, &mut notices)?;
+        let features = features::parse(&gates, &mut notices)
+            .or_else(|reason| invalid(format!("--feature-gates: {reason}")))?;
         let initial = Initial::from_values(values)?;
         Ok(Config {
             data_dir,
@@ -327,51 +278,31 @@ impl Config {
     }
 }
 
-/// A text that must be one of `choices`.
-fn one_of(
-    values: &Values,
-    key: Key<String>,
-    choices: &'static [&'static str],
-) -> Result<&'static str, ConfigError> {
-    let (text, name) = (values.get(key), key.flag.name);
-    match choices.iter().find(|choice| **choice == text) {
-        Some(choice) => Ok(choice),
-        None => invalid(format!(
-            "--{name} is {text:?}, must be one of: {}",
-            choices.join(", ")
-        )),
-    }
-}
-
-/// A path; none if empty.
-fn path(values: &Values, key: Key<String>) -> Option<PathBuf> {
+/// Reads a path. An empty value gives `None`.
+fn path(values: &FlagValues, key: Key<String>) -> Option<PathBuf> {
     Some(values.get(key))
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
 }
 
-/// A number that counts something in memory.
-fn size(values: &Values, key: Key<u64>) -> Result<usize, ConfigError> {
-    match usize::try_from(values.get(key)) {
-        Ok(size) => Ok(size),
-        Err(_) => invalid(format!(
-            "--{} is larger than this machine can address",
-            key.flag.name
-        )),
-    }
+/// Reads a size or count that must fit in a `usize`.
+fn size(values: &FlagValues, key: Key<u64>) -> Result<usize, ConfigError> {
+    let name = key.flag.name;
+    usize::try_from(values.get(key))
+        .or_else(|_| invalid(format!("--{name} is larger than this machine can address")))
 }
 
-fn max_request_bytes(values: &Values, notices: &mut Vec<String>) -> Result<usize, ConfigError> {
+fn max_request_bytes(values: &FlagValues, notices: &mut Vec<String>) -> Result<usize, ConfigError> {
     let bytes = values.get(flags::MAX_REQUEST_BYTES);
-    if bytes > REMARKABLE_REQUEST_BYTES {
+    if bytes > MAX_RECOMMENDED_REQUEST_BYTES {
         notices.push(format!(
-            "--max-request-bytes is {bytes}; requests above {REMARKABLE_REQUEST_BYTES} bytes make other requests wait"
+            "--max-request-bytes is {bytes}; requests above {MAX_RECOMMENDED_REQUEST_BYTES} bytes make other requests wait"
         ));
     }
     size(values, flags::MAX_REQUEST_BYTES)
 }
 
-fn watch_progress_interval(values: &Values, notices: &mut Vec<String>) -> Duration {
+fn watch_progress_interval(values: &FlagValues, notices: &mut Vec<String>) -> Duration {
     let interval = values.get(flags::WATCH_PROGRESS_NOTIFY_INTERVAL);
     if interval.is_zero() {
         return DEFAULT_PROGRESS_INTERVAL;
@@ -384,58 +315,27 @@ fn watch_progress_interval(values: &Values, notices: &mut Vec<String>) -> Durati
     interval.max(MIN_PROGRESS_INTERVAL)
 }
 
-/// A bare number counts hours or revisions, by the mode.
-fn auto_compaction(values: &Values) -> Result<Option<AutoCompaction>, ConfigError> {
-    let mode = one_of(
-        values,
-        flags::AUTO_COMPACTION_MODE,
-        &["periodic", "revision"],
-    )?;
+/// A retention without a unit counts hours or revisions, depending on the mode.
+fn auto_compaction(values: &FlagValues) -> Result<Option<AutoCompaction>, ConfigError> {
+    let mode = values.get(flags::AUTO_COMPACTION_MODE);
     let text = values.get(flags::AUTO_COMPACTION_RETENTION);
-    let bad = |reason: String| {
-        ConfigError::Invalid(format!(
-            "--auto-compaction-retention in mode {mode}: {reason}"
-        ))
-    };
-    let number = text.parse::<u32>().ok();
-    match (mode, number) {
-        (_, Some(0)) => Ok(None),
-        ("revision", Some(count)) => Ok(Some(AutoCompaction::Revision(count.into()))),
-        ("revision", None) => match text.parse::<i64>() {
+    let periodic = |age: Duration| (!age.is_zero()).then_some(AutoCompaction::Periodic(age));
+    let parsed = match (mode.as_str(), text.parse::<u32>()) {
+        ("periodic", Ok(hours)) => Ok(periodic(Duration::from_secs(3600) * hours)),
+        ("periodic", Err(_)) => parse_duration(&text).map(periodic),
+        ("revision", Ok(0)) => Ok(None),
+        ("revision", _) => match text.parse::<i64>() {
             Ok(count) if count > 0 => Ok(Some(AutoCompaction::Revision(count))),
-            _ => Err(bad(format!("{text:?} is not a number of revisions"))),
+            _ => Err(format!("{text:?} is not a number of revisions")),
         },
-        (_, Some(hours)) => {
-            let period = Duration::from_secs(u64::from(hours) * 3600);
-            Ok(Some(AutoCompaction::Periodic(period)))
+        _ => {
+            return invalid(format!(
+                "--auto-compaction-mode is {mode:?}, must be one of: periodic, revision"
+            ));
         }
-        (_, None) => {
-            let period = parse_duration(&text).map_err(bad)?;
-            Ok(Some(AutoCompaction::Periodic(period)).filter(|_| !period.is_zero()))
-        }
-    }
+    };
+    parsed.or_else(|why| invalid(format!("--auto-compaction-retention in mode {mode}: {why}")))
 }
-
-fn feature_gates(
-    values: &Values,
-    mut switches: Vec<(String, bool)>,
-    notices: &mut Vec<String>,
-) -> Result<Vec<Feature>, ConfigError> {
-    let bad = |reason: String| ConfigError::Invalid(format!("--feature-gates: {reason}"));
-    switches.extend(features::parse(&values.get(flags::FEATURE_GATES)).map_err(bad)?);
-    let features = features::resolve(&switches).map_err(bad)?;
-    let moved = features::moved(&features);
-    if !moved.is_empty() {
-        notices.push(format!(
-            "feature gates accepted without effect: {}",
-            moved.join(", ")
-        ));
-    }
-    Ok(features)
-}
-
-#[cfg(test)]
-mod tests;
 
 /// etcd's default, unless the default of earlier releases has data.
 fn default_data_dir(name: &str) -> PathBuf {

@@ -10,58 +10,54 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use indexmap::IndexMap;
 use serde_json::Value as Json;
 
-use super::ConfigError;
-use super::flags::{self, FLAGS, Fate, Flag, Key, VARIABLE_PREFIX};
-use super::value::{Typed, Value};
+use super::ConfigError::{self, Invalid, Usage};
+use super::flags::{self, FLAGS, Flag, Key, Support, VARIABLE_PREFIX};
+use super::value::{FlagValue, Typed};
+
+/// Environment variables by name, in their original order.
+pub(super) type Variables = IndexMap<String, String>;
 
 /// The options that were given, each with its value.
 #[derive(Debug, Default)]
-pub(super) struct Values {
-    given: HashMap<&'static str, Value>,
-    is_from_file: bool,
+pub(super) struct FlagValues {
+    given: HashMap<&'static str, FlagValue>,
+    pub(super) is_from_file: bool,
 }
 
-impl Values {
+impl FlagValues {
     /// Parses the arguments after the program name. If a flag is repeated, the last value wins.
-    pub(super) fn from_args(args: impl IntoIterator<Item = String>) -> Result<Values, ConfigError> {
-        let mut values = Values::default();
+    pub(super) fn from_args(
+        args: impl IntoIterator<Item = String>,
+    ) -> Result<FlagValues, ConfigError> {
+        let mut values = FlagValues::default();
         let mut args = args.into_iter();
+        let positional = |arg: String| Err(Invalid(format!("{arg:?} is not a valid flag")));
         while let Some(arg) = args.next() {
             let body = match arg.strip_prefix('-') {
-                None | Some("") => return Err(ConfigError::Leftover(arg)),
+                None | Some("") => return positional(arg),
+                // `--` ends the flags.
+                Some("-") => return args.next().map_or(Ok(values), positional),
                 Some(body) => body.strip_prefix('-').unwrap_or(body),
             };
-            if body.is_empty() {
-                // `--` ends the flags. Any argument after it is an error.
-                return args
-                    .next()
-                    .map_or(Ok(values), |arg| Err(ConfigError::Leftover(arg)));
-            }
             if body.starts_with(['-', '=']) {
-                return Err(ConfigError::BadSyntax(arg));
+                return Err(Usage(format!("not a flag: {arg}")));
             }
-            let (name, value) = match body.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (body, None),
+            let name = match body.split_once('=').map_or(body, |(name, _)| name) {
+                "h" => "help",
+                name => name,
             };
-            let name = if name == "h" { "help" } else { name };
-            let flag =
-                flags::find(name).ok_or_else(|| ConfigError::UnknownFlag(name.to_owned()))?;
-            let text = match value {
-                Some(text) => text,
-                None if flag.kind.is_switch() => "true".to_owned(),
-                None => args.next().ok_or(ConfigError::NoArgument(flag.name))?,
+            let flag = flags::find(name).ok_or_else(|| unknown_flag(name))?;
+            let text = match body.split_once('=') {
+                Some((_, text)) => Some(text.to_owned()),
+                None if flag.kind.is_switch() => Some("true".to_owned()),
+                None => args.next(),
             };
-            let value = flag
-                .kind
-                .parse(&text)
-                .map_err(|reason| ConfigError::BadArgument {
-                    flag: flag.name,
-                    text,
-                    reason,
-                })?;
+            let text = text.ok_or_else(|| Usage(format!("flag needs a value: --{name}")))?;
+            let bad = |reason| Usage(format!("invalid value {text:?} for flag -{name}: {reason}"));
+            let value = flag.kind.parse(&text).map_err(bad)?;
             values.given.insert(flag.name, value);
         }
         Ok(values)
@@ -71,48 +67,38 @@ impl Values {
     /// because container images set some, such as `ETCD_VER`.
     pub(super) fn add_variables(
         &mut self,
-        variables: impl IntoIterator<Item = (String, String)>,
+        mut variables: Variables,
         notices: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
-        let mut from_variables = HashMap::new();
+        variables.retain(|name, _| name.starts_with(VARIABLE_PREFIX));
         for (name, text) in variables {
-            if !name.starts_with(VARIABLE_PREFIX) {
-                continue;
-            }
-            let is_asked = |flag: &&Flag| !matches!(flag.name, "version" | "help");
-            let flag = FLAGS
-                .iter()
-                .filter(is_asked)
-                .find(|flag| flag.variable() == name);
-            let Some(flag) = flag else {
+            let flag = FLAGS.iter().find(|flag| flags::variable(flag.name) == name);
+            let Some(flag) = flag.filter(|flag| !matches!(flag.name, "version" | "help")) else {
                 notices.push(format!("unrecognized environment variable {name}"));
                 continue;
             };
-            if self.given.contains_key(flag.name) {
-                return Err(ConfigError::ShadowedVariable {
-                    name,
-                    flag: flag.name,
-                });
+            if self.is_given(flag) {
+                return Err(Invalid(format!(
+                    "environment variable {name} conflicts with flag --{}; unset the one or leave \
+                     out the other",
+                    flag.name
+                )));
             }
-            if text.is_empty() {
-                continue;
+            if !text.is_empty() {
+                let value = flag.kind.parse(&text).map_err(|reason| {
+                    Invalid(format!(
+                        "invalid value {text:?} for environment variable {name}: {reason}"
+                    ))
+                })?;
+                self.given.insert(flag.name, value);
             }
-            let value = flag
-                .kind
-                .parse(&text)
-                .map_err(|reason| ConfigError::BadVariable { name, text, reason })?;
-            from_variables.insert(flag.name, value);
         }
-        self.given.extend(from_variables);
         Ok(())
     }
 
     /// Reads a YAML or JSON file. Keys are case-insensitive, and unknown keys are ignored.
-    pub(super) fn from_file(path: &Path) -> Result<Values, ConfigError> {
-        let error = |reason: String| ConfigError::BadFile {
-            path: path.to_owned(),
-            reason,
-        };
+    pub(super) fn from_file(path: &Path) -> Result<FlagValues, ConfigError> {
+        let error = |why: String| Invalid(format!("configuration file {}: {why}", path.display()));
         let text = std::fs::read_to_string(path).map_err(|e| error(e.to_string()))?;
         // Skip the byte order mark that Windows editors add.
         let text = text.trim_start_matches('\u{feff}');
@@ -120,16 +106,14 @@ impl Values {
         if !matches!(root, Json::Object(_) | Json::Null) {
             return Err(error("must be a mapping of options".to_owned()));
         }
-        let mut values = Values {
+        let mut values = FlagValues {
             given: HashMap::new(),
             is_from_file: true,
         };
         for flag in FLAGS.iter().filter(|flag| !flag.file_key.is_empty()) {
-            let found = flag
-                .file_key
-                .split('/')
-                .try_fold(&root, |json, key| entry(json, key));
-            let Some(json) = found else { continue };
+            let Some(json) = flag.file_key.split('/').try_fold(&root, entry) else {
+                continue;
+            };
             let value = flag
                 .kind
                 .read_from_file(json)
@@ -139,62 +123,44 @@ impl Values {
         Ok(values)
     }
 
-    /// Moves the value of each renamed flag to its new name, unless that is set too. Removes and
-    /// returns the old flags that have become feature gates.
-    pub(super) fn take_old_names(&mut self, notices: &mut Vec<String>) -> Vec<(String, bool)> {
-        let mut gates = Vec::new();
+    /// Moves the value of each renamed flag to its new name, unless that is set too. Returns the
+    /// old flags that have become feature gates, as `Name=bool,` for each.
+    pub(super) fn take_old_names(&mut self, notices: &mut Vec<String>) -> String {
+        let mut gates = String::new();
         for flag in FLAGS {
-            let new = match flag.fate {
-                Fate::RenamedTo(new) => format!("--{new}"),
-                Fate::Gate(gate) => format!("--feature-gates={gate}"),
+            let new = match (flag.support, self.given.get(flag.name).cloned()) {
+                (Support::RenamedTo(new), Some(value)) => {
+                    self.given.entry(new).or_insert(value);
+                    format!("--{new}")
+                }
+                (Support::Gate(gate), Some(value)) => {
+                    gates += &format!("{gate}={value},");
+                    format!("--feature-gates={gate}")
+                }
                 _ => continue,
             };
-            let Some(value) = self.given.remove(flag.name) else {
-                continue;
-            };
             notices.push(format!("--{} is deprecated, use {new}", flag.name));
-            match (flag.fate, value) {
-                (Fate::Gate(gate), Value::Bool(is_on)) => gates.push((gate.to_owned(), is_on)),
-                (Fate::RenamedTo(new), value) => {
-                    self.given.entry(new).or_insert(value);
-                }
-                (fate, value) => unreachable!("{fate:?} has a {value:?}"),
-            }
         }
         gates
     }
 
-    pub(super) fn is_from_file(&self) -> bool {
-        self.is_from_file
-    }
-
-    pub(super) fn is_given<T>(&self, key: Key<T>) -> bool {
-        self.given.contains_key(key.flag.name)
-    }
-
-    /// The value of an option: as given, or its default.
-    pub(super) fn get<T: Typed>(&self, key: Key<T>) -> T {
-        let Flag {
-            name,
-            kind,
-            default,
-            ..
-        } = key.flag;
-        let given = self.given.get(name).cloned();
-        let value = given.unwrap_or_else(|| kind.parse(default).expect("defaults are valid"));
+    /// The given value of an option, or its default.
+    pub(super) fn get<T: Typed>(&self, Key { flag, .. }: Key<T>) -> T {
+        let default = || flag.kind.parse(flag.default).expect("defaults are valid");
+        let value = self.given.get(flag.name).cloned().unwrap_or_else(default);
         T::take(value).expect("a row's kind is that of its type")
     }
 
     /// Whether the option differs from its default. Manifests often spell out defaults, which
     /// should cause no warning.
-    pub(super) fn is_moved(&self, flag: &Flag) -> bool {
+    pub(super) fn differs_from_default(&self, flag: &Flag) -> bool {
         self.given
             .get(flag.name)
             .is_some_and(|value| flag.kind.parse(flag.default).as_ref() != Ok(value))
     }
 
     /// Whether the option was set, even to its default.
-    pub(super) fn is_named(&self, flag: &Flag) -> bool {
+    pub(super) fn is_given(&self, flag: &Flag) -> bool {
         self.given.contains_key(flag.name)
     }
 
@@ -211,10 +177,16 @@ impl Values {
     }
 }
 
+fn unknown_flag(name: &str) -> ConfigError {
+    Usage(match flags::most_similar(name) {
+        Some(similar) => format!("unknown flag: --{name}; did you mean --{}?", similar.name),
+        None => format!("unknown flag: --{name}"),
+    })
+}
+
 /// The value of an environment variable. An empty value counts as unset.
-pub(super) fn value_of<'a>(variables: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    let found = variables.iter().find(|(other, _)| other == name);
-    let value = found.map(|(_, value)| value.as_str());
+pub(super) fn value_of<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+    let value = variables.get(name).map(String::as_str);
     value.filter(|value| !value.is_empty())
 }
 

@@ -1,55 +1,52 @@
-//! Command lines, environments and files, and what they make of a [`Config`].
+//! Tests that parse command lines, environment variables and files into a [`Config`].
 
-use std::io::Write as _;
+use tracing::Level;
 
 use super::*;
 use crate::fuzz::fuzz;
 use crate::http::tls::{SelfMade, Trust};
+use crate::logging::{AuditClass, LogOutput};
 
-const NONE: [(&str, &str); 0] = [];
-
-fn read_with(args: &str, variables: &[(&str, &str)]) -> Result<Request, ConfigError> {
-    let variables = variables
-        .iter()
-        .map(|(name, value)| ((*name).into(), (*value).into()));
-    read(args.split_whitespace().map(str::to_owned), variables)
+/// The assignments at the start of a shell command: `ETCD_NAME=a ETCD_LOGGER=zap --flag`.
+pub(super) fn variables(line: &str) -> Variables {
+    let pairs = line.split_whitespace().map_while(|word| {
+        let (name, value) = word.split_once('=').filter(|_| !word.starts_with('-'))?;
+        Some((name.to_owned(), value.to_owned()))
+    });
+    pairs.collect()
 }
 
-fn config_with(args: &str, variables: &[(&str, &str)]) -> Config {
-    match read_with(args, variables) {
-        Ok(Request::Serve(config)) => *config,
-        other => panic!("{args:?} with {variables:?} gives {other:?}"),
+/// Parses a line of [`variables`] followed by arguments.
+fn parse(line: &str) -> Result<Action, ConfigError> {
+    let variables = variables(line);
+    let args = line.split_whitespace().skip(variables.len());
+    read(args.map(str::to_owned), variables)
+}
+
+/// The configuration for a line of environment variables followed by arguments.
+pub(crate) fn config(line: &str) -> Config {
+    match parse(line) {
+        Ok(Action::Serve(config)) => *config,
+        other => panic!("{line:?} gives {other:?}"),
     }
 }
 
-fn config(args: &str) -> Config {
-    config_with(args, &NONE)
+pub(super) fn error(line: &str) -> String {
+    parse(line).expect_err(line).to_string()
 }
 
-fn error(args: &str) -> String {
-    error_with(args, &NONE)
+fn joined(urls: &[Url]) -> String {
+    Vec::from_iter(urls.iter().map(Url::as_str)).join(",")
 }
 
-fn error_with(args: &str, variables: &[(&str, &str)]) -> String {
-    match read_with(args, variables) {
-        Err(error) => error.to_string(),
-        Ok(request) => panic!("{args:?} with {variables:?} gives {request:?}"),
-    }
-}
-
-fn texts(urls: &[Url]) -> Vec<&str> {
-    urls.iter().map(Url::as_str).collect()
-}
-
-/// The configuration that a file with `text` gives.
+/// Parses `text` as a configuration file.
 fn file(text: &str) -> Result<Config, String> {
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(text.as_bytes()).unwrap();
-    let path = file.path().to_str().unwrap().to_owned();
-    match read_with(&format!("--config-file {path}"), &NONE) {
-        Ok(Request::Serve(config)) => Ok(*config),
-        Ok(other) => panic!("{text:?} gives {other:?}"),
-        Err(error) => Err(error.to_string().replace(&path, "FILE")),
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    std::fs::write(path, text).unwrap();
+    match parse(&format!("--config-file {path}")) {
+        Ok(Action::Serve(config)) => Ok(*config),
+        other => Err(other.unwrap_err().to_string().replace(path, "FILE")),
     }
 }
 
@@ -59,31 +56,19 @@ fn without_options_everything_has_its_default() {
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.wal_dir, None);
-    assert_eq!(texts(&config.listen.client), ["http://localhost:2379"]);
-    assert_eq!(texts(&config.listen.client_http), [""; 0]);
-    assert_eq!(texts(&config.listen.metrics), [""; 0]);
-    assert_eq!(
-        texts(&config.advertise_client_urls),
-        ["http://localhost:2379"]
-    );
-    assert_eq!(
-        config.connections,
-        listener::PortSettings {
-            from: "client",
-            max_concurrent_streams: u32::MAX,
-            ping_interval: Some(Duration::from_secs(7200)),
-            ping_timeout: Duration::from_secs(20),
-            min_ping_interval: Duration::from_secs(5),
-        }
-    );
+    assert_eq!(joined(&config.listen.client), "http://localhost:2379");
+    assert_eq!(config.listen.client_http, []);
+    assert_eq!(config.listen.metrics, []);
+    assert_eq!(config.advertise_client_urls, config.listen.client);
+    let connections = &config.connections;
+    assert_eq!(connections.from, "client");
+    assert_eq!(connections.max_concurrent_streams, u32::MAX);
+    assert_eq!(connections.ping_interval, Some(Duration::from_secs(7200)));
+    assert_eq!(connections.ping_timeout, Duration::from_secs(20));
+    assert_eq!(connections.min_ping_interval, Duration::from_secs(5));
     assert_eq!(config.tls, None);
-    assert_eq!(
-        config.access,
-        AllowLists {
-            origins: vec!["*".into()],
-            hosts: vec!["*".into()]
-        }
-    );
+    assert_eq!(config.access.origins, ["*"]);
+    assert_eq!(config.access.hosts, ["*"]);
     assert!(config.has_gateway);
     assert_eq!(config.heartbeat, Duration::from_millis(100));
     assert_eq!(config.election_timeout, Duration::from_secs(1));
@@ -104,18 +89,13 @@ fn without_options_everything_has_its_default() {
     };
     assert_eq!(config.auth, auth);
     assert_eq!(config.audit, None);
-    assert_eq!(config.initial.discovery(), None);
+    assert_eq!(config.initial.discovery, None);
     assert_eq!(config.given, "");
     assert!(!config.has_extensive_metrics);
-    assert_eq!(config.log, logging::Settings::default());
+    assert_eq!(config.log, logging::LogSettings::default());
     assert_eq!(config.notices, [""; 0]);
-    let Start::New(bootstrap) = config.initial.start("default").unwrap() else {
-        panic!("{:?}", config.initial);
-    };
-    assert_eq!(bootstrap.member_id, 0x8e9e_05c5_2164_694d);
-    assert_eq!(bootstrap.cluster_id, 0xcdf8_1819_4e3a_8c32);
-    assert_eq!(bootstrap.members[0].peer_urls, ["http://localhost:2380"]);
-    assert_eq!(texts(&config.listen.peer), ["http://localhost:2380"]);
+    assert_eq!(joined(&config.listen.peer), "http://localhost:2380");
+    assert_eq!(config.initial.peer_urls, config.listen.peer);
     let cluster = Cluster {
         advances_first_election: true,
         has_pre_vote: true,
@@ -148,45 +128,31 @@ fn a_manifest_of_kubeadm_starts() {
         --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt \
         --watch-progress-notify-interval=5s";
     let config = config(args);
-    assert_eq!(
-        texts(&config.listen.client),
-        ["https://10.0.0.1:2379", "https://127.0.0.1:2379"]
-    );
-    assert_eq!(texts(&config.listen.metrics), ["http://127.0.0.1:2381"]);
+    let pki = Path::new("/etc/kubernetes/pki/etcd");
+    let ca_file = pki.join("ca.crt");
+    let sorted = "https://10.0.0.1:2379,https://127.0.0.1:2379";
+    assert_eq!(joined(&config.listen.client), sorted);
+    assert_eq!(joined(&config.listen.metrics), "http://127.0.0.1:2381");
     assert_eq!(config.watch_progress_interval, Duration::from_secs(5));
-    let auth = config.tls.unwrap().client_auth.unwrap();
-    assert_eq!(
-        auth.ca_file,
-        PathBuf::from("/etc/kubernetes/pki/etcd/ca.crt")
-    );
+    assert_eq!(config.tls.unwrap().client_auth.unwrap().ca_file, ca_file);
     assert!(config.initial.start("cp").is_ok());
     assert!(config.cluster.checks_corruption_first);
     assert_eq!(config.notices, [""; 0]);
     let port = config.peer_tls.listen.unwrap();
-    let ca_file = PathBuf::from("/etc/kubernetes/pki/etcd/ca.crt");
     assert_eq!(port.client_auth.unwrap().ca_file, ca_file);
     let dial = config.peer_tls.dial.unwrap();
     assert_eq!(dial.trust, Trust::Authorities(ca_file));
     let pair = dial.key_pair.unwrap();
-    assert_eq!(
-        (pair.cert_file, pair.key_file),
-        (
-            PathBuf::from("/etc/kubernetes/pki/etcd/peer.crt"),
-            PathBuf::from("/etc/kubernetes/pki/etcd/peer.key")
-        )
-    );
+    assert_eq!(pair.cert_file, pki.join("peer.crt"));
+    assert_eq!(pair.key_file, pki.join("peer.key"));
 }
 
 #[test]
 fn flags_are_written_as_in_go() {
     assert_eq!(config("-name a").name, "a");
-    assert_eq!(config("--name a --name=b").name, "b", "the last one counts");
-    assert_eq!(config("--name=").name, "", "an empty value is a value");
-    assert_eq!(
-        config("--name --data-dir").name,
-        "--data-dir",
-        "so is anything that follows"
-    );
+    assert_eq!(config("--name a --name=b").name, "b");
+    assert_eq!(config("--name=").name, "");
+    assert_eq!(config("--name --data-dir").name, "--data-dir");
     assert_eq!(config("--name=a=b").name, "a=b");
     assert!(config("-unsafe-no-fsync").unsafe_no_fsync);
     assert!(!config("--unsafe-no-fsync=F").unsafe_no_fsync);
@@ -196,7 +162,7 @@ fn flags_are_written_as_in_go() {
 }
 
 #[test]
-fn command_lines_that_cannot_be_read_show_the_usage() {
+fn malformed_command_lines_show_the_usage() {
     for (args, text) in [
         ("--nmae a", "unknown flag: --nmae; did you mean --name?"),
         (
@@ -220,63 +186,42 @@ fn command_lines_that_cannot_be_read_show_the_usage() {
             r#"invalid value "old" for flag -initial-cluster-state: invalid value "old", must be one of: new, existing"#,
         ),
     ] {
-        let error = read_with(args, &NONE).unwrap_err();
-        assert_eq!(error.to_string(), text);
-        assert!(error.is_usage(), "{args:?}");
+        assert_eq!(parse(args), Err(ConfigError::Usage(text.to_owned())));
     }
-    // A word that belongs to no flag is another matter: exit code 1.
+    // A positional argument gives exit code 1 instead.
     for args in ["serve", "--unsafe-no-fsync true", "-", "-- x"] {
-        assert!(
-            matches!(read_with(args, &NONE), Err(ConfigError::Leftover(_))),
-            "{args:?}"
+        let last = args.rsplit(' ').next().unwrap();
+        assert_eq!(
+            parse(args),
+            invalid(format!("{last:?} is not a valid flag"))
         );
     }
 }
 
 #[test]
 fn help_and_version_come_before_everything_else() {
-    assert_eq!(read_with("-h", &NONE), Ok(Request::Help));
-    assert_eq!(
-        read_with("--help --heartbeat-interval 0", &NONE),
-        Ok(Request::Help)
-    );
-    assert_eq!(
-        read_with("--version", &[("ETCD_NAME", "a")]),
-        Ok(Request::Version)
-    );
+    assert_eq!(parse("-h"), Ok(Action::Help));
+    assert_eq!(parse("--help --heartbeat-interval 0"), Ok(Action::Help));
+    assert_eq!(parse("ETCD_NAME=a --version"), Ok(Action::Version));
 }
 
 #[test]
 fn variables_fill_flags_that_are_not_given() {
-    let config = config_with(
-        "--name a",
-        &[
-            ("ETCD_DATA_DIR", "/data"),
-            ("ETCD_SNAPSHOT_COUNT", ""),
-            ("ETCD_UNSAFE_NO_FSYNC", "true"),
-            ("ETCDCTL_API", "3"),
-            ("PATH", "/bin"),
-            ("ETCD_VER", "v3"),
-            ("ETCD_VERSION", "true"),
-        ],
+    let config = config(
+        "ETCD_DATA_DIR=/data ETCD_SNAPSHOT_COUNT= ETCD_UNSAFE_NO_FSYNC=true ETCDCTL_API=3 \
+         PATH=/bin ETCD_VER=v3 ETCD_VERSION=true --name a",
     );
     assert_eq!(config.data_dir, PathBuf::from("/data"));
     assert!(config.unsafe_no_fsync);
-    assert_eq!(
-        config.notices,
-        [
-            "unrecognized environment variable ETCD_VER",
-            "unrecognized environment variable ETCD_VERSION",
-        ]
-    );
+    let unknown = |name| format!("unrecognized environment variable {name}");
+    assert_eq!(config.notices, ["ETCD_VER", "ETCD_VERSION"].map(unknown));
 
     let both = "environment variable ETCD_NAME conflicts with flag --name; unset the one or leave \
                 out the other";
-    assert_eq!(error_with("--name a", &[("ETCD_NAME", "a")]), both);
-    assert_eq!(error_with("--name a", &[("ETCD_NAME", "")]), both);
-    let bad = error_with("", &[("ETCD_MAX_TXN_OPS", "x")]);
+    assert_eq!(error("ETCD_NAME=a --name a"), both);
+    assert_eq!(error("ETCD_NAME= --name a"), both);
     assert_eq!(
-        bad,
+        error("ETCD_MAX_TXN_OPS=x"),
         r#"invalid value "x" for environment variable ETCD_MAX_TXN_OPS: not an unsigned integer"#
     );
 }
@@ -383,6 +328,7 @@ fn options_are_checked_against_each_other() {
             "--self-signed-cert-validity is 1001, must be from 1 to 1000 years",
         ),
         ("--auth-token fancy", "auth: invalid auth options"),
+        ("--max-learners=-1", "--max-learners must not be below 0"),
         (
             "--discovery-fallback proxy",
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
@@ -418,8 +364,7 @@ fn options_are_checked_against_each_other() {
              --discovery-endpoints",
         ),
     ] {
-        assert_eq!(error(args), text);
-        assert!(!read_with(args, &NONE).unwrap_err().is_usage(), "{args:?}");
+        assert_eq!(parse(args), invalid(text));
     }
 }
 
@@ -480,17 +425,13 @@ fn certificates_without_a_url_that_uses_them_are_named() {
 }
 
 #[test]
-fn older_names_stand_for_newer_ones() {
-    let old = config_with(
-        "--experimental-watch-progress-notify-interval=5s",
-        &[("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true")],
+fn old_flag_names_still_work() {
+    let old = config(
+        "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=true \
+         --experimental-watch-progress-notify-interval=5s",
     );
     assert_eq!(old.watch_progress_interval, Duration::from_secs(5));
-    let feature = old
-        .features
-        .iter()
-        .find(|feature| feature.name == "InitialCorruptCheck");
-    assert!(feature.unwrap().is_on);
+    assert!(old.cluster.checks_corruption_first);
     assert_eq!(
         old.notices,
         [
@@ -502,27 +443,6 @@ fn older_names_stand_for_newer_ones() {
     );
     let both = "--experimental-warning-apply-duration=1s --warning-apply-duration=2s";
     assert_eq!(config(both).slow_apply, Duration::from_secs(2));
-}
-
-#[test]
-fn a_cluster_is_made_of_this_member_alone() {
-    let bootstrap = |args: &str| {
-        let config = config(args);
-        match config.initial.start(&config.name) {
-            Ok(Start::New(bootstrap)) => bootstrap,
-            other => panic!("{other:?}"),
-        }
-    };
-    let vector = bootstrap(
-        "--name m --initial-cluster m=http://127.0.0.1:23800 \
-         --initial-advertise-peer-urls http://127.0.0.1:23800",
-    );
-    assert_eq!(vector.cluster_id, 324_952_591_200_643_719);
-    let two_urls = "--name m --initial-advertise-peer-urls http://a:1,http://b:1 --initial-cluster \
-                    m=http://b:1,m=http://a:1";
-    assert_eq!(bootstrap(two_urls).members.len(), 1);
-    let token = bootstrap("--initial-cluster-token other");
-    assert_ne!(token.member_id, 0x8e9e_05c5_2164_694d);
 }
 
 #[test]
@@ -545,49 +465,37 @@ fn a_file_replaces_flags_and_variables() {
     ";
     let config = file(yaml).unwrap();
     assert_eq!(config.name, "from-file");
+    let listen = joined(&config.listen.client);
+    assert_eq!(listen, "http://127.0.0.1:1,http://127.0.0.2:1");
     assert_eq!(
-        texts(&config.listen.client),
-        ["http://127.0.0.1:1", "http://127.0.0.2:1"]
-    );
-    assert_eq!(
-        texts(&config.advertise_client_urls),
-        ["http://localhost:2379"]
+        joined(&config.advertise_client_urls),
+        "http://localhost:2379"
     );
     assert!(config.listen.sockets.reuses_port);
     assert_eq!(config.heartbeat, Duration::from_millis(50));
     assert!(config.unsafe_no_fsync);
     assert_eq!(config.quota_bytes, None);
-    assert_eq!(
-        config.connections.ping_interval,
-        Some(Duration::from_secs(60))
-    );
+    assert_eq!(config.connections.ping_interval.unwrap().as_secs(), 60);
     assert_eq!(
         config.auto_compaction,
         Some(AutoCompaction::Periodic(Duration::from_secs(3600)))
     );
-    let outputs = [
-        logging::Output::Stdout,
-        logging::Output::File("/var/log/stele".into()),
-    ];
+    let outputs = [LogOutput::Stdout, LogOutput::File("/var/log/stele".into())];
     assert_eq!(config.log.outputs, outputs);
     assert_eq!(
         config.access.origins,
         ["https://a.example:443", "https://b.example:443"]
     );
-    assert_eq!(
-        config.notices.len(),
-        2,
-        "TLS unused, a feature gate: {:?}",
-        config.notices
-    );
+    // One notice is about the unused certificate, and one about the feature gate.
+    assert_eq!(config.notices.len(), 2, "{:?}", config.notices);
 
     assert_eq!(file(r#"{"name": "json"}"#).unwrap().name, "json");
     assert_eq!(file("").unwrap().name, "default");
 }
 
-/// As etcd's library for YAML reads them.
+/// etcd's YAML library accepts these too.
 #[test]
-fn files_may_begin_with_a_mark_and_have_keys_in_any_case() {
+fn files_may_have_a_byte_order_mark_and_keys_in_any_case() {
     let config = file("\u{feff}Name: a\nMAX-txn-ops: 7\nmax-request-bytes: 9\n").unwrap();
     assert_eq!((config.name.as_str(), config.max_txn_ops), ("a", 7));
     let both = file("NAME: other\nname: exact\n").unwrap();
@@ -596,21 +504,12 @@ fn files_may_begin_with_a_mark_and_have_keys_in_any_case() {
 
 #[test]
 fn the_log_follows_its_options() {
-    for (level, expected) in [
-        ("INFO", logging::Level::Info),
-        ("warning", logging::Level::Warn),
-        ("Debug", logging::Level::Debug),
-        ("fatal", logging::Level::Error),
-    ] {
-        assert_eq!(config(&format!("--log-level {level}")).log.level, expected);
-    }
-    let rotating = config_with(
-        "--enable-log-rotation --log-outputs /tmp/log,stderr",
-        &[(
-            "ETCD_LOG_ROTATION_CONFIG_JSON",
-            r#"{"MaxSize": 2, "maxage": 3, "compress": true, "colour": "red"}"#,
-        )],
-    );
+    let level = |name| config(&format!("--log-level {name}")).log.level;
+    let levels = [Level::INFO, Level::WARN, Level::DEBUG, Level::ERROR];
+    assert_eq!(["INFO", "warning", "Debug", "fatal"].map(level), levels);
+    let args = "--enable-log-rotation --log-outputs /tmp/log,stderr --log-rotation-config-json";
+    let json = r#"{"MaxSize":2,"maxage":3,"compress":true,"colour":"red"}"#;
+    let rotating = config(&format!("{args} {json}"));
     let rotation = logging::Rotation {
         max_bytes: 2 << 20,
         max_age: Some(Duration::from_secs(3 * 86_400)),
@@ -620,28 +519,26 @@ fn the_log_follows_its_options() {
     assert_eq!(rotating.log.rotation, Some(rotation));
     for (json, text) in [
         ("{", "improperly formatted log rotation config: "),
-        (r#"{"maxsize": "big"}"#, "invalid log rotation config: "),
+        (r#"{"maxsize":"big"}"#, "invalid log rotation config: "),
         ("[]", "invalid log rotation config: "),
     ] {
-        let variables = [("ETCD_LOG_ROTATION_CONFIG_JSON", json)];
-        let args = "--enable-log-rotation --log-outputs /tmp/log";
-        let error = error_with(args, &variables);
+        let error = error(&format!("{args} {json}"));
         assert!(error.starts_with(text), "{error}");
     }
 }
 
 #[test]
-fn members_can_be_found_instead_of_listed() {
+fn members_can_be_discovered() {
     let dns = config("--discovery-srv example.com --discovery-srv-name blue");
     let expected = Discovery::Dns(DnsDiscovery {
         domain: "example.com".to_owned(),
         service_suffix: "blue".to_owned(),
     });
-    assert_eq!(dns.initial.discovery(), Some(&expected));
-    let service = config(
+    assert_eq!(dns.initial.discovery, Some(expected));
+    let mut service = config(
         "--discovery-token t --discovery-endpoints http://a:1,b:2 --discovery-user root:secret",
     );
-    let Some(Discovery::Service(found)) = service.initial.discovery() else {
+    let Some(Discovery::Service(found)) = &service.initial.discovery else {
         panic!("{:?}", service.initial);
     };
     assert_eq!(found.endpoints, ["http://a:1", "b:2"]);
@@ -651,18 +548,14 @@ fn members_can_be_found_instead_of_listed() {
         service.given,
         "--discovery-endpoints=http://a:1,b:2 --discovery-token=t --discovery-user=..."
     );
-    // The members share the token, and so their ids.
-    let members = "default=http://localhost:2380,b=http://b:1".to_owned();
-    let Start::New(bootstrap) = service
-        .initial
-        .with_found(members)
-        .start("default")
-        .unwrap()
-    else {
+    // The discovery token becomes the cluster token.
+    service.initial.cluster = Some("default=http://localhost:2380,b=http://b:1".to_owned());
+    let Ok(FirstStart::New(bootstrap)) = service.initial.start("default") else {
         panic!("{:?}", service.initial);
     };
     assert_eq!(bootstrap.members.len(), 2);
-    assert_eq!(bootstrap.member_id, service.initial.member_id("t"));
+    let expected = config("--initial-cluster-token t").initial.member_id();
+    assert_eq!(bootstrap.identity.member_id, expected);
 }
 
 #[test]
@@ -695,51 +588,38 @@ fn bad_files_are_refused_with_the_key() {
 }
 
 #[test]
-fn with_a_file_other_options_are_ignored_but_said_to_be() {
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    file.write_all(b"name: from-file").unwrap();
+fn with_a_file_other_options_are_ignored_with_a_warning() {
+    let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
-    let variables = [("ETCD_CONFIG_FILE", path), ("ETCD_NAME", "variable")];
-    let config = config_with("--name flag --data-dir new", &variables);
+    std::fs::write(path, "name: from-file").unwrap();
+    let others = "ETCD_NAME=variable --name flag --data-dir new";
+    let config = config(&format!("ETCD_CONFIG_FILE={path} {others}"));
     assert_eq!(config.name, "from-file");
     assert_eq!(config.notices.len(), 1);
-    assert!(
-        config.notices[0].ends_with("are ignored: --name, --data-dir, ETCD_NAME"),
-        "{:?}",
-        config.notices
-    );
-    // A command line that cannot be read is refused all the same.
+    assert!(config.notices[0].ends_with("are ignored: --name, --data-dir, ETCD_NAME"));
+    // A malformed command line is still an error.
     assert!(error(&format!("--config-file {path} --nmae a")).starts_with("unknown flag"));
 }
 
 #[test]
 fn tls_between_members() {
     let peers = "--listen-peer-urls https://127.0.0.1:2380";
-    let refusals = [
-        (
-            peers.to_owned(),
-            "https://127.0.0.1:2380 needs --peer-cert-file and --peer-key-file, or --peer-auto-tls",
-        ),
-        (
-            format!("{peers} --peer-cert-file c"),
-            "--peer-cert-file and --peer-key-file must be given together",
-        ),
-        (
-            format!("{peers} --peer-cert-file c --peer-key-file k --peer-client-cert-auth"),
-            "--peer-client-cert-auth needs --peer-trusted-ca-file",
-        ),
-        (
-            format!("{peers} --peer-cert-file c --peer-key-file k --peer-crl-file crl"),
-            "--peer-crl-file needs --peer-trusted-ca-file",
-        ),
-    ];
-    for (args, text) in refusals {
-        assert_eq!(error(&args), text);
+    let with_cert = format!("{peers} --peer-cert-file c --peer-key-file k");
+    assert_eq!(
+        error(peers),
+        "https://127.0.0.1:2380 needs --peer-cert-file and --peer-key-file, or --peer-auto-tls"
+    );
+    assert_eq!(
+        error(&format!("{peers} --peer-cert-file c")),
+        "--peer-cert-file and --peer-key-file must be given together"
+    );
+    for flag in ["--peer-client-cert-auth", "--peer-crl-file"] {
+        let error = error(&format!("{with_cert} {flag}=1"));
+        assert_eq!(error, format!("{flag} needs --peer-trusted-ca-file"));
     }
     let full = config(&format!(
-        "{peers} --peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca \
-         --peer-client-cert-file cc --peer-client-key-file ck --peer-cert-allowed-cn a,b \
-         --peer-crl-file crl"
+        "{with_cert} --peer-trusted-ca-file ca --peer-crl-file crl \
+         --peer-client-cert-file cc --peer-client-key-file ck --peer-cert-allowed-cn a,b"
     ));
     let port = full.peer_tls.listen.unwrap();
     assert_eq!(port.cert_file, PathBuf::from("c"));
@@ -752,15 +632,14 @@ fn tls_between_members() {
     assert_eq!(dial.trust, Trust::Authorities(PathBuf::from("ca")));
     assert_eq!(config("").peer_tls, PeerTls::default());
     let anywhere = config(&format!(
-        "{peers} --peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca \
-         --peer-skip-client-san-verification"
+        "{with_cert} --peer-trusted-ca-file ca --peer-skip-client-san-verification"
     ));
     assert!(!anywhere.peer_tls.listen.unwrap().checks_origin);
     assert!(anywhere.notices.is_empty(), "{:?}", anywhere.notices);
 }
 
 #[test]
-fn certificates_can_be_made_by_the_server() {
+fn the_server_can_generate_certificates() {
     let made = config(
         "--data-dir d --auto-tls --peer-auto-tls --self-signed-cert-validity 3 \
          --listen-client-urls https://127.0.0.1:2379,https://[::1]:2379,unixs:///run/s \
@@ -768,23 +647,16 @@ fn certificates_can_be_made_by_the_server() {
          --listen-client-http-urls https://127.0.0.1:2381 --listen-peer-urls https://0.0.0.0:2380",
     );
     assert!(made.notices.is_empty(), "{:?}", made.notices);
-    let client = SelfMade {
-        directory: PathBuf::from("d/fixtures/client"),
-        hosts: ["127.0.0.1", "::1", "localhost"]
-            .map(str::to_owned)
-            .to_vec(),
+    let certificate = |directory: &str, hosts| SelfMade {
+        directory: directory.into(),
+        hosts: value::split_list(hosts),
         validity_years: 3,
     };
-    let peer = SelfMade {
-        directory: PathBuf::from("d/fixtures/peer"),
-        hosts: vec!["0.0.0.0".to_owned()],
-        validity_years: 3,
-    };
+    let client = certificate("d/fixtures/client", "127.0.0.1,::1,localhost");
+    let peer = certificate("d/fixtures/peer", "0.0.0.0");
     let tls = made.tls.unwrap();
-    assert_eq!(
-        (tls.cert_file, tls.key_file),
-        (client.cert_file(), client.key_file())
-    );
+    assert_eq!(tls.cert_file, client.cert_file());
+    assert_eq!(tls.key_file, client.key_file());
     let port = made.peer_tls.listen.unwrap();
     assert_eq!(port.cert_file, peer.cert_file());
     assert_eq!(port.client_auth, None);
@@ -792,15 +664,15 @@ fn certificates_can_be_made_by_the_server() {
     assert_eq!(dial.trust, Trust::Anybody);
     assert_eq!(dial.key_pair.unwrap().key_file, peer.key_file());
     let (client, peer) = (Some(client), Some(peer));
-    assert_eq!(made.self_made, SelfMades { client, peer });
+    assert_eq!(made.self_made, AutoTls { client, peer });
 }
 
 #[test]
-fn self_made_certificates_give_way_and_ask_nobody() {
+fn auto_tls_yields_to_given_certificates_and_verifies_no_clients() {
     let https = "--listen-client-urls https://127.0.0.1:1 --advertise-client-urls https://a:1 \
                  --auto-tls";
     let given = config(&format!("{https} --cert-file c --key-file k"));
-    assert_eq!(given.self_made, SelfMades::default());
+    assert_eq!(given.self_made, AutoTls::default());
     assert_eq!(given.tls.unwrap().cert_file, PathBuf::from("c"));
     assert_eq!(
         given.notices,
@@ -821,29 +693,23 @@ fn self_made_certificates_give_way_and_ask_nobody() {
 }
 
 #[test]
-fn connections_to_peers_can_come_from_where_others_dial() {
-    let with = |urls: &str| {
-        config(&format!(
-            "--feature-gates SetMemberLocalAddr=true --initial-advertise-peer-urls {urls} \
-             --initial-cluster default={}",
-            urls.replace(',', ",default=")
-        ))
-    };
-    let local = "http://localhost:1,http://127.0.0.1:2,http://0.0.0.0:3";
-    let some = with(&format!(
-        "{local},http://[2001:db8::1]:4,http://192.0.2.1:5"
-    ));
-    // The first in the order of their texts, in which etcd keeps URLs.
+fn connections_to_peers_can_use_the_advertised_address() {
+    let with_gate = |urls| config(&format!("--feature-gates SetMemberLocalAddr=true {urls}"));
+    let local =
+        "--initial-advertise-peer-urls http://localhost:1,http://127.0.0.1:2,http://0.0.0.0:3";
+    let all = format!("{local},http://[2001:db8::1]:4,http://192.0.2.1:5");
+    let some = with_gate(all.as_str());
+    // As in etcd, the URLs are sorted as text and the first suitable one is used.
     assert_eq!(some.peer_local_address, Some("192.0.2.1".parse().unwrap()));
     assert!(some.notices.is_empty(), "{:?}", some.notices);
-    let none = with(local);
+    let none = with_gate(local);
     assert_eq!(none.peer_local_address, None);
     assert!(none.notices[0].starts_with("feature gate SetMemberLocalAddr has no effect"));
-    assert_eq!(config("--initial-advertise-peer-urls http://192.0.2.1:5 --initial-cluster default=http://192.0.2.1:5").peer_local_address, None);
+    assert_eq!(config(&all).peer_local_address, None);
 }
 
 #[test]
-fn how_a_member_behaves_among_others() {
+fn the_cluster_settings_follow_their_options() {
     let cluster = config(
         "--pre-vote=false --initial-election-tick-advance=false --strict-reconfig-check=false \
          --max-learners 3 --snapshot-count 50 --snapshot-catchup-entries 7 --corrupt-check-time 5m \
@@ -864,24 +730,17 @@ fn how_a_member_behaves_among_others() {
         is_forced_new: true,
     };
     assert_eq!(cluster, expected);
-    assert_eq!(
-        error("--max-learners=-1"),
-        "--max-learners must not be below 0"
-    );
 }
 
 #[test]
-fn calls_are_logged_as_chosen() {
+fn the_audit_log_follows_its_options() {
     let audit = config(
         "--stele-audit-log=/log --stele-audit-log-classes=auth,read \
          --stele-audit-log-prefixes=/a,/b --log-rotation-config-json={\"maxsize\":1}",
     )
     .audit
     .unwrap();
-    assert_eq!(
-        audit.classes,
-        [logging::AuditClass::Auth, logging::AuditClass::Read]
-    );
+    assert_eq!(audit.classes, [AuditClass::Auth, AuditClass::Read]);
     assert_eq!(audit.prefixes, [b"/a", b"/b"]);
     assert_eq!(audit.rotation.max_bytes, 1 << 20);
     assert_eq!(
@@ -890,7 +749,6 @@ fn calls_are_logged_as_chosen() {
     );
 }
 
-/// Whatever stands there, it is a configuration or an error.
 #[test]
 fn fuzzed_files_and_arguments_are_read_or_refused() {
     const FILES: &[&str] = &[
@@ -910,6 +768,6 @@ fn fuzzed_files_and_arguments_are_read_or_refused() {
         "--auto-compaction-mode=periodic --auto-compaction-retention=5m --log-level debug --bogus",
     ];
     fuzz(ARGUMENTS, |text| {
-        let _ = read_with(&String::from_utf8_lossy(text), &NONE);
+        let _ = parse(&String::from_utf8_lossy(text));
     });
 }

@@ -6,8 +6,10 @@
 
 use std::path::Path;
 
+use indexmap::IndexSet;
+
 use super::flags::{Flag, Key};
-use super::source::Values;
+use super::source::FlagValues;
 use super::{ConfigError, Listen, flags, invalid, path};
 use crate::http::Url;
 use crate::http::tls::{
@@ -20,9 +22,9 @@ const SELF_MADE_DIRECTORY: &str = "fixtures";
 /// TLS settings for the client and metrics listeners. Warns if TLS options are set but no listener
 /// uses TLS, because the operator may believe that the port is protected.
 pub(super) fn settings(
-    values: &Values,
+    values: &FlagValues,
     listen: &Listen,
-    self_made: &SelfMades,
+    self_made: &AutoTls,
     notices: &mut Vec<String>,
 ) -> Result<Option<ServerTls>, ConfigError> {
     let (min_version, max_version) = versions(values)?;
@@ -43,49 +45,36 @@ pub(super) fn settings(
         flags::CLIENT_CRL_FILE.flag,
         flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag,
     ];
-    let mut urls = listen
-        .client
-        .iter()
-        .chain(&listen.client_http)
-        .chain(&listen.metrics);
+    let client_urls = listen.client.iter().chain(&listen.client_http);
+    let mut urls = client_urls.chain(&listen.metrics);
     let Some(url) = urls.find(|url| url.scheme().is_tls()) else {
-        if let Some(unused) = moved(values, &TLS_FLAGS) {
+        if let Some(unused) = non_default(values, &TLS_FLAGS) {
             notices.push(format!(
                 "TLS is off, since no URL to listen on is https or unixs; unused: {unused}"
             ));
         }
         return Ok(None);
     };
-    if let Some(made) = &self_made.client {
-        note_unasked(values, "auto-tls", &TLS_FLAGS[3..], notices);
-        return Ok(Some(ServerTls {
-            cert_file: made.cert_file(),
-            key_file: made.key_file(),
-            client_auth: None,
-            checks_origin: false,
-            min_version,
-            max_version,
-            cipher_suites,
-        }));
-    }
-    let (Some(cert_file), Some(key_file)) = (
-        path(values, flags::CERT_FILE),
-        path(values, flags::KEY_FILE),
-    ) else {
-        return invalid(if listen.metrics.contains(url) {
-            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
-                .to_owned()
-        } else {
-            format!(
-                "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} \
-                 with HTTPS scheme"
-            )
-        });
+    let cert_and_key = path(values, flags::CERT_FILE).zip(path(values, flags::KEY_FILE));
+    let (cert_file, key_file, client_auth) = if let Some(made) = &self_made.client {
+        note_unverified(values, "auto-tls", &TLS_FLAGS[3..], notices);
+        (made.cert_file(), made.key_file(), None)
+    } else if let Some((cert_file, key_file)) = cert_and_key {
+        (cert_file, key_file, client_auth(values)?)
+    } else if listen.metrics.contains(url) {
+        return invalid(
+            "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+        );
+    } else {
+        return invalid(format!(
+            "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} \
+             with HTTPS scheme"
+        ));
     };
     Ok(Some(ServerTls {
         cert_file,
         key_file,
-        client_auth: client_auth(values)?,
+        client_auth,
         checks_origin: false,
         min_version,
         max_version,
@@ -94,15 +83,17 @@ pub(super) fn settings(
 }
 
 /// Lists those of `flags` that differ from their defaults.
-fn moved(values: &Values, flags: &[&Flag]) -> Option<String> {
-    let moved = flags.iter().filter(|flag| values.is_moved(flag));
-    let moved: Vec<&str> = moved.map(|flag| flag.name).collect();
-    (!moved.is_empty()).then(|| format!("--{}", moved.join(", --")))
+fn non_default(values: &FlagValues, flags: &[&Flag]) -> Option<String> {
+    let non_default = flags
+        .iter()
+        .filter(|flag| values.differs_from_default(flag));
+    let non_default: Vec<&str> = non_default.map(|flag| flag.name).collect();
+    (!non_default.is_empty()).then(|| format!("--{}", non_default.join(", --")))
 }
 
 /// Warns about the verification options that are ignored with a generated certificate.
-fn note_unasked(values: &Values, flag: &str, demands: &[&Flag], notices: &mut Vec<String>) {
-    if let Some(unused) = moved(values, demands) {
+fn note_unverified(values: &FlagValues, flag: &str, demands: &[&Flag], notices: &mut Vec<String>) {
+    if let Some(unused) = non_default(values, demands) {
         notices.push(format!(
             "--{flag} asks nobody for a certificate and trusts everybody; unused: {unused}"
         ));
@@ -111,7 +102,7 @@ fn note_unasked(values: &Values, flag: &str, demands: &[&Flag], notices: &mut Ve
 
 /// The self-signed certificates to generate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SelfMades {
+pub struct AutoTls {
     /// For the client port.
     pub client: Option<SelfMade>,
     /// For the peer port and for dialing peers.
@@ -120,61 +111,46 @@ pub struct SelfMades {
 
 /// Decides which certificates to generate. Explicit certificate files take precedence.
 pub(super) fn self_made(
-    values: &Values,
+    values: &FlagValues,
     listen: &Listen,
     data_dir: &Path,
     notices: &mut Vec<String>,
-) -> Result<SelfMades, ConfigError> {
-    let mut of = |key: Key<bool>, given: [&Flag; 2], name: &str, urls: Vec<&Url>| {
+) -> Result<AutoTls, ConfigError> {
+    let mut plan = |key: Key<bool>, given: [&Flag; 2], name: &str, urls: &[Url]| {
         if !values.get(key) {
             return Ok(None);
         }
-        if let Some(given) = moved(values, &given) {
-            notices.push(format!(
-                "--{} is ignored, since {given} is given",
-                key.flag.name
-            ));
+        if let Some(given) = non_default(values, &given) {
+            let flag = key.flag.name;
+            notices.push(format!("--{flag} is ignored, since {given} is given"));
             return Ok(None);
         }
         Ok(Some(SelfMade {
             directory: data_dir.join(SELF_MADE_DIRECTORY).join(name),
-            hosts: hosts(&urls),
+            hosts: hosts(urls),
             validity_years: validity_years(values)?,
         }))
     };
-    let client_urls = listen.client.iter().chain(&listen.client_http).collect();
-    Ok(SelfMades {
-        client: of(
-            flags::AUTO_TLS,
-            [flags::CERT_FILE.flag, flags::KEY_FILE.flag],
-            "client",
-            client_urls,
-        )?,
-        peer: of(
-            flags::PEER_AUTO_TLS,
-            [flags::PEER_CERT_FILE.flag, flags::PEER_KEY_FILE.flag],
-            "peer",
-            listen.peer.iter().collect(),
-        )?,
+    let client_urls = [&listen.client[..], &listen.client_http].concat();
+    let client_files = [flags::CERT_FILE.flag, flags::KEY_FILE.flag];
+    let peer_files = [flags::PEER_CERT_FILE.flag, flags::PEER_KEY_FILE.flag];
+    Ok(AutoTls {
+        client: plan(flags::AUTO_TLS, client_files, "client", &client_urls)?,
+        peer: plan(flags::PEER_AUTO_TLS, peer_files, "peer", &listen.peer)?,
     })
 }
 
 /// The distinct hosts of `urls`. A Unix socket counts as localhost.
-fn hosts(urls: &[&Url]) -> Vec<String> {
-    let mut hosts: Vec<String> = Vec::new();
-    for url in urls {
-        let host = url.host_and_port().map_or("localhost", |(host, _)| host);
-        if !hosts.iter().any(|known| known == host) {
-            hosts.push(host.to_owned());
-        }
-    }
-    hosts
+fn hosts(urls: &[Url]) -> Vec<String> {
+    let host = |url| Url::host_and_port(url).map_or("localhost", |(host, _)| host);
+    let hosts: IndexSet<&str> = urls.iter().map(host).collect();
+    hosts.into_iter().map(str::to_owned).collect()
 }
 
-fn validity_years(values: &Values) -> Result<u32, ConfigError> {
+fn validity_years(values: &FlagValues) -> Result<u32, ConfigError> {
     let years = match values.get(flags::SELF_SIGNED_CERT_VALIDITY) {
         // As in etcd, 0 in a configuration file means the default.
-        0 if values.is_from_file() => 1,
+        0 if values.is_from_file => 1,
         years => years,
     };
     match u32::try_from(years) {
@@ -198,9 +174,9 @@ pub struct PeerTls {
 /// TLS settings for the peer port and for dialing peers. Both use the same certificate unless
 /// `--peer-client-cert-file` is set.
 pub(super) fn peer_settings(
-    values: &Values,
+    values: &FlagValues,
     listen: &Listen,
-    self_made: &SelfMades,
+    self_made: &AutoTls,
     notices: &mut Vec<String>,
 ) -> Result<PeerTls, ConfigError> {
     let (min_version, max_version) = versions(values)?;
@@ -234,7 +210,7 @@ pub(super) fn peer_settings(
             flags::PEER_CERT_ALLOWED_CN.flag,
             flags::PEER_CERT_ALLOWED_HOSTNAME.flag,
         ];
-        note_unasked(values, "peer-auto-tls", &DEMANDS, notices);
+        note_unverified(values, "peer-auto-tls", &DEMANDS, notices);
         let pair = KeyPair {
             cert_file: made.cert_file(),
             key_file: made.key_file(),
@@ -257,34 +233,27 @@ pub(super) fn peer_settings(
     if path(values, flags::PEER_CRL_FILE).is_some() && ca_file.is_none() {
         return invalid("--peer-crl-file needs --peer-trusted-ca-file");
     }
-    let of_port = match (url, &own) {
-        (None, _) => None,
-        (Some(url), None) => {
-            return invalid(format!(
-                "{url} needs --peer-cert-file and --peer-key-file, or --peer-auto-tls"
-            ));
-        }
-        (Some(_), Some(pair)) => {
-            let client_auth = ca_file.clone().map(|ca_file| ClientAuth {
-                ca_file,
-                crl_file: path(values, flags::PEER_CRL_FILE),
-                allowed_hostnames: values.get(flags::PEER_CERT_ALLOWED_HOSTNAME),
-                allowed_common_names: values.get(flags::PEER_CERT_ALLOWED_CN),
-                names_users: false,
-            });
-            Some(port(pair, client_auth))
-        }
-    };
-    let key_pair = for_dialing.or(own);
+    if let (Some(url), None) = (url, &own) {
+        return invalid(format!(
+            "{url} needs --peer-cert-file and --peer-key-file, or --peer-auto-tls"
+        ));
+    }
+    let client_auth = ca_file.clone().map(|ca_file| ClientAuth {
+        ca_file,
+        crl_file: path(values, flags::PEER_CRL_FILE),
+        allowed_hostnames: values.get(flags::PEER_CERT_ALLOWED_HOSTNAME),
+        allowed_common_names: values.get(flags::PEER_CERT_ALLOWED_CN),
+        names_users: false,
+    });
     Ok(PeerTls {
-        listen: of_port,
-        dial: ca_file.map(|ca_file| dial(key_pair, Trust::Authorities(ca_file))),
+        listen: url.and(own.as_ref()).map(|pair| port(pair, client_auth)),
+        dial: ca_file.map(|ca_file| dial(for_dialing.or(own), Trust::Authorities(ca_file))),
     })
 }
 
 /// Requires the certificate and its key to be given together.
 pub(super) fn key_pair(
-    values: &Values,
+    values: &FlagValues,
     cert: Key<String>,
     key: Key<String>,
 ) -> Result<Option<KeyPair>, ConfigError> {
@@ -301,7 +270,7 @@ pub(super) fn key_pair(
     }
 }
 
-fn versions(values: &Values) -> Result<(Version, Version), ConfigError> {
+fn versions(values: &FlagValues) -> Result<(Version, Version), ConfigError> {
     let version = |key: Key<String>, if_empty: Version| match values.get(key).as_str() {
         "TLS1.2" => Ok(Version::Tls12),
         "TLS1.3" => Ok(Version::Tls13),
@@ -320,7 +289,7 @@ fn versions(values: &Values) -> Result<(Version, Version), ConfigError> {
 }
 
 /// Client certificates are required if a trusted CA is set, even without `--client-cert-auth`.
-fn client_auth(values: &Values) -> Result<Option<ClientAuth>, ConfigError> {
+fn client_auth(values: &FlagValues) -> Result<Option<ClientAuth>, ConfigError> {
     let crl_file = path(values, flags::CLIENT_CRL_FILE);
     let allowed_hostnames = values.get(flags::CLIENT_CERT_ALLOWED_HOSTNAME);
     match path(values, flags::TRUSTED_CA_FILE) {

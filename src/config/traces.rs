@@ -1,26 +1,20 @@
 //! Options for distributed tracing.
 
-use super::source::Values;
+use super::source::FlagValues;
 use super::{ConfigError, flags, invalid};
 use crate::traces::{MILLION, TraceSettings};
 
 /// Returns `None` if tracing is disabled. The other options are validated only if it is enabled.
-pub(super) fn settings(values: &Values) -> Result<Option<TraceSettings>, ConfigError> {
+pub(super) fn settings(values: &FlagValues) -> Result<Option<TraceSettings>, ConfigError> {
     if !values.get(flags::ENABLE_DISTRIBUTED_TRACING) {
         return Ok(None);
     }
-    let wrong = |problem: String| {
-        invalid(format!(
-            "distributed tracing configurition is not valid: ({problem})"
-        ))
-    };
-    let rate = values.get(flags::DISTRIBUTED_TRACING_SAMPLING_RATE);
-    if rate < 0 {
-        return wrong("tracing sampling rate must be positive".to_owned());
-    }
-    let sampling_rate = match u32::try_from(rate) {
-        Ok(rate) if rate <= MILLION => rate,
-        _ => return wrong(format!("tracing sampling rate must be less than {MILLION}")),
+    // The text, including its spelling, is etcd's.
+    let rule = "distributed tracing configurition is not valid: (tracing sampling rate must be";
+    let sampling_rate = match values.get(flags::DISTRIBUTED_TRACING_SAMPLING_RATE) {
+        ..0 => return invalid(format!("{rule} positive)")),
+        rate if rate > MILLION.into() => return invalid(format!("{rule} less than {MILLION})")),
+        rate => rate as u32,
     };
     Ok(Some(TraceSettings {
         address: values.get(flags::DISTRIBUTED_TRACING_ADDRESS),

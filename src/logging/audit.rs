@@ -5,7 +5,7 @@
 //! `stele_audit_lines_lost_total` and logs an error. Callers format the lines.
 
 use std::fmt::Display;
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::metrics;
 const MAX_LINES: usize = 65_536;
 
 /// Minimum time between two error messages about lost lines.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The classes of calls that can be selected for auditing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,16 +35,6 @@ pub enum AuditClass {
     Admin,
 }
 
-impl AuditClass {
-    /// The names used on the command line.
-    pub const NAMES: [(&str, AuditClass); 4] = [
-        ("read", AuditClass::Read),
-        ("write", AuditClass::Write),
-        ("auth", AuditClass::Auth),
-        ("admin", AuditClass::Admin),
-    ];
-}
-
 /// Which calls are logged, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditSettings {
@@ -56,8 +46,7 @@ pub struct AuditSettings {
 }
 
 pub struct AuditLog {
-    classes: Vec<AuditClass>,
-    prefixes: Vec<Vec<u8>>,
+    settings: AuditSettings,
     outbox: Outbox,
     losses: Arc<Losses>,
 }
@@ -65,41 +54,43 @@ pub struct AuditLog {
 impl AuditLog {
     /// Opens the file for appending, and creates it if it is missing.
     pub fn open(settings: AuditSettings) -> io::Result<AuditLog> {
-        let AuditSettings {
-            path,
-            rotation,
-            classes,
-            prefixes,
-        } = settings;
-        let mut file = RotatingFile::open(&path, rotation)?;
-        let losses = Arc::default();
-        let outbox = start(&losses, move |line| file.write_all(line.as_bytes()))?;
+        let file = RotatingFile::open(&settings.path, settings.rotation.clone())?;
+        AuditLog::start(settings, file)
+    }
+
+    fn start(settings: AuditSettings, mut file: impl Write + Send + 'static) -> io::Result<Self> {
+        let losses = Arc::new(Losses::default());
+        let write_errors = losses.clone();
+        let outbox = Outbox::start(MAX_LINES, move |line| {
+            if let Err(error) = file.write_all(line.as_bytes()) {
+                write_errors.add(error);
+            }
+        })?;
         Ok(AuditLog {
-            classes,
-            prefixes,
+            settings,
             outbox,
             losses,
         })
     }
 
     pub fn has_class(&self, class: AuditClass) -> bool {
-        self.classes.contains(&class)
+        self.settings.classes.contains(&class)
     }
 
     /// Whether calls are filtered by key prefix.
     pub fn asks_for_keys(&self) -> bool {
-        !self.prefixes.is_empty()
+        !self.settings.prefixes.is_empty()
     }
 
     /// Whether the range overlaps an audited prefix. As in etcd's API, an empty `range_end` means
     /// just `key`, and a single zero byte means all keys from `key` on.
     pub fn has_keys_in(&self, key: &[u8], range_end: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| {
-            let begins_in_time = key.starts_with(prefix) || key < prefix.as_slice();
+        self.settings.prefixes.iter().any(|prefix| {
+            let starts_before_end = key.starts_with(prefix) || key < prefix.as_slice();
             match range_end {
                 [] => key.starts_with(prefix),
-                [0] => begins_in_time,
-                end => begins_in_time && end > prefix.as_slice(),
+                [0] => starts_before_end,
+                end => starts_before_end && end > prefix.as_slice(),
             }
         })
     }
@@ -113,33 +104,19 @@ impl AuditLog {
     }
 }
 
-fn start(
-    losses: &Arc<Losses>,
-    mut write: impl FnMut(&str) -> io::Result<()> + Send + 'static,
-) -> io::Result<Outbox> {
-    let losses = Arc::clone(losses);
-    Outbox::start(MAX_LINES, move |line| {
-        if let Err(error) = write(line) {
-            losses.add(error);
-        }
-    })
-}
-
 /// Counts lost lines and reports them at a limited rate.
 #[derive(Default)]
 struct Losses {
-    told_at: Mutex<Option<Instant>>,
+    reported_at: Mutex<Option<Instant>>,
 }
 
 impl Losses {
     fn add(&self, reason: impl Display) {
         metrics::STELE_AUDIT_LINES_LOST_TOTAL.inc();
-        let now = Instant::now();
-        let mut told_at = self.told_at.lock();
-        let is_silent = told_at.is_some_and(|told_at| now - told_at < TELL_INTERVAL);
-        if !is_silent {
-            *told_at = Some(now);
-            drop(told_at);
+        let mut reported_at = self.reported_at.lock();
+        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            *reported_at = Some(Instant::now());
+            drop(reported_at);
             tracing::error!(%reason, "lines of the audit log are lost");
         }
     }
@@ -147,59 +124,34 @@ impl Losses {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::mpsc::sync_channel;
+    use std::io::Read as _;
 
     use super::*;
+    use crate::config::tests::config;
 
-    fn settings(path: &Path) -> AuditSettings {
-        AuditSettings {
-            path: path.to_path_buf(),
-            rotation: Rotation {
-                max_bytes: 1 << 20,
-                max_age: None,
-                max_backups: None,
-                compresses: false,
-            },
-            classes: vec![AuditClass::Write],
-            prefixes: Vec::new(),
-        }
-    }
-
-    fn log(outbox: Outbox, losses: Arc<Losses>) -> AuditLog {
-        AuditLog {
-            classes: Vec::new(),
-            prefixes: Vec::new(),
-            outbox,
-            losses,
-        }
-    }
-
-    fn lost() -> u64 {
-        metrics::STELE_AUDIT_LINES_LOST_TOTAL.get()
+    fn settings(path: impl Display) -> AuditSettings {
+        config(&format!("--stele-audit-log={path}")).audit.unwrap()
     }
 
     /// Both cases share one test because the metric is global.
     #[test]
     fn lines_are_lost_and_counted_when_the_disk_is_slow_or_full() {
-        let losses: Arc<Losses> = Arc::default();
-        let (go, is_told) = sync_channel::<()>(0);
-        let outbox = start(&losses, move |_| {
-            let _ = is_told.recv();
-            Ok(())
-        });
-        let slow = log(outbox.unwrap(), losses);
+        let lost = || metrics::STELE_AUDIT_LINES_LOST_TOTAL.get();
+        let (mut reader, pipe) = io::pipe().unwrap();
+        let slow = AuditLog::start(settings("unused"), pipe).unwrap();
+        // This line is larger than the pipe, so it blocks the writer thread.
+        slow.write("x".repeat(2 << 20));
+        reader.read_exact(&mut [0]).unwrap();
         let before = lost();
         for _ in 0..MAX_LINES + 10 {
             slow.write(String::new());
         }
-        // The writer thread may already have taken one line.
-        assert!((9..=10).contains(&(lost() - before)));
-        drop(go);
-        drop(slow);
+        let dropped = lost() - before;
+        drop((reader, slow));
+        assert_eq!(dropped, 10);
 
         let before = lost();
-        let full = AuditLog::open(settings(Path::new("/dev/full"))).unwrap();
+        let full = AuditLog::open(settings("/dev/full")).unwrap();
         for _ in 0..3 {
             full.write("line".to_owned());
         }
@@ -212,36 +164,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         for line in ["one", "two"] {
-            let log = AuditLog::open(settings(&path)).unwrap();
+            let log = AuditLog::open(settings(path.display())).unwrap();
             log.write(line.to_owned());
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "one\ntwo\n");
         let missing = dir.path().join("missing/audit.log");
-        assert!(AuditLog::open(settings(&missing)).is_err());
+        assert!(AuditLog::open(settings(missing.display())).is_err());
     }
 
     #[test]
-    fn calls_are_chosen_by_what_they_touch() {
-        let mut log = log(start(&Arc::default(), |_| Ok(())).unwrap(), Arc::default());
+    fn ranges_are_selected_if_they_overlap_a_prefix() {
+        let mut log = AuditLog::start(settings("unused"), io::sink()).unwrap();
         assert!(!log.asks_for_keys());
-        log.prefixes = vec![b"b/".to_vec()];
-        for (key, range_end) in [
-            ("b/", ""),
-            ("b/1", ""),
-            ("a", "c"),
-            ("a", "\0"),
-            ("b/1", "b/2"),
-        ] {
-            assert!(
-                log.has_keys_in(key.as_bytes(), range_end.as_bytes()),
-                "{key}"
-            );
-        }
-        for (key, range_end) in [("b", ""), ("c", ""), ("a", "b/"), ("b0", "\0"), ("b0", "c")] {
-            assert!(
-                !log.has_keys_in(key.as_bytes(), range_end.as_bytes()),
-                "{key}"
-            );
-        }
+        log.settings.prefixes = vec![b"b/".to_vec()];
+        let overlaps = |key: &str, end: &str| log.has_keys_in(key.as_bytes(), end.as_bytes());
+        assert!(overlaps("b/", "") && overlaps("b/1", ""));
+        assert!(!overlaps("b", "") && !overlaps("c", ""));
+        assert!(overlaps("a", "c") && overlaps("b/1", "b/2"));
+        assert!(!overlaps("a", "b/") && !overlaps("b0", "c"));
+        assert!(overlaps("a", "\0") && !overlaps("b0", "\0"));
     }
 }

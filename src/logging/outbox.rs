@@ -2,18 +2,18 @@
 //!
 //! A full pipe or a stalled disk must not block the threads that log, because one of them sends
 //! raft's heartbeats. But the process may be about to die from the error that it logs. So a caller
-//! waits until its line is written, for at most [`PATIENCE`]. After a timeout, lines are queued
+//! waits until its line is written, for at most [`MAX_WAIT`]. After a timeout, lines are queued
 //! without waiting. When the queue is full, they are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 /// How long a caller waits for its line. Delaying a heartbeat this long is harmless.
-const PATIENCE: Duration = Duration::from_millis(100);
+const MAX_WAIT: Duration = Duration::from_millis(100);
 
 /// Limit on the total size of the queued lines.
 const MAX_BYTES: usize = 16 << 20;
@@ -69,25 +69,18 @@ impl Outbox {
 
     /// Queues a line without waiting. Returns false if the queue is full.
     pub(super) fn offer(&self, line: String) -> bool {
-        let is_taken = self.shared.state.lock().take(line, self.max_lines);
-        self.shared.has_changed.notify_all();
-        is_taken
+        self.enqueue(line).is_some()
     }
 
+    /// Queues a line, and waits until it is written or the time is up.
     pub(super) fn send(&self, line: String) {
-        let mut lines = self.shared.state.lock();
-        if !lines.take(line, self.max_lines) {
+        let Some(number) = self.enqueue(line) else {
             return;
-        }
-        let number = lines.taken;
-        self.shared.has_changed.notify_all();
-        let deadline = Instant::now() + PATIENCE;
-        while lines.written < number && !lines.is_stuck {
-            let waited = self.shared.has_changed.wait_until(&mut lines, deadline);
-            if waited.timed_out() && lines.written < number {
-                lines.is_stuck = true;
-            }
-        }
+        };
+        let (mut lines, changed) = (self.shared.state.lock(), &self.shared.has_changed);
+        let is_pending = |lines: &mut QueuedLines| lines.written < number && !lines.is_stuck;
+        changed.wait_while_for(&mut lines, is_pending, MAX_WAIT);
+        lines.is_stuck |= lines.written < number;
     }
 
     /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because
@@ -99,19 +92,19 @@ impl Outbox {
             false => 0,
         }
     }
-}
 
-impl QueuedLines {
-    fn take(&mut self, line: String, max_lines: usize) -> bool {
-        let bytes = self.waiting_bytes + line.len();
-        if self.waiting.len() >= max_lines || bytes > MAX_BYTES {
-            self.lost += 1;
-            return false;
+    /// Returns the line's number, or `None` if the queue is full.
+    fn enqueue(&self, line: String) -> Option<u64> {
+        let mut lines = self.shared.state.lock();
+        if lines.waiting.len() >= self.max_lines || lines.waiting_bytes + line.len() > MAX_BYTES {
+            lines.lost += 1;
+            return None;
         }
-        self.waiting_bytes = bytes;
-        self.waiting.push_back(line);
-        self.taken += 1;
-        true
+        lines.waiting_bytes += line.len();
+        lines.waiting.push_back(line);
+        lines.taken += 1;
+        self.shared.has_changed.notify_all();
+        Some(lines.taken)
     }
 }
 
@@ -119,16 +112,11 @@ impl OutboxQueue {
     /// Waits for a line. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<String> {
         let mut lines = self.state.lock();
-        loop {
-            if let Some(line) = lines.waiting.pop_front() {
-                lines.waiting_bytes -= line.len();
-                return Some(line);
-            }
-            if lines.is_closed {
-                return None;
-            }
-            self.has_changed.wait(&mut lines);
-        }
+        let is_idle = |lines: &mut QueuedLines| lines.waiting.is_empty() && !lines.is_closed;
+        self.has_changed.wait_while(&mut lines, is_idle);
+        let line = lines.waiting.pop_front()?;
+        lines.waiting_bytes -= line.len();
+        Some(line)
     }
 
     fn written(&self) {
@@ -160,17 +148,17 @@ mod tests {
 
     /// An outbox that writes one line for each message on the returned sender.
     fn outbox() -> (Outbox, SyncSender<()>, Receiver<String>) {
-        let (go, is_told) = sync_channel(2 * MAX_LINES);
+        let (go, gate) = sync_channel(2 * MAX_LINES);
         let (read, lines) = sync_channel(2 * MAX_LINES);
         let outbox = Outbox::start(MAX_LINES, move |line| {
-            let _ = is_told.recv();
+            let _ = gate.recv();
             let _ = read.send(line.to_owned());
         });
         (outbox.unwrap(), go, lines)
     }
 
     #[test]
-    fn a_reader_that_stops_holds_up_nobody_for_long() {
+    fn a_stalled_reader_does_not_block_callers() {
         let (outbox, go, lines) = outbox();
         for number in 0..MAX_LINES + 10 {
             outbox.send(number.to_string());
@@ -187,11 +175,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_queued_is_written_at_the_end() {
+    fn queued_lines_are_written_on_drop() {
         let (outbox, go, lines) = outbox();
-        for _ in 0..3 {
-            go.send(()).unwrap();
-        }
+        drop(go);
         outbox.send("one".to_owned());
         outbox.send("two".to_owned());
         drop(outbox);

@@ -8,8 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
@@ -28,16 +27,14 @@ pub struct Rotation {
     pub compresses: bool,
 }
 
-const COMPRESSED: &str = "gz";
-
 /// The current log file and its size.
 pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     rotation: Rotation,
-    /// Whether the cleanup thread is running. If it misses a file, the next cleanup handles it.
-    is_clearing: Arc<AtomicBool>,
+    /// The last cleanup thread. If it misses a file, the next cleanup handles it.
+    cleanup: Option<JoinHandle<()>>,
 }
 
 impl RotatingFile {
@@ -48,12 +45,38 @@ impl RotatingFile {
             bytes: file.metadata()?.len(),
             file,
             rotation,
-            is_clearing: Arc::default(),
+            cleanup: None,
         })
     }
 
-    /// Appends a line. Rotates the file first if it is full.
-    pub(super) fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
+        match fs::rename(&self.path, rotated_name(&self.path, &super::timestamp())) {
+            // Another process has moved or removed the file. Start a new one anyway.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+        let permissions = self.file.metadata()?.permissions();
+        self.file = open(&self.path)?;
+        self.file.set_permissions(permissions)?;
+        self.bytes = 0;
+        if self.cleanup.as_ref().is_none_or(JoinHandle::is_finished) {
+            let (path, rotation) = (self.path.clone(), self.rotation.clone());
+            let thread = thread::Builder::new().name("stele-logs".to_owned());
+            self.cleanup = Some(thread.spawn(move || {
+                if let Err(error) = clear(&path, &rotation) {
+                    // Logging would re-enter this code, and `eprintln!` panics if stderr is closed.
+                    let text = format!("cannot clear old log files of {}: {error}", path.display());
+                    let _ = writeln!(io::stderr(), "{text}");
+                }
+            })?);
+        }
+        Ok(())
+    }
+}
+
+impl Write for RotatingFile {
+    /// Appends a whole line. Rotates the file first if it is full.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let after = self.bytes + line.len() as u64;
         if after > self.rotation.max_bytes && self.bytes > 0 {
             self.rotate()?;
@@ -66,39 +89,11 @@ impl RotatingFile {
             return Err(error);
         }
         self.bytes += line.len() as u64;
-        Ok(())
+        Ok(line.len())
     }
 
-    fn rotate(&mut self) -> io::Result<()> {
-        match fs::rename(&self.path, aside(&self.path, &super::timestamp())) {
-            // Another process has moved or removed the file. Start a new one anyway.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            renamed => renamed?,
-        }
-        let permissions = self.file.metadata()?.permissions();
-        self.file = open(&self.path)?;
-        self.file.set_permissions(permissions)?;
-        self.bytes = 0;
-        if self.is_clearing.swap(true, Ordering::AcqRel) {
-            return Ok(());
-        }
-        let (path, rotation) = (self.path.clone(), self.rotation.clone());
-        let is_clearing = Arc::clone(&self.is_clearing);
-        let clearing = move || {
-            // Write to stderr, because logging the error would re-enter this code. `eprintln!`
-            // would panic if stderr is closed, and `is_clearing` would stay set.
-            if let Err(error) = clear(&path, &rotation) {
-                let path = path.display();
-                let _ = writeln!(
-                    io::stderr(),
-                    "cannot clear old log files of {path}: {error}"
-                );
-            }
-            is_clearing.store(false, Ordering::Release);
-        };
-        let thread = std::thread::Builder::new().name("stele-logs".to_owned());
-        let spawned = thread.spawn(clearing).map(drop);
-        spawned.inspect_err(|_| self.is_clearing.store(false, Ordering::Release))
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 
@@ -110,7 +105,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// The name of a rotated file: the time, with milliseconds, is inserted before the extension.
-fn aside(path: &Path, timestamp: &str) -> PathBuf {
+fn rotated_name(path: &Path, timestamp: &str) -> PathBuf {
     // `timestamp` looks like 2026-07-29T10:00:00.123456Z.
     let time = timestamp[..23].replace(':', "-");
     let (stem, extension) = parts(path);
@@ -119,15 +114,10 @@ fn aside(path: &Path, timestamp: &str) -> PathBuf {
 
 /// Splits a file name into stem and extension. The extension includes the dot.
 fn parts(path: &Path) -> (String, String) {
-    let text = |part: Option<&std::ffi::OsStr>| {
-        let part = part.unwrap_or_default();
-        part.to_string_lossy().into_owned()
-    };
-    let extension = match text(path.extension()) {
-        extension if extension.is_empty() => extension,
-        extension => format!(".{extension}"),
-    };
-    (text(path.file_stem()), extension)
+    let stem = path.file_stem().unwrap_or_default().display().to_string();
+    let extension = path.extension().filter(|text| !text.is_empty());
+    let extension = extension.map(|text| format!(".{}", text.display()));
+    (stem, extension.unwrap_or_default())
 }
 
 /// Removes rotated files beyond the age or count limit, and compresses the rest if configured.
@@ -139,7 +129,7 @@ fn clear(path: &Path, rotation: &Rotation) -> io::Result<()> {
         let is_one_too_many = rotation.max_backups.is_some_and(|max| position >= max);
         if is_one_too_many || rotation.max_age.is_some_and(|max| age > max) {
             fs::remove_file(&old)?;
-        } else if rotation.compresses && !is_compressed(&old) {
+        } else if rotation.compresses && old.extension().is_none_or(|last| last != "gz") {
             compress(&old)?;
         }
     }
@@ -149,12 +139,8 @@ fn clear(path: &Path, rotation: &Rotation) -> io::Result<()> {
 /// The rotated files of `path`, newest first.
 fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     let (stem, extension) = parts(path);
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        _ => Path::new("."),
-    };
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(path.with_file_name("."))? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
@@ -163,7 +149,7 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
             .strip_prefix(&stem)
             .and_then(|rest| rest.strip_prefix('-'))
             .and_then(|rest| rest.strip_suffix(&extension));
-        // Match only names made by `aside`, so that unrelated files are never removed.
+        // Match only names made by `rotated_name`, so that unrelated files are never removed.
         if time.is_some_and(is_time) {
             found.push(entry.path());
         }
@@ -174,26 +160,15 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether `text` has the time format of [`aside`].
+/// Whether `text` has the time format of [`rotated_name`].
 fn is_time(text: &str) -> bool {
-    const SHAPE: &str = "0000-00-00T00-00-00.000";
-    let is_same = |(byte, shape): (u8, u8)| match shape {
-        b'0' => byte.is_ascii_digit(),
-        _ => byte == shape,
-    };
-    text.len() == SHAPE.len() && text.bytes().zip(SHAPE.bytes()).all(is_same)
-}
-
-fn is_compressed(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|extension| extension == COMPRESSED)
+    text.replace(|c: char| c.is_ascii_digit(), "0") == "0000-00-00T00-00-00.000"
 }
 
 /// Compresses a file. Removes the original only after the copy is synced.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
-    name.push(".");
-    name.push(COMPRESSED);
+    name.push(".gz");
     let mut plain = File::open(path)?;
     let mode = plain.metadata()?.mode();
     let mut options = OpenOptions::new();
@@ -207,20 +182,24 @@ fn compress(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::fs::Permissions;
-    use std::io::Read as _;
     use std::os::unix::fs::PermissionsExt as _;
 
     use flate2::read::GzDecoder;
 
     use super::*;
 
-    fn rotation() -> Rotation {
-        Rotation {
+    /// Opens `etcd.log` in a new directory, with a limit of ten bytes.
+    fn small_log() -> (tempfile::TempDir, PathBuf, RotatingFile) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("etcd.log");
+        let rotation = Rotation {
             max_bytes: 10,
             max_age: None,
             max_backups: None,
             compresses: false,
-        }
+        };
+        let file = RotatingFile::open(&path, rotation).unwrap();
+        (dir, path, file)
     }
 
     fn names(folder: &Path) -> Vec<String> {
@@ -232,10 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_somebody_has_removed_begins_anew() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("etcd.log");
-        let mut file = RotatingFile::open(&path, rotation()).unwrap();
+    fn a_removed_file_is_created_again() {
+        let (dir, path, mut file) = small_log();
         file.write_all(b"1234567890").unwrap();
         fs::remove_file(&path).unwrap();
         file.write_all(b"next").unwrap();
@@ -244,13 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_under_its_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("etcd.log");
+    fn a_full_file_is_renamed_with_a_timestamp() {
+        let (dir, path, first) = small_log();
         fs::write(&path, "before").unwrap();
-        let mut file = RotatingFile::open(&path, rotation()).unwrap();
+        let mut file = RotatingFile::open(&path, first.rotation).unwrap();
         file.write_all(b"1234").unwrap();
-        assert_eq!(names(dir.path()), ["etcd.log"], "it is just full");
+        assert_eq!(names(dir.path()), ["etcd.log"], "ten bytes still fit");
         file.write_all(b"a line longer than a file").unwrap();
         let names = names(dir.path());
         assert_eq!(names.len(), 2, "{names:?}");
@@ -261,10 +237,8 @@ mod tests {
     }
 
     #[test]
-    fn who_may_read_a_file_may_read_its_successors() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("etcd.log");
-        let mut file = RotatingFile::open(&path, rotation()).unwrap();
+    fn a_new_file_gets_the_mode_of_the_rotated_one() {
+        let (dir, path, mut file) = small_log();
         let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
         assert_eq!(mode(), 0o600);
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
@@ -275,11 +249,10 @@ mod tests {
 
     #[test]
     fn old_files_are_compressed_and_the_oldest_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("etcd.log");
+        let (dir, path, file) = small_log();
         let times = ["01", "02", "03"].map(|day| format!("2026-07-{day}T10:00:00.123456Z"));
         for time in &times {
-            fs::write(aside(&path, time), time).unwrap();
+            fs::write(rotated_name(&path, time), time).unwrap();
         }
         let foreign = ["etcd-notes.log", "other-2026-07-01T10-00-00.123.log"];
         for name in foreign {
@@ -288,7 +261,7 @@ mod tests {
         let rotation = Rotation {
             max_backups: Some(2),
             compresses: true,
-            ..rotation()
+            ..file.rotation
         };
         clear(&path, &rotation).unwrap();
         assert_eq!(
@@ -297,15 +270,14 @@ mod tests {
                 "etcd-2026-07-02T10-00-00.123.log.gz",
                 "etcd-2026-07-03T10-00-00.123.log.gz",
                 "etcd-notes.log",
+                "etcd.log",
                 "other-2026-07-01T10-00-00.123.log",
             ]
         );
         let file = File::open(dir.path().join("etcd-2026-07-03T10-00-00.123.log.gz")).unwrap();
-        let mut text = String::new();
-        GzDecoder::new(file).read_to_string(&mut text).unwrap();
-        assert_eq!(text, times[2]);
+        assert_eq!(io::read_to_string(GzDecoder::new(file)).unwrap(), times[2]);
         // A second run changes nothing.
         clear(&path, &rotation).unwrap();
-        assert_eq!(names(dir.path()).len(), 4);
+        assert_eq!(names(dir.path()).len(), 5);
     }
 }

@@ -16,12 +16,12 @@ use crate::rpc::LocalPeerCalls;
 pub(super) struct Chores {
     supervisor: JoinHandle<()>,
     stopping: CancellationToken,
-    /// One of them has ended by a panic.
+    /// Cancelled when a chore panics.
     pub(super) broken: CancellationToken,
 }
 
 impl Chores {
-    /// Starts those that the options ask for.
+    /// Starts the chores that the options enable.
     pub(super) fn start(
         config: &Config,
         member: &Participant,
@@ -62,19 +62,14 @@ impl Chores {
         let (stopping, broken) = (CancellationToken::new(), CancellationToken::new());
         let (stopped, report) = (stopping.clone(), broken.clone());
         let supervisor = tokio::spawn(async move {
-            let supervising = async {
-                while let Some(ended) = running.join_next().await {
-                    // A chore with nothing to do returns normally.
-                    if let Err(error) = ended {
-                        error!(%error, "a chore has ended");
-                        report.cancel();
-                    }
+            while let Some(Some(ended)) = stopped.run_until_cancelled(running.join_next()).await {
+                // A chore with nothing to do returns normally.
+                if let Err(error) = ended {
+                    error!(%error, "a chore has ended");
+                    report.cancel();
                 }
-            };
-            tokio::select! {
-                () = supervising => {}
-                () = stopped.cancelled() => running.shutdown().await,
             }
+            running.shutdown().await;
         });
         Chores {
             supervisor,
@@ -83,7 +78,7 @@ impl Chores {
         }
     }
 
-    /// Returns when none of them runs any more: they hold the store.
+    /// Stops the chores and waits for them, because they keep the store open.
     pub(super) async fn stop(self) {
         self.stopping.cancel();
         if let Err(error) = self.supervisor.await {

@@ -82,27 +82,13 @@ impl Clients {
         member_id: u64,
         ready: value::Sender<bool>,
     ) {
-        let shutdown = self.shutdown.clone();
         let member = publish::own_member(&config, member_id);
-        let publishing = publish::at_start(&consensus, &member, &published);
-        tokio::select! {
-            outcome = publishing => if outcome.is_err() {
-                return;
-            },
-            () = shutdown.cancelled() => return,
-        }
-        if let Some(subject) = &self.check_first
-            && let Err(error) = check_hash::check_first(subject, FIRST_CHECK_LIMIT).await
-        {
-            error!(%error, "clients are not served");
-            self.unfit.cancel();
+        let preparing = async {
+            let outcome = publish::at_start(&consensus, &member, &published).await;
+            outcome.is_ok() && self.prepare(&config, &consensus, &published).await
+        };
+        if self.shutdown.run_until_cancelled(preparing).await != Some(true) {
             return;
-        }
-        tokio::select! {
-            is_protected = self.protect(&config, &consensus, &published) => if !is_protected {
-                return;
-            },
-            () = shutdown.cancelled() => return,
         }
         let serving = self.client.iter().flat_map(Listener::urls);
         let serving: Vec<&str> = serving.map(Url::as_str).collect();
@@ -116,9 +102,7 @@ impl Clients {
         self.tokens.forget_replayed();
         ready.send_replace(true);
         let (services, http_services) = self.services;
-        let Config {
-            tls, connections, ..
-        } = config;
+        let (tls, connections, shutdown) = (config.tls, config.connections, self.shutdown);
         let clients = listener::serve(
             self.client,
             services,
@@ -137,8 +121,16 @@ impl Clients {
         }
     }
 
-    /// Enables authentication if a root password is configured. Returns false on failure.
-    async fn protect(&self, config: &Config, consensus: &Consensus, published: &Published) -> bool {
+    /// Runs the initial corruption check and creates the user root, if the options ask for that.
+    /// Returns false on failure.
+    async fn prepare(&self, config: &Config, consensus: &Consensus, published: &Published) -> bool {
+        if let Some(subject) = &self.check_first
+            && let Err(error) = check_hash::check_first(subject, FIRST_CHECK_LIMIT).await
+        {
+            error!(%error, "clients are not served");
+            self.unfit.cancel();
+            return false;
+        }
         let Some(password) = &config.auth.root_password else {
             return true;
         };

@@ -1,5 +1,5 @@
-//! Takes a locked data directory to an open store: imports etcd's data, upgrades earlier
-//! formats, and repairs a copy of a running member.
+//! Opens the store in a locked data directory. If necessary, it first imports etcd's data,
+//! upgrades an earlier format, or repairs a copy that was made of a running member.
 
 use std::sync::Arc;
 

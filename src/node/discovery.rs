@@ -32,11 +32,11 @@ pub enum DiscoveryError {
 
 /// Returns the members as `name=url,...`, or `None` if discovery is not configured.
 pub(super) async fn discover(config: &Config) -> Result<Option<String>, DiscoveryError> {
-    let members = match config.initial.discovery() {
+    let members = match &config.initial.discovery {
         None => return Ok(None),
         Some(Discovery::Dns(dns)) => {
             let resolver = Resolver::of_system()?;
-            by_dns(&resolver, dns, &config.name, config.initial.peer_urls()).await?
+            by_dns(&resolver, dns, &config.name, &config.initial.peer_urls).await?
         }
         Some(Discovery::Service(service)) => service::join(service, config).await?,
     };
@@ -71,37 +71,31 @@ async fn by_dns(
         };
         for offer in offers {
             let url = format!("{scheme}://{}:{}", offer.host, offer.port);
-            let problem = match address(&offer.host, offer.port).await {
-                Ok(address) => match own.get(&address) {
-                    Some(own) if !own.as_str().starts_with(&format!("{scheme}:")) => format!(
-                        "bootstrap at {url} from DNS for {service} has scheme mismatch with \
-                         expected peer {own}"
-                    ),
-                    Some(_) => {
-                        members.push(format!("{name}={url}"));
-                        continue;
-                    }
-                    None => {
-                        members.push(format!("{others}={url}"));
-                        others += 1;
-                        continue;
-                    }
-                },
-                Err(problem) => problem,
+            let address = address(&offer.host, offer.port).await;
+            let mut skip = |problem| {
+                let service = service.clone();
+                failure.get_or_insert(DiscoveryError::Unusable { service, problem });
             };
-            let service = service.clone();
-            failure.get_or_insert(DiscoveryError::Unusable { service, problem });
+            match address.map(|address| own.get(&address)) {
+                Err(problem) => skip(problem),
+                Ok(Some(own)) if !own.as_str().starts_with(&format!("{scheme}:")) => skip(format!(
+                    "bootstrap at {url} from DNS for {service} has scheme mismatch with \
+                     expected peer {own}"
+                )),
+                Ok(Some(_)) => members.push(format!("{name}={url}")),
+                Ok(None) => {
+                    members.push(format!("{others}={url}"));
+                    others += 1;
+                }
+            }
         }
     }
+    let is_own = |member: &String| member.starts_with(&format!("{name}="));
     match failure {
         Some(failure) if members.is_empty() => Err(failure),
-        _ if members.iter().any(|member| is_named(member, name)) => Ok(members.join(",")),
+        _ if members.iter().any(is_own) => Ok(members.join(",")),
         _ => Err(DiscoveryError::NotListed(name.to_owned())),
     }
-}
-
-fn is_named(member: &str, name: &str) -> bool {
-    member.split_once('=').is_some_and(|(own, _)| own == name)
 }
 
 /// Maps the resolved address of each advertised peer URL to that URL.

@@ -3,13 +3,13 @@
 //! kubeadm runs `cp -r` on the directory before each upgrade, and repeats it for 30 s if
 //! a file disappears. inotify reports two signs of a copy:
 //!
-//! - `member/` is listed. This comes first in every copy and holds the raft log, so the
-//!   copied log reaches back to the copied state.
-//! - One of the marker files is opened. This holds RocksDB's files, in time for the
-//!   second attempt at the latest. `du` and `find` do not open files, so they do not
-//!   delay the space that a compaction frees.
+//! - `member/` is listed. Every copy begins with this. It suspends deletions in the raft log, so
+//!   that the copied log reaches back to the copied state.
+//! - A marker file is opened. This suspends deletions of RocksDB's files, in time for kubeadm's
+//!   second attempt at the latest. `du` and `find` open no files, so they do not trigger it.
 //!
-//! The end of a copy cannot be seen. A hold ends after a time, or when the disk fills.
+//! Such a suspension is a *hold*. There is no sign for the end of a copy, so a hold ends after a
+//! timeout, or when the disk is nearly full.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MIN_FREE_BYTES: u64 = 1 << 30;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts to watch at once. The returned task serves copies until it is dropped.
+/// Installs the inotify watches. The returned future handles their events until it is dropped.
 pub(super) fn watch(
     data_dir: &DataDir,
     wal_dir: PathBuf,
@@ -59,7 +59,7 @@ pub(super) fn watch(
     };
     async {
         if let Err(error) = serving.await {
-            // No warning: many hosts use up their inotify instances and never copy.
+            // Not a warning, because many hosts run out of inotify instances and never copy.
             info!(%error, "cannot watch the data directory; a copy of it may fail under load");
         }
     }
@@ -106,7 +106,7 @@ impl Signs {
     }
 }
 
-/// Holds the files in `dir` after each `sign`.
+/// Suspends deletions in `dir` each time that `sign` is notified.
 async fn hold_after(
     sign: &Notify,
     engine: &Arc<Engine>,

@@ -18,7 +18,7 @@ use crate::auth::{Passwords, Tokens};
 use crate::chores::check_hash;
 use crate::config::Config;
 use crate::consensus::transfer::{self, IncomingSnapshots, OutgoingSnapshots};
-use crate::consensus::{self, Consensus, Links, PeerInbox, PeerTransport, Peers};
+use crate::consensus::{self, Consensus, Links, PeerTransport, Peers};
 use crate::lease::Lessor;
 use crate::logging::AuditLog;
 use crate::machine::members::Identity;
@@ -72,7 +72,7 @@ impl Participant {
         ));
 
         let tokens = Arc::new(Tokens::new(settings::tokens(config)?));
-        let followers = Followers {
+        let listeners = CommitListeners {
             published: published.clone(),
             hub: hub.clone(),
             lessor: lessor.clone(),
@@ -80,8 +80,12 @@ impl Participant {
         };
 
         let (inbox, events) = consensus::inbox();
-        let (outgoing, incoming) =
-            open_transfer(&data_dir, identity, engine.clone(), inbox.clone()).await?;
+        let opening = tokio::task::spawn_blocking({
+            let settings = settings::transfer(&data_dir, identity);
+            let (engine, inbox) = (engine.clone(), inbox.clone());
+            move || transfer::open(settings, engine, inbox, Handle::current())
+        });
+        let (outgoing, incoming) = opening.await?.map_err(StartError::Transfer)?;
         let transport = PeerTransport::new(
             settings::transport(config, identity),
             inbox,
@@ -101,7 +105,7 @@ impl Participant {
             engine.clone(),
             events,
             links,
-            Box::new(move |effects| followers.tell(effects)),
+            Box::new(move |effects| listeners.notify(effects)),
         )?;
         Ok(Participant {
             identity,
@@ -169,29 +173,16 @@ impl Participant {
     }
 }
 
-async fn open_transfer(
-    data_dir: &DataDir,
-    identity: Identity,
-    engine: Arc<Engine>,
-    inbox: PeerInbox,
-) -> Result<(OutgoingSnapshots, IncomingSnapshots), StartError> {
-    let settings = settings::transfer(data_dir, identity);
-    let runtime = Handle::current();
-    let opening = move || transfer::open(settings, engine, inbox, runtime);
-    let opened = tokio::task::spawn_blocking(opening).await?;
-    opened.map_err(StartError::Transfer)
-}
-
 /// The components that are notified of each commit before its replies are sent.
-struct Followers {
+struct CommitListeners {
     published: Arc<Published>,
     hub: Arc<Hub>,
     lessor: Arc<Lessor>,
     tokens: Arc<Tokens>,
 }
 
-impl Followers {
-    fn tell(&self, effects: &Effects) {
+impl CommitListeners {
+    fn notify(&self, effects: &Effects) {
         // Do this first, or a denied watcher could read events from an installed snapshot.
         if effects.permissions_changed {
             rpc::end_denied(&self.hub, &self.published.permissions());

@@ -30,7 +30,7 @@ pub(super) async fn ensure(
     password: &Zeroizing<String>,
 ) -> Result<(), PasswordError> {
     let mut hash = None;
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         let permissions = published.permissions().clone();
         if permissions.is_enabled() {
@@ -64,9 +64,9 @@ pub(super) async fn ensure(
             Ok(()) | Err(ProposeError::Rejected(_)) => {}
             Err(ProposeError::Stopped) => return Err(PasswordError::Stopped),
             Err(error) => {
-                if !is_told {
+                if !is_logged {
                     info!(%error, "clients are served once the cluster has its user root");
-                    is_told = true;
+                    is_logged = true;
                 }
                 tokio::time::sleep(RETRY).await;
             }

@@ -1,6 +1,6 @@
-//! From the options of the process to the settings of each part.
+//! Derives each component's settings from the [`Config`].
 
-use crate::auth::{Jwt, JwtError, JwtSettings, token};
+use crate::auth::{Jwt, JwtError, token};
 use crate::chores::auto_compact;
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::consensus::{self, transfer, transport};
@@ -30,9 +30,9 @@ pub(super) fn import(config: &Config) -> import::ImportSettings {
     }
 }
 
-/// The ring for watchers that are a little behind shrinks with the caches.
+/// The hub's buffer of recent events shrinks with `--stele-cache-bytes`.
 pub(super) fn watch(config: &Config) -> watch::HubSettings {
-    /// A sixteenth of the default cache is the default ring.
+    /// The ratio of the default cache size to the default ring size.
     const RING_SHARE: usize = 16;
     let defaults = watch::HubSettings::default();
     watch::HubSettings {
@@ -68,13 +68,13 @@ pub(super) fn consensus(
     }
 }
 
-/// etcd's defaults, which common manifests pass as they are, stand for our own:
-/// etcd keeps entries in memory, here they are on disk and a flush has a price.
+/// Many manifests spell out these defaults of etcd, so they select our own defaults. etcd's are
+/// low because it keeps entries in memory. Here they would only cause more flushes.
 const ETCD_SNAPSHOT_ENTRIES: u64 = 10_000;
 const ETCD_CATCH_UP_ENTRIES: u64 = 5_000;
 
 pub(super) fn transport(config: &Config, identity: Identity) -> transport::TransportSettings {
-    let peer_urls = config.initial.peer_urls().iter();
+    let peer_urls = config.initial.peer_urls.iter();
     transport::TransportSettings {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
@@ -115,17 +115,7 @@ pub(super) fn tokens(config: &Config) -> Result<token::TokenKind, JwtError> {
         AuthToken::Simple => {
             token::TokenKind::Simple(token::SimpleTokens::new(config.auth.token_ttl))
         }
-        AuthToken::Jwt {
-            method,
-            public_key,
-            private_key,
-            ttl,
-        } => token::TokenKind::Signed(Jwt::open(&JwtSettings {
-            method: method.clone(),
-            public_key: public_key.clone(),
-            private_key: private_key.clone(),
-            ttl: *ttl,
-        })?),
+        AuthToken::Jwt(settings) => token::TokenKind::Signed(Jwt::open(settings)?),
     })
 }
 
@@ -140,40 +130,27 @@ pub(super) fn auto_compaction(config: &Config) -> auto_compact::Mode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{self, Request};
+    use crate::config::tests::config;
     use crate::storage::data_dir::open_data_dir;
 
-    fn config(args: &[&str]) -> Config {
-        let args = args.iter().map(|arg| (*arg).to_owned());
-        let Ok(Request::Serve(config)) = config::read(args, Vec::new()) else {
-            panic!("a command line of our own");
-        };
-        *config
-    }
-
-    fn of(args: &[&str]) -> consensus::ConsensusSettings {
+    fn of(args: &str) -> consensus::ConsensusSettings {
         let dir = tempfile::tempdir().unwrap();
-        let config = config(args);
         let data_dir = open_data_dir(&dir.path().join("data")).unwrap();
         let identity = Identity {
             cluster_id: 1,
             member_id: 2,
         };
-        consensus(&config, &data_dir, identity)
+        consensus(&config(args), &data_dir, identity)
     }
 
     #[test]
     fn elections_and_the_log_follow_the_options() {
-        let settings = of(&[]);
+        let settings = of("");
         assert!(settings.pre_vote && settings.initial_election_tick_advance);
         assert_eq!(settings.entries_per_flush, consensus::ENTRIES_PER_FLUSH);
         assert_eq!(settings.catch_up_entries, None);
-        let settings = of(&[
-            "--pre-vote=false",
-            "--initial-election-tick-advance=false",
-            "--snapshot-count=50",
-            "--snapshot-catchup-entries=0",
-        ]);
+        let settings = of("--pre-vote=false --initial-election-tick-advance=false \
+                           --snapshot-count=50 --snapshot-catchup-entries=0");
         assert!(!settings.pre_vote && !settings.initial_election_tick_advance);
         assert_eq!(settings.entries_per_flush, 50);
         assert_eq!(settings.catch_up_entries, Some(0));
@@ -182,10 +159,9 @@ mod tests {
     #[test]
     fn the_ring_shrinks_with_the_caches_and_grows_no_further() {
         let default = watch::HubSettings::default().ring_bytes;
-        assert_eq!(watch(&config(&[])).ring_bytes, default);
-        let many = config(&["--stele-cache-bytes=1000000000"]);
-        assert_eq!(watch(&many).ring_bytes, default);
-        let few = config(&["--stele-cache-bytes=1600000"]);
-        assert_eq!(watch(&few).ring_bytes, 100_000);
+        let ring_bytes = |args| watch(&config(args)).ring_bytes;
+        assert_eq!(ring_bytes(""), default);
+        assert_eq!(ring_bytes("--stele-cache-bytes=1000000000"), default);
+        assert_eq!(ring_bytes("--stele-cache-bytes=1600000"), 100_000);
     }
 }

@@ -20,9 +20,6 @@ impl SideRuntime {
     ///
     /// Client reads can block their threads on the disk. If heartbeats waited behind them,
     /// followers would start an election. Nothing on this runtime may wait for the disk.
-    ///
-    /// # Errors
-    /// If the thread cannot be created.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
         let runtime = Builder::new_multi_thread()
             // The thread only forwards messages.
@@ -35,9 +32,6 @@ impl SideRuntime {
 
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than
     /// short requests. It runs blocking tasks only.
-    ///
-    /// # Errors
-    /// If the runtime cannot be created.
     pub(super) fn for_long_reads() -> io::Result<SideRuntime> {
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(max_readers())
@@ -53,8 +47,7 @@ impl SideRuntime {
     }
 
     pub(super) fn handle(&self) -> &Handle {
-        let runtime = self.0.as_ref();
-        runtime.expect("it is there until the drop").handle()
+        self.0.as_ref().expect("only `drop` takes it").handle()
     }
 }
 
@@ -71,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn long_reads_leave_the_processor_to_others() {
+    async fn long_reads_have_a_lower_priority() {
         let niceness = || nice(0).unwrap();
         let usual = tokio::task::spawn_blocking(niceness).await.unwrap();
         let runtime = SideRuntime::for_long_reads().unwrap();

@@ -12,37 +12,41 @@ use tower::Service as _;
 
 use super::*;
 use crate::auth::{Passwords, ROOT, table};
-use crate::config::{self, Request};
+use crate::config::tests as options;
 use crate::http::dial::{self, Dialer};
 use crate::http::tls::{ClientTls, KeyPair, Trust};
 use crate::machine::command::{MemberChange, MemberChangeKind, Origin};
 use crate::proto::etcdserverpb::Member;
 
-fn config(data_dir: &Path) -> Config {
-    config_of(
-        data_dir,
-        &[
-            "--listen-client-urls=http://127.0.0.1:0",
-            "--advertise-client-urls=http://127.0.0.1:2379",
-            "--listen-peer-urls=http://127.0.0.1:0",
-        ],
+/// Options for a single member on free ports. `args` can override them.
+fn command_line(data_dir: &Path, args: &str) -> String {
+    format!(
+        "--data-dir={} --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 \
+         --advertise-client-urls=http://127.0.0.1:2379 {args}",
+        data_dir.join("data").display()
     )
 }
 
-fn config_of(data_dir: &Path, args: &[&str]) -> Config {
-    config_with(data_dir, args, &[])
+pub(super) fn config(dir: &Path, args: &str) -> Config {
+    options::config(&command_line(dir, args))
 }
 
-fn config_with(data_dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> Config {
-    let data_dir = data_dir.to_str().expect("temporary paths are UTF-8");
-    let args = [&["--data-dir", data_dir], args].concat();
-    let args = args.iter().map(|arg| (*arg).to_owned());
-    let variables = variables.iter();
-    let variables = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    match config::read(args, variables) {
-        Ok(Request::Serve(config)) => *config,
-        _ => panic!("a command line of our own"),
-    }
+/// Adds a second member to a single one.
+pub(super) async fn add_learner(node: &Node, peer_url: &str) -> Member {
+    let learner = Member {
+        id: 7,
+        peer_ur_ls: vec![peer_url.to_owned()],
+        is_learner: true,
+        ..Member::default()
+    };
+    let change = MemberChange {
+        kind: MemberChangeKind::AddLearner.into(),
+        member: Some(learner.clone()),
+        max_learners: 1,
+    };
+    let members = node.consensus.propose(Origin::Member, change).await;
+    assert_eq!(members.unwrap().len(), 2);
+    learner
 }
 
 #[tokio::test]
@@ -71,31 +75,14 @@ async fn a_node_makes_its_own_certificates_once() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data");
     std::fs::create_dir_all(data_dir.join("fixtures/peer")).unwrap();
-    let config = || {
-        config_of(
-            &data_dir,
-            &[
-                "--auto-tls",
-                "--peer-auto-tls",
-                "--listen-client-urls=https://127.0.0.1:0",
-                "--advertise-client-urls=https://127.0.0.1:2379",
-                "--listen-peer-urls=https://127.0.0.1:0",
-                "--initial-advertise-peer-urls=https://127.0.0.1:2380",
-                "--initial-cluster=default=https://127.0.0.1:2380",
-            ],
-        )
-    };
+    let args = "--auto-tls --peer-auto-tls --listen-client-urls=https://127.0.0.1:0 \
+        --listen-peer-urls=https://127.0.0.1:0 --initial-advertise-peer-urls=https://127.0.0.1:2380";
     let mut made = Vec::new();
     for _ in 0..2 {
-        let node = Node::start(config()).await.unwrap();
-        let url = format!("https://{}", node.client_addrs()[0])
-            .parse()
-            .unwrap();
+        let node = Node::start(config(dir.path(), args)).await.unwrap();
+        let url = format!("https://{}", node.client_addrs()[0]);
         let trust = Trust::Authorities(data_dir.join("fixtures/client/cert.pem"));
-        let dialer = dialer(ClientTls {
-            trust,
-            ..config().peer_tls.dial.unwrap()
-        });
+        let (dialer, url) = (dialer(ClientTls::new(None, trust)), url.parse().unwrap());
         let dialed = dialer.dial::<String>(&url, HeaderMap::new()).await;
         assert!(dialed.is_ok(), "{:?}", dialed.err());
         node.stop().await;
@@ -114,26 +101,25 @@ async fn a_chore_that_panics_is_noticed() {
     let broken = chores.broken.clone();
     tokio::task::yield_now().await;
     chores.stop().await;
-    assert!(!broken.is_cancelled(), "one was done, one was stopped");
+    assert!(!broken.is_cancelled(), "neither chore has panicked");
 
     let mut running = JoinSet::new();
     running.spawn(pending());
-    running.spawn(async { panic!("as a chore does not") });
+    running.spawn(async { panic!("a broken chore") });
     let chores = Chores::supervise(running);
     chores.broken.cancelled().await;
     chores.stop().await;
 }
 
-/// Such a proposal might be applied through a snapshot, and would then never get a reply.
+/// A proposal at a restart might reach the member inside a snapshot, and would never get a reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_known_proposes_nothing_at_its_start() {
+async fn a_restarted_member_does_not_publish_itself_again() {
     let dir = tempfile::tempdir().unwrap();
-    let data_dir = dir.path().join("data");
-    let node = Node::start(config(&data_dir)).await.unwrap();
+    let node = Node::start(config(dir.path(), "")).await.unwrap();
     let applied = node.consensus.status().applied_index;
     assert_eq!(node.published.members()[0].client_ur_ls.len(), 1);
     node.stop().await;
-    let node = Node::start(config(&data_dir)).await.unwrap();
+    let node = Node::start(config(dir.path(), "")).await.unwrap();
     // The only new entry is the leader's empty one.
     assert_eq!(node.consensus.status().applied_index, applied + 1);
     node.stop().await;
@@ -141,17 +127,11 @@ async fn a_member_that_is_known_proposes_nothing_at_its_start() {
 
 /// Client reads may block all worker threads on disk I/O. Peers must still get responses.
 #[test]
-fn other_members_are_answered_whatever_clients_wait_for() {
+fn peers_get_responses_while_all_client_threads_are_blocked() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("peers");
-    let config = config_of(
-        &dir.path().join("data"),
-        &[
-            "--listen-client-urls=http://127.0.0.1:0",
-            "--advertise-client-urls=http://127.0.0.1:2379",
-            &format!("--listen-peer-urls=unix://{}", socket.display()),
-        ],
-    );
+    let args = format!("--listen-peer-urls=unix://{}", socket.display());
+    let config = config(dir.path(), &args);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -187,37 +167,31 @@ fn member_urls(count: usize) -> Vec<String> {
     (0..count).map(url).collect()
 }
 
-/// The configuration of member `number` in a new cluster with these peer URLs.
-fn founder(data_dir: &Path, urls: &[String], number: usize, args: &[&str]) -> Config {
-    let members = urls.iter().enumerate();
-    let members: Vec<String> = members
-        .map(|(number, url)| format!("m{number}={url}"))
-        .collect();
-    let own = |flag: &str| format!("--{flag}={}", urls[number]);
-    let founding = [
-        &format!("--name=m{number}"),
-        &own("listen-peer-urls"),
-        &own("initial-advertise-peer-urls"),
-        &format!("--initial-cluster={}", members.join(",")),
-        "--listen-client-urls=http://127.0.0.1:0",
-        "--advertise-client-urls=http://127.0.0.1:2379",
-        "--bcrypt-cost=4",
-    ];
-    let password = [
-        ("STELE_BITNAMI_VARIABLES", "yes"),
-        ("ETCD_ROOT_PASSWORD", "secret"),
-    ];
-    config_with(data_dir, &[&founding, args].concat(), &password)
+/// The options of member `number` in a cluster with these peer URLs.
+fn member_line(dir: &Path, urls: &[String], number: usize) -> String {
+    let members = (0..).zip(urls).map(|(each, url)| format!("m{each}={url}"));
+    let (members, url) = (Vec::from_iter(members).join(","), &urls[number]);
+    let args = format!(
+        "--name=m{number} --listen-peer-urls={url} --initial-advertise-peer-urls={url} \
+         --initial-cluster={members}"
+    );
+    command_line(&dir.join(number.to_string()), &args)
+}
+
+/// The configuration of a member that has a root password.
+fn founder(dir: &Path, urls: &[String], number: usize, token: &str) -> Config {
+    options::config(&format!(
+        "STELE_BITNAMI_VARIABLES=yes ETCD_ROOT_PASSWORD=secret \
+         --bcrypt-cost=4 --initial-cluster-token={token} {}",
+        member_line(&dir.join(token), urls, number)
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_start_together_make_one_user_root() {
     let dir = tempfile::tempdir().unwrap();
     let urls = member_urls(3);
-    let start = |number: usize| {
-        let data_dir = dir.path().join(number.to_string());
-        Node::start(founder(&data_dir, &urls, number, &[]))
-    };
+    let start = |number| Node::start(founder(dir.path(), &urls, number, "new"));
     let (first, second, third) = tokio::join!(start(0), start(1), start(2));
     let nodes = [first.unwrap(), second.unwrap(), third.unwrap()];
     for node in &nodes {
@@ -241,13 +215,11 @@ async fn members_that_start_together_make_one_user_root() {
 /// During an in-place restore, the first new members find old members at their peers' URLs (etcd's
 /// TestInPlaceRecovery).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_takes_the_urls_of_an_old_one_by_and_by() {
+async fn a_new_cluster_replaces_an_old_one_member_by_member() {
     let dir = tempfile::tempdir().unwrap();
     let urls = member_urls(9).split_off(6);
-    let open = |cluster: &'static str, number: usize| {
-        let data_dir = dir.path().join(format!("{cluster}{number}"));
-        let token = format!("--initial-cluster-token={cluster}");
-        let config = founder(&data_dir, &urls, number, &[&token]);
+    let open = |token: &'static str, number: usize| {
+        let config = founder(dir.path(), &urls, number, token);
         async { Node::open(config).await.unwrap() }
     };
     let (first, second, third) = tokio::join!(open("old", 0), open("old", 1), open("old", 2));
@@ -267,47 +239,21 @@ async fn a_new_cluster_takes_the_urls_of_an_old_one_by_and_by() {
     }
 }
 
-/// The leader promotes the learner once it has caught up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_becomes_a_voter_without_being_asked() {
+async fn the_leader_promotes_a_learner_that_has_caught_up() {
     let dir = tempfile::tempdir().unwrap();
-    let urls = member_urls(5);
-    let start = |number: usize, cluster: &str, state: &str| {
-        let url = &urls[3 + number];
-        let args = [
-            &format!("--name=m{number}"),
-            &format!("--listen-peer-urls={url}"),
-            &format!("--initial-advertise-peer-urls={url}"),
-            &format!("--initial-cluster={cluster}"),
-            &format!("--initial-cluster-state={state}"),
-            "--listen-client-urls=http://127.0.0.1:0",
-            "--advertise-client-urls=http://127.0.0.1:2379",
-            "--feature-gates=AutoPromoteLearners=true",
-        ];
-        Node::start(config_of(&dir.path().join(number.to_string()), &args))
+    let urls = member_urls(5).split_off(3);
+    let start = |number: usize, state: &str| {
+        Node::start(options::config(&format!(
+            "{} --initial-cluster-state={state} --feature-gates=AutoPromoteLearners=true",
+            member_line(dir.path(), &urls[..=number], number)
+        )))
     };
-    let cluster = format!("m0={},m1={}", urls[3], urls[4]);
-    let first = start(0, &format!("m0={}", urls[3]), "new").await.unwrap();
-    let learner = Member {
-        id: 7,
-        peer_ur_ls: vec![urls[4].clone()],
-        is_learner: true,
-        ..Member::default()
-    };
-    let change = MemberChange {
-        kind: MemberChangeKind::AddLearner.into(),
-        member: Some(learner),
-        max_learners: 1,
-    };
-    let added = first.consensus.propose(Origin::Member, change).await;
-    assert_eq!(added.unwrap().len(), 2);
-    let second = start(1, &cluster, "existing").await.unwrap();
-    while second
-        .published
-        .members()
-        .iter()
-        .any(|member| member.is_learner)
-    {
+    let first = start(0, "new").await.unwrap();
+    add_learner(&first, &urls[1]).await;
+    let second = start(1, "existing").await.unwrap();
+    let is_learner = |member: &Member| member.is_learner;
+    while second.published.members().iter().any(is_learner) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     second.stop().await;
@@ -319,28 +265,19 @@ async fn a_learner_becomes_a_voter_without_being_asked() {
 async fn revoked_clients_are_kept_out_of_each_port() {
     let dir = tempfile::tempdir().unwrap();
     let http_url = member_urls(6)[5].replace("http:", "https:");
-    let file = |name: &str| {
-        let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");
-        data.join(name).display().to_string()
-    };
-    let args = [
-        "--listen-client-urls=https://127.0.0.1:0",
-        "--advertise-client-urls=https://127.0.0.1:2379",
-        "--listen-peer-urls=http://127.0.0.1:0",
-        &format!("--listen-client-http-urls={http_url}"),
-        &format!("--cert-file={}", file("server.pem")),
-        &format!("--key-file={}", file("server.pem")),
-        "--client-cert-auth",
-        &format!("--trusted-ca-file={}", file("ca.pem")),
-        &format!("--client-crl-file={}", file("revoked.der")),
-    ];
-    let node = Node::start(config_of(&dir.path().join("data"), &args));
-    let node = node.await.unwrap();
+    // Cargo runs tests in the package's directory.
+    let tls = "tests/data/tls";
+    let args = format!(
+        "--listen-client-urls=https://127.0.0.1:0 --listen-client-http-urls={http_url} \
+         --cert-file={tls}/server.pem --key-file={tls}/server.pem --client-cert-auth \
+         --trusted-ca-file={tls}/ca.pem --client-crl-file={tls}/revoked.der"
+    );
+    let node = Node::start(config(dir.path(), &args)).await.unwrap();
     let grpc_url = format!("https://{}", node.client_addrs()[0]);
     for (name, is_let_in) in [("version-1-rsa", false), ("version-1-p256", true)] {
         let key_pair = KeyPair {
-            cert_file: file(&format!("{name}.pem")).into(),
-            key_file: file(&format!("{name}.key")).into(),
+            cert_file: format!("{tls}/{name}.pem").into(),
+            key_file: format!("{tls}/{name}.key").into(),
         };
         let dialer = dialer(ClientTls::new(Some(key_pair), Trust::Anybody));
         for url in [&grpc_url, &http_url] {

@@ -328,7 +328,7 @@ fn gates() -> Section {
         };
         Row {
             name: feature.name.to_owned(),
-            remark: feature.stage.name().to_lowercase(),
+            remark: feature.stage.to_lowercase(),
             is_there: !notices.iter().any(is_idle),
             difference: None,
         }
@@ -343,7 +343,7 @@ fn gates() -> Section {
 fn config_of(flags: &[&str]) -> Config {
     let flags = flags.iter().map(|flag| (*flag).to_owned());
     match config::read(flags, []) {
-        Ok(config::Request::Serve(config)) => *config,
+        Ok(config::Action::Serve(config)) => *config,
         other => panic!("these flags ask for something else: {other:?}"),
     }
 }

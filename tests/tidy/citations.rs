@@ -126,7 +126,7 @@ fn is_path(text: &str) -> bool {
 
 /// Each client version in the README's table must appear in the file that its row links to.
 #[test]
-fn clients_have_the_versions_they_are_said_to_have() {
+fn the_readme_has_the_pinned_client_versions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("README.md")).expect("the page is there");
     let mut checked = 0;
@@ -141,5 +141,5 @@ fn clients_have_the_versions_they_are_said_to_have() {
         assert!(pinned.contains(version), "not {version}: {client}");
         checked += 1;
     }
-    assert!(checked > 5, "the table has other columns now");
+    assert!(checked > 5, "the table of clients was not found");
 }

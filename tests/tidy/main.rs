@@ -1,11 +1,8 @@
-//! Rules of the project that no compiler and no lint checks, as data and one
-//! test each: who may import whom, which folder may know which crate, what the
-//! deterministic folders may not touch, how long a file may be, how it opens,
-//! and which names are no names.
+//! Checks the project's rules that the compiler and clippy cannot check: imports, crates,
+//! determinism, file lengths and names. Each rule is a table and a test.
 //!
-//! The tables here are the ones ARCHITECTURE.md explains. `source.rs` reads
-//! the files and takes comments, strings and unit tests out of them.
-//! `citations.rs` looks after the statements about etcd that files cite.
+//! ARCHITECTURE.md explains the tables. `source.rs` removes comments, strings and unit tests from
+//! the files, and `citations.rs` checks references in comments and docs.
 
 mod citations;
 mod source;
@@ -14,17 +11,17 @@ mod source;
 mod statements;
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use source::{Source, read_all_sources, read_sources};
 
-/// Who may import whom inside the crate, beside itself. A path stands for
-/// itself and all below it, so `lease::table` does not let in `lease::lessor`.
+/// The paths that each top-level module may import. A path includes everything below it and nothing
+/// else, so `lease::table` does not allow `lease::lessor`.
 const IMPORTS: &[(&str, &[&str])] = &[
-    // What everybody may use knows nobody.
+    // These are in FOR_ALL, so they must not import anything.
     ("metrics", &[]),
     ("proto", &[]),
-    // The bottom: bytes in, bytes out. Not even the messages (see NO_PROTO).
+    // The lowest layer handles only bytes (see NO_PROTO).
     ("bolt", &[]),
     ("storage", &[]),
     ("wal", &["storage"]),
@@ -47,14 +44,14 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "storage",
         ],
     ),
-    // What leaves as a file, and comes from one.
+    // Conversions from and to etcd's files.
     (
         "snapshot",
         &["auth", "bolt", "lease::table", "machine", "mvcc", "storage"],
     ),
     ("import", &["auth", "machine", "snapshot", "storage", "wal"]),
     ("watch", &["mvcc"]),
-    // Peers are dialed as `http` dials: the transport holds the connections.
+    // The transport needs `http` to dial peers.
     ("consensus", &["http", "machine", "storage", "wal"]),
     (
         "chores",
@@ -67,7 +64,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "mvcc",
         ],
     ),
-    // The edges. Storage is here for its sizes, `Defragment` and its error.
+    // `rpc` needs `storage` only for sizes, `Defragment` and the error type.
     (
         "rpc",
         &[
@@ -98,11 +95,19 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("h2", &[]),
     ("http", &["h2"]),
     ("logging", &[]),
-    // A collector is dialed like a member.
+    // The exporter needs `http` to dial the collector.
     ("traces", &["http"]),
-    // The top, from the composition root outwards. Options become the settings
-    // of the parts that have many.
-    ("config", &["http", "logging", "traces"]),
+    // `config` fills in these modules' settings types.
+    (
+        "config",
+        &[
+            "auth::JwtSettings",
+            "http",
+            "logging",
+            "machine::members",
+            "traces",
+        ],
+    ),
     (
         "node",
         &[
@@ -122,7 +127,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "watch",
         ],
     ),
-    // Serving, and the tools for snapshots, which need no node.
+    // The tools use the lower layers directly, without a node.
     (
         "cli",
         &[
@@ -131,7 +136,6 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "logging",
             "lease::table",
             "machine::Contents",
-            "machine::members",
             "mvcc",
             "node",
             "snapshot",
@@ -141,13 +145,13 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("main", &["cli"]),
 ];
 
-/// What every module but those in [`NO_PROTO`] may import.
+/// Every module may import these, except as listed in [`NO_PROTO`].
 const FOR_ALL: &[&str] = &["metrics", "proto"];
 
 /// Modules that may not import the generated messages.
-const NO_PROTO: &[&str] = &["bolt", "storage", "config", "logging", "main"];
+const NO_PROTO: &[&str] = &["bolt", "storage", "logging", "main"];
 
-/// A crate and the files that may name it (a path stands for all below it).
+/// External crates, each with the files and folders that may use it.
 const CRATES: &[(&str, &[&str])] = &[
     ("rocksdb", &["storage"]),
     ("raft", &["consensus", "wal"]),
@@ -195,7 +199,7 @@ const DETERMINISTIC: &[&str] = &[
     "auth/table.rs",
 ];
 
-/// What those may not touch, and what to do instead.
+/// Names that those files must not use, each with the alternative.
 const NONDETERMINISM: &[(&str, &str)] = &[
     (
         "Instant",
@@ -218,12 +222,12 @@ const NONDETERMINISM: &[(&str, &str)] = &[
     ("env", "the environment: take it as settings"),
 ];
 
-/// Words that say nothing in a name, in any place of it.
+/// Meaningless words, which are not allowed in any part of a name.
 const NO_NAMES: &[&str] = &[
     "Manager", "Handler", "Helper", "Impl", "Utils", "Util", "Common", "Misc",
 ];
 
-/// And in the name of a module.
+/// Meaningless module names.
 const NO_MODULES: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "misc", "manager", "types",
 ];
@@ -231,17 +235,12 @@ const NO_MODULES: &[&str] = &[
 /// Rooms in which no two types have one name: one search finds one thing.
 const NAMED_ONCE: &[&str] = &["consensus", "machine", "storage"];
 
-/// A file longer than this, unit tests not counted, is asked to split where
-/// the interface is small.
+/// The maximum length of a file, without its unit tests.
 const MAX_LINES: usize = 600;
 
-/// A benchmark's file is shorter: it is read to see what a number means.
+/// Benchmark files are shorter, because users read them to interpret the results.
 const MAX_LINES_OF_BENCHES: usize = 400;
 
-/// Files that are longer for a reason, each with the reason.
-const LONGER: &[(&str, &str)] = &[];
-
-/// `main` is a page.
 const MAX_LINES_OF_MAIN: usize = 60;
 
 #[test]
@@ -254,7 +253,7 @@ fn modules_import_only_what_the_table_allows() {
                 wrong.add(
                     &source,
                     1,
-                    format_args!("the module {module} is not in the import table"),
+                    format!("the module {module} is not in the import table"),
                 );
             }
             continue;
@@ -276,7 +275,7 @@ fn modules_import_only_what_the_table_allows() {
                 wrong.add(
                     &source,
                     import.line,
-                    format_args!("{module} may not import {}", import.path),
+                    format!("{module} may not import {}", import.path),
                 );
             }
         }
@@ -284,7 +283,7 @@ fn modules_import_only_what_the_table_allows() {
     wrong.assert_none();
 }
 
-/// An entry nobody uses is a door left open.
+/// An unused entry would let a new dependency in without a review.
 #[test]
 fn the_import_table_allows_nothing_unused() {
     let sources = read_sources();
@@ -307,11 +306,9 @@ fn the_import_table_allows_nothing_unused() {
     );
 }
 
-/// Dependencies point one way: the table has no cycle.
 #[test]
 fn the_import_table_has_no_cycle() {
-    // Every module must come after all it imports in some order; take away
-    // whoever imports only modules taken before, until nothing is left.
+    // Repeatedly remove the modules that import none of the remaining ones.
     let mut left: Vec<&(&str, &[&str])> = IMPORTS.iter().collect();
     while !left.is_empty() {
         let names: Vec<&str> = left.iter().map(|(name, _)| *name).collect();
@@ -334,11 +331,7 @@ fn crates_stay_in_their_folders() {
                 continue;
             }
             for line in source.lines_naming_crate(name) {
-                wrong.add(
-                    &source,
-                    line,
-                    format_args!("the crate {name} is known only to {places:?}"),
-                );
+                wrong.add(&source, line, format!("only {places:?} may use {name}"));
             }
         }
     }
@@ -346,7 +339,7 @@ fn crates_stay_in_their_folders() {
 }
 
 #[test]
-fn the_state_machine_sees_no_clock_and_no_chance() {
+fn the_state_machine_is_deterministic() {
     let mut wrong = Findings::default();
     for source in read_sources() {
         if !DETERMINISTIC.iter().any(|place| source.is_in(place)) {
@@ -354,7 +347,7 @@ fn the_state_machine_sees_no_clock_and_no_chance() {
         }
         for (word, instead) in NONDETERMINISM {
             for line in source.lines_with_path_segment(word) {
-                wrong.add(&source, line, format_args!("{word} is {instead}"));
+                wrong.add(&source, line, format!("{word} is {instead}"));
             }
         }
     }
@@ -362,38 +355,26 @@ fn the_state_machine_sees_no_clock_and_no_chance() {
 }
 
 #[test]
-fn files_open_with_a_paragraph_and_end_in_time() {
+fn files_have_a_module_comment_and_are_short() {
     let mut wrong = Findings::default();
     for source in read_all_sources() {
         if !source.text.starts_with("//! ") {
-            wrong.add(
-                &source,
-                1,
-                format_args!("a file opens with what it owns, promises and leaves to others (//!)"),
-            );
+            wrong.add(&source, 1, "add a module comment (//!)");
         }
         let lines = source.lines_without_tests();
         let limit = match source.root {
             "benches" => MAX_LINES_OF_BENCHES,
             _ => MAX_LINES,
         };
-        let is_listed = LONGER.iter().any(|(path, _)| source.path == *path);
-        if lines > limit && !is_listed {
+        if lines > limit {
             wrong.add(
                 &source,
                 lines,
-                format_args!("{lines} lines: split where the interface is small"),
-            );
-        }
-        if lines <= limit && is_listed {
-            wrong.add(
-                &source,
-                lines,
-                format_args!("no longer a long file: take it off LONGER"),
+                format!("{lines} lines: split where the interface is small"),
             );
         }
         if source.path == "main.rs" && lines > MAX_LINES_OF_MAIN {
-            wrong.add(&source, lines, format_args!("main is a page"));
+            wrong.add(&source, lines, "move code out of main.rs");
         }
     }
     wrong.assert_none();
@@ -406,7 +387,7 @@ fn nothing_is_left_undone() {
         for (line, text) in source.code_lines() {
             for unfinished in ["todo!(", "unimplemented!("] {
                 if text.contains(unfinished) {
-                    wrong.add(&source, line, format_args!("{unfinished}) is left"));
+                    wrong.add(&source, line, format!("{unfinished}) is left"));
                 }
             }
         }
@@ -416,7 +397,7 @@ fn nothing_is_left_undone() {
                     wrong.add(
                         &source,
                         index + 1,
-                        format_args!("{mark} is left: do it, or write down why not"),
+                        format!("{mark} is left: do it, or write down why not"),
                     );
                 }
             }
@@ -426,23 +407,19 @@ fn nothing_is_left_undone() {
 }
 
 #[test]
-fn names_are_nouns_of_the_field() {
+fn names_are_meaningful() {
     let mut wrong = Findings::default();
     for source in read_all_sources() {
         for (line, name) in source.declared_names() {
             for word in NO_NAMES {
                 if source::has_camel_word(name, word) {
-                    wrong.add(&source, line, format_args!("{name}: {word} says nothing"));
+                    wrong.add(&source, line, format!("{name}: {word} says nothing"));
                 }
             }
         }
         for segment in source.path.trim_end_matches(".rs").split('/') {
             if NO_MODULES.contains(&segment) {
-                wrong.add(
-                    &source,
-                    1,
-                    format_args!("{segment} is no name for a module"),
-                );
+                wrong.add(&source, 1, format!("the name {segment} says nothing"));
             }
         }
     }
@@ -460,7 +437,7 @@ fn one_search_finds_one_type() {
             }
             for (line, name) in source.declared_types() {
                 if let Some(other) = declared.insert(name.to_owned(), source.path.clone()) {
-                    let what = format_args!("{name} is also a type of {other}");
+                    let what = format!("{name} is also a type of {other}");
                     wrong.add(&source, line, what);
                 }
             }
@@ -469,7 +446,7 @@ fn one_search_finds_one_type() {
     wrong.assert_none();
 }
 
-/// `path` is `allowed` or lies below it.
+/// Whether `path` is `allowed` or an item below it.
 fn is_at_or_below(path: &str, allowed: &str) -> bool {
     path.strip_prefix(allowed)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
@@ -479,14 +456,14 @@ fn first_segment(path: &str) -> &str {
     path.split("::").next().unwrap_or(path)
 }
 
-/// All that is wrong, so that one run shows it all.
+/// Collects all violations of a rule, so that one run reports them all.
 #[derive(Default)]
 struct Findings {
     text: String,
 }
 
 impl Findings {
-    fn add(&mut self, source: &Source, line: usize, what: std::fmt::Arguments<'_>) {
+    fn add(&mut self, source: &Source, line: usize, what: impl Display) {
         writeln!(self.text, "{}/{}:{line}: {what}", source.root, source.path)
             .expect("writing to a String does not fail");
     }

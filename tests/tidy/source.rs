@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn use_trees_are_spelled_out() {
+    fn use_trees_are_expanded() {
         assert_eq!(
             paths("use crate::{a::b, c::{self, d as e, f::*}, g};\nuse crate::h;"),
             ["a::b", "c", "c::d", "c::f", "g", "h"]
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn crates_are_told_from_modules_and_fields() {
+    fn crates_are_distinguished_from_modules_and_fields() {
         let source = source(
             "use raft::Node;\nuse crate::raft::Node;\nlet a = self.raft;\nuse raft;\nraft::run()",
         );
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_told_from_variables() {
+    fn segments_are_distinguished_from_variables() {
         let source =
             source("use std::{thread, time::Instant};\nlet thread = rand;\nInstant::now();");
         assert_eq!(source.lines_with_path_segment("thread"), [1]);

@@ -17,7 +17,7 @@ pub(super) use self::quota::{QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
 pub(super) use self::top::TopOptions;
-use super::tools::{EXIT_INTERRUPTED, Failure};
+use super::failure::{EXIT_INTERRUPTED, Failure};
 use crate::config::parse_duration;
 use crate::http::Url;
 use crate::http::dial::{self, Dialer};

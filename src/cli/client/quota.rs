@@ -10,8 +10,8 @@ use clap::{ArgGroup, Subcommand};
 use serde_json::json;
 
 use super::{ClientOptions, status_text};
+use crate::cli::failure::Failure;
 use crate::cli::print::{printable_prefix, rounded_bytes};
-use crate::cli::tools::Failure;
 use crate::proto::client::space::space_client::SpaceClient;
 use crate::proto::client::space::{
     Quota, QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest, QuotaStatus,

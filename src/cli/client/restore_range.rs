@@ -12,9 +12,9 @@ use bytes::Bytes;
 use clap::{ArgAction, Args};
 
 use super::{ClientOptions, Link, status_text};
+use crate::cli::failure::{EXIT_ERROR, Failure};
 use crate::cli::print;
 use crate::cli::print::printable;
-use crate::cli::tools::{EXIT_ERROR, Failure};
 use crate::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
 use crate::proto::client::etcdserverpb::lease_client::LeaseClient;

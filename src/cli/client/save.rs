@@ -11,8 +11,9 @@ use clap::Args;
 use sha2::{Digest as _, Sha256};
 
 use super::{ClientOptions, Link, status_text};
-use crate::cli::progress::Progress;
-use crate::cli::tools::{EXIT_BAD_ARGS, Failure, SnapshotPath};
+use crate::cli::failure::{EXIT_BAD_ARGS, Failure};
+use crate::cli::progress::ProgressBar;
+use crate::cli::snapshot_path::SnapshotPath;
 use crate::proto::client::etcdserverpb::SnapshotRequest;
 use crate::proto::client::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::snapshot::CHECKSUM_LEN;
@@ -85,7 +86,7 @@ async fn fetch(mut client: MaintenanceClient<Link>, file: File) -> Result<String
     let answer = client.snapshot(SnapshotRequest {}).await;
     let mut pieces = answer.map_err(status_text)?.into_inner();
     let mut file = BufWriter::with_capacity(1 << 20, file);
-    let mut progress = Progress::new();
+    let mut progress = ProgressBar::new();
     let (mut hasher, mut version) = (Sha256::new(), String::new());
     let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
     while let Some(piece) = pieces.message().await.map_err(status_text)? {

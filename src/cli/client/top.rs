@@ -18,9 +18,9 @@ use serde::Serialize;
 use tonic::Status;
 
 use super::{ClientOptions, Link, status_text};
+use crate::cli::failure::Failure;
 use crate::cli::print;
 use crate::cli::print::{printable_prefix, rounded_bytes};
-use crate::cli::tools::Failure;
 use crate::config::parse_duration;
 use crate::proto::client::space::space_client::SpaceClient;
 use crate::proto::client::space::{ChildrenRequest, Growth, Usage, UsageRequest};

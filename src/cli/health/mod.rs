@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use self::process::Process;
-use super::tools::{EXIT_ERROR, Failure};
+use super::failure::{EXIT_ERROR, Failure};
 use crate::http::tls::KeyPair;
 
 #[derive(Debug, Args)]
@@ -33,10 +33,8 @@ pub(super) struct HealthOptions {
 
 impl HealthOptions {
     pub(super) fn run(&self) -> Result<String, Failure> {
-        let verdict = self
-            .check()
-            .map_err(|text| Failure::new(EXIT_ERROR, text))?;
-        Ok(verdict + "\n")
+        let line = self.check().map(|verdict| verdict + "\n");
+        line.map_err(|text| Failure::new(EXIT_ERROR, text))
     }
 
     fn check(&self) -> Result<String, String> {
@@ -58,7 +56,7 @@ impl HealthOptions {
     /// As in etcdctl, an empty variable counts as unset.
     fn key_pair(&self) -> Option<KeyPair> {
         let path = |text: &Option<String>| {
-            text.clone()
+            text.as_ref()
                 .filter(|text| !text.is_empty())
                 .map(PathBuf::from)
         };

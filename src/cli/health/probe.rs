@@ -25,12 +25,8 @@ pub(super) fn check(config: &Config, key_pair: Option<KeyPair>) -> Result<String
         match config.tls.as_ref().filter(|_| url.scheme().is_tls()) {
             Some(settings) => check_tls(url, settings, key_pair).await,
             None => {
-                let host = config
-                    .access
-                    .hosts
-                    .first()
-                    .map_or("localhost", String::as_str);
-                let status = get_plain(url, host).await;
+                let host = config.access.hosts.first();
+                let status = get_plain(url, host.map_or("localhost", String::as_str)).await;
                 verdict(url, status.map_err(|error| format!("{url}: {error}"))?)
             }
         }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::{env, fs};
 
-use crate::config::{self, Config, Request};
+use crate::config::{self, Action, Config};
 
 /// The names of the server's binary.
 const SERVERS: [&str; 2] = ["etcd", "stele"];
@@ -42,20 +42,17 @@ impl Process {
         serves(&self.command)
     }
 
-    /// Whether this is a shell on its way to the server, as in `sh -c 'sleep 5; etcd'`.
+    /// Whether this is a shell that will start the server, as in `sh -c 'sleep 5; etcd'`.
     pub(super) fn will_start_member(&self) -> bool {
-        let scripts = self.command.iter().skip(1);
-        let is_shell = self
-            .command
-            .first()
-            .is_some_and(|name| name.ends_with("sh"));
-        let mut commands = scripts.flat_map(|script| script.split([';', '&', '|', '\n']));
-        is_shell
-            && commands.any(|command| {
-                let is_prefix = |word: &&str| *word == "exec" || word.contains('=');
-                let words: Vec<&str> = command.split_whitespace().skip_while(is_prefix).collect();
-                serves(&words) || words.iter().any(|word| STARTERS.contains(word))
-            })
+        let scripts = match self.command.split_first() {
+            Some((program, scripts)) if program.ends_with("sh") => scripts.join("\n"),
+            _ => return false,
+        };
+        scripts.split([';', '&', '|', '\n']).any(|command| {
+            let is_prefix = |word: &&str| *word == "exec" || word.contains('=');
+            let words: Vec<&str> = command.split_whitespace().skip_while(is_prefix).collect();
+            serves(&words) || words.iter().any(|word| STARTERS.contains(word))
+        })
     }
 
     /// Changes to the member's working directory, for relative paths, and reads its options.
@@ -73,14 +70,10 @@ impl Process {
             .iter()
             .filter_map(|entry| entry.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let args = self
-            .command
-            .iter()
-            .skip(1)
-            .skip_while(|arg| *arg == "serve");
-        match config::read(args.cloned(), variables) {
-            Ok(Request::Serve(config)) => Ok(*config),
-            Ok(Request::Help | Request::Version) => Err(format!("process {pid} does not serve")),
+        let args = self.command.iter().skip(1).cloned();
+        match config::read(args.skip_while(|arg| arg == "serve"), variables) {
+            Ok(Action::Serve(config)) => Ok(*config),
+            Ok(Action::Help | Action::Version) => Err(format!("process {pid} does not serve")),
             Err(error) => Err(format!("options of process {pid}: {error}")),
         }
     }

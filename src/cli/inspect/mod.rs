@@ -19,8 +19,8 @@ use serde::{Serialize, Serializer};
 
 use self::subject::Subject;
 use super::client::quota_table;
+use super::failure::{EXIT_ERROR, Failure};
 use super::print::printable;
-use super::tools::{EXIT_ERROR, Failure};
 use crate::mvcc::FoundChange;
 use crate::proto::client::space::{Quota, QuotaStatus};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::cli::tools::{EXIT_ERROR, Failure, check_exists};
+use crate::cli::failure::{EXIT_ERROR, Failure, check_exists};
 use crate::lease::table::attached_keys;
 use crate::machine::Contents;
 use crate::mvcc::{FoundChange, ReadError, Store};

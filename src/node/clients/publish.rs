@@ -75,9 +75,9 @@ pub(super) async fn at_start(
     }
 }
 
-/// Publishes `member` again whenever the version of a member changes, and once for
-/// the changes that it missed while it was down. The first release drops the versions
-/// that others publish, so after its upgrade a member has to hear them again.
+/// Publishes `member` again whenever a member's version changes, and once at the start in case one
+/// has changed meanwhile. Members of the first release do not store the versions of their peers,
+/// so they need them again after an upgrade.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,
@@ -116,50 +116,23 @@ fn is_published(member: &Member, published: &Published) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{self, Request};
-    use crate::machine::command::{MemberChange, MemberChangeKind, Origin, Publish};
     use crate::node::Node;
+    use crate::node::tests::{add_learner, config};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_member_publishes_again_when_another_is_upgraded() {
         let dir = tempfile::tempdir().unwrap();
-        let args = [
-            &format!("--data-dir={}/data", dir.path().display()),
-            "--listen-client-urls=http://127.0.0.1:0",
-            "--advertise-client-urls=http://127.0.0.1:2379",
-            "--listen-peer-urls=http://127.0.0.1:0",
-        ];
-        let Ok(Request::Serve(config)) = config::read(args.map(str::to_owned), []) else {
-            panic!("the options are valid");
-        };
-        let node = Node::start(*config).await.unwrap();
+        let node = Node::start(config(dir.path(), "")).await.unwrap();
         let own = node.published.members()[0].clone();
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let other = Member {
-            id: 7,
-            peer_ur_ls: vec![format!("http://{}", port.local_addr().unwrap())],
-            ..Member::default()
-        };
-        let add = MemberChange {
-            kind: MemberChangeKind::AddLearner.into(),
-            member: Some(other.clone()),
-            max_learners: 1,
-        };
-        node.consensus.propose(Origin::Member, add).await.unwrap();
+        let other = add_learner(&node, &format!("http://{}", port.local_addr().unwrap())).await;
         // The wrong name stays until the member publishes again.
         let renamed = Member {
             name: "wrong".to_owned(),
             ..own.clone()
         };
         for member in [renamed, other] {
-            let publish = Publish {
-                member: Some(member),
-                version: Some(Version::OWN),
-            };
-            node.consensus
-                .propose(Origin::Member, publish)
-                .await
-                .unwrap();
+            propose(&node.consensus, &member).await.unwrap();
         }
         let republished = async {
             while !is_published(&own, &node.published) {

@@ -14,12 +14,11 @@ use crate::http::Url;
 use crate::http::dial::{self, DialError, Dialer, Link};
 use crate::proto::client::etcdserverpb::auth_client::AuthClient;
 use crate::proto::client::etcdserverpb::kv_client::KvClient;
-use crate::proto::client::etcdserverpb::{
-    AuthenticateRequest, PutRequest, RangeRequest, RangeResponse,
-};
+use crate::proto::client::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
+use crate::proto::client::mvccpb::KeyValue;
 
 /// Interval for polling and retries. There is no timeout, because members may be started by hand.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Error)]
 pub enum ServiceError {
@@ -47,79 +46,51 @@ pub(super) async fn join(
     service: &ServiceDiscovery,
     config: &Config,
 ) -> Result<String, ServiceError> {
-    let urls = config.initial.peer_urls().iter();
-    let own: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
-    let registration = Registration {
-        folder: format!("/_etcd/registry/{}", service.token),
-        id: format!("{:x}", config.initial.member_id(&service.token)),
-        own: own.join(","),
-    };
-    let mut keys = None;
     loop {
-        match registration.look(service, &mut keys).await {
-            Ok(Some(members)) => return Ok(members),
-            Ok(None) => {}
+        match register_and_wait(service, config).await {
+            Ok(members) => return Ok(members),
             Err(error @ (ServiceError::NoSize | ServiceError::BadSize | ServiceError::Full)) => {
                 return Err(error);
             }
             Err(error) => warn!(%error, "the discovery service is asked again"),
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// This member's key and value in the discovery service.
-struct Registration {
-    folder: String,
-    id: String,
-    /// `name=url,...`
-    own: String,
-}
-
-impl Registration {
-    /// Polls once, and registers this member if necessary. Returns `None` while members are
-    /// missing, and keeps the connection for the next poll.
-    async fn look(
-        &self,
-        service: &ServiceDiscovery,
-        kept: &mut Option<Keys>,
-    ) -> Result<Option<String>, ServiceError> {
-        let mut keys = match kept.take() {
-            Some(keys) => keys,
-            None => Keys::connect(service).await?,
+/// Does the work of [`join`] over one connection.
+async fn register_and_wait(
+    service: &ServiceDiscovery,
+    config: &Config,
+) -> Result<String, ServiceError> {
+    let folder = format!("/_etcd/registry/{}", service.token);
+    let own_key = format!("{folder}/members/{:x}", config.initial.member_id());
+    let urls = config.initial.peer_urls.iter();
+    let own_value = Vec::from_iter(urls.map(|url| format!("{}={url}", config.name))).join(",");
+    let mut keys = Keys::connect(service).await?;
+    loop {
+        let size = keys.range(format!("{folder}/_config/size"), false).await?;
+        let size = &size.first().ok_or(ServiceError::NoSize)?.value;
+        let Ok(size @ 1..) = String::from_utf8_lossy(size).parse::<usize>() else {
+            return Err(ServiceError::BadSize);
         };
-        let size = keys.range(format!("{}/_config/size", self.folder), false);
-        let size = size.await?;
-        let size = size.kvs.first().ok_or(ServiceError::NoSize)?;
-        let size = std::str::from_utf8(&size.value).ok();
-        let size = size.and_then(|size| size.parse::<usize>().ok());
-        let size = size.filter(|size| *size > 0).ok_or(ServiceError::BadSize)?;
-
-        let members = format!("{}/members", self.folder);
-        let own_key = format!("{members}/{}", self.id);
-        let mut found = keys.range(members.clone(), true).await?;
-        let is_own = |key: &[u8]| key == own_key.as_bytes();
-        if !found.kvs.iter().any(|record| is_own(&record.key)) {
-            if found.kvs.len() >= size {
-                return Err(ServiceError::Full);
-            }
-            keys.put(own_key.clone(), self.own.clone()).await?;
-            found = keys.range(members, true).await?;
-        }
+        let mut founders = keys.range(format!("{folder}/members"), true).await?;
         // If too many have registered at once, the earliest ones form the cluster.
-        found.kvs.sort_by_key(|record| record.create_revision);
-        let founders = &found.kvs[..found.kvs.len().min(size)];
-        if founders.len() < size {
-            info!(size, found = founders.len(), "waiting for other members");
-            *kept = Some(keys);
-            return Ok(None);
+        founders.sort_by_key(|founder| founder.create_revision);
+        founders.truncate(size);
+        let is_registered = founders.iter().any(|founder| founder.key == own_key);
+        match (is_registered, founders.len() == size) {
+            (false, true) => return Err(ServiceError::Full),
+            (false, false) => keys.put(own_key.clone(), own_value.clone()).await?,
+            (true, false) => {
+                info!(size, found = founders.len(), "waiting for other members");
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            (true, true) => {
+                let values = founders.iter().map(|kv| String::from_utf8_lossy(&kv.value));
+                return Ok(Vec::from_iter(values).join(","));
+            }
         }
-        if !founders.iter().any(|record| is_own(&record.key)) {
-            return Err(ServiceError::Full);
-        }
-        let founders = founders.iter();
-        let founders = founders.map(|record| String::from_utf8_lossy(&record.value).into_owned());
-        Ok(Some(founders.collect::<Vec<String>>().join(",")))
     }
 }
 
@@ -145,9 +116,8 @@ impl Keys {
             let url = Url::of_endpoint(endpoint, service.tls.is_some())?;
             match dialer.dial(&url, HeaderMap::new()).await {
                 Ok((link, connection)) => {
-                    // The task ends when the link is dropped. The next call reports any connection
-                    // error.
-                    tokio::spawn(async move { drop(connection.await) });
+                    // The task ends with the link. The next call reports any connection error.
+                    tokio::spawn(connection);
                     return Keys::log_in(link, service).await;
                 }
                 Err(error) => failure = error.into(),
@@ -187,7 +157,7 @@ impl Keys {
     }
 
     /// Reads one key or, with `is_folder`, all keys under it.
-    async fn range(&mut self, key: String, is_folder: bool) -> Result<RangeResponse, ServiceError> {
+    async fn range(&mut self, key: String, is_folder: bool) -> Result<Vec<KeyValue>, ServiceError> {
         let (key, range_end) = match is_folder {
             // `0` is the character after `/`.
             true => (format!("{key}/"), format!("{key}0")),
@@ -198,7 +168,7 @@ impl Keys {
             range_end: range_end.into(),
             ..RangeRequest::default()
         });
-        Ok(self.client.range(request).await?.into_inner())
+        Ok(self.client.range(request).await?.into_inner().kvs)
     }
 
     async fn put(&mut self, key: String, value: String) -> Result<(), ServiceError> {
