@@ -49,7 +49,7 @@ pub mod transfer;
 pub mod transport;
 
 pub use error::{ConsensusStartError, ProposeError};
-pub use proposer::{Batch, Consensus, timeout_at};
+pub use proposer::{Consensus, ProposalBatch, timeout_at};
 pub use queues::inbox::{Events, Full, PeerInbox, inbox};
 pub use replica::Progress;
 pub use settings::{ConsensusSettings, ENTRIES_PER_FLUSH};

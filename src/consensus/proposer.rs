@@ -31,7 +31,7 @@ use crate::machine::command::{Body, Command, MemberChangeKind, Origin, Reply, Re
 use crate::metrics;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use batch::Callers;
-pub use batch::{Batch, timeout_at};
+pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
 
 /// Readers that may wait for one round. The limits of the connections are reached earlier.

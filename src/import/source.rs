@@ -129,9 +129,9 @@ impl Tail {
     /// Takes the entries after the database's index. Before etcd 3.5, `stored_term` is 0.
     pub(super) fn after(
         (index, stored_term): (u64, u64),
-        log: wal::Contents,
+        log: wal::LogContents,
     ) -> Result<Tail, String> {
-        let wal::Contents {
+        let wal::LogContents {
             mut entries,
             mut hard_state,
             snapshots,

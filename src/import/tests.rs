@@ -24,8 +24,8 @@ fn entry(index: u64, data: Vec<u8>) -> Entry {
 }
 
 /// A log that has the entries 5 to 8 and a vote for member 9, all in term 2.
-fn log(commit: u64) -> wal::Contents {
-    wal::Contents {
+fn log(commit: u64) -> wal::LogContents {
+    wal::LogContents {
         hard_state: HardState {
             term: 2,
             vote: 9,
@@ -63,7 +63,7 @@ fn the_tail_continues_the_database() {
 
 #[test]
 fn entries_that_a_snapshot_has_replaced_are_dropped() {
-    let log = wal::Contents {
+    let log = wal::LogContents {
         snapshots: vec![(6, 3)],
         ..log(6)
     };

@@ -15,7 +15,7 @@ use super::record::{Envelope, Metadata, Record};
 use super::recovery::recover;
 use super::scan::CRC_MISMATCH;
 use super::segment::{self, Segment, SegmentId};
-use super::writer::{WalSettings, Writer};
+use super::writer::{SegmentWriter, WalSettings};
 
 /// [`Wal::create`] on a real disk, for a log that is opened later.
 pub fn create(
@@ -39,7 +39,7 @@ pub fn create(
 pub struct Wal {
     dir: Arc<dyn Directory>,
     /// `None` after a failure: a sync that succeeds after a failed one proves nothing.
-    writer: Mutex<Option<Writer>>,
+    writer: Mutex<Option<SegmentWriter>>,
     /// Never locked during I/O.
     durable: Mutex<Durable>,
 }
@@ -65,7 +65,7 @@ impl Wal {
         entries: &[Entry],
     ) -> Result<Wal, WalError> {
         let id = SegmentId::default();
-        let mut writer = Writer::begin(settings.clone(), metadata, id, 0)?;
+        let mut writer = SegmentWriter::begin(settings.clone(), metadata, id, 0)?;
         writer.encoder().snapshot(base);
         writer.write(entries, hard_state)?;
         let mut index = Index::after(base);
@@ -101,7 +101,7 @@ impl Wal {
     fn new(
         settings: &WalSettings,
         ids: Vec<SegmentId>,
-        writer: Writer,
+        writer: SegmentWriter,
         index: Index,
         hard_state: HardState,
     ) -> Wal {
@@ -245,7 +245,7 @@ impl Wal {
     }
 }
 
-fn index_written(index: &mut Index, entries: &[Entry], writer: &Writer) {
+fn index_written(index: &mut Index, entries: &[Entry], writer: &SegmentWriter) {
     for (entry, location) in entries.iter().zip(&writer.locations) {
         index.insert((entry.index, entry.term), *location);
     }

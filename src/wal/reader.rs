@@ -39,7 +39,7 @@ pub struct Reader {
 
 /// The records of a log, from some segment on.
 #[derive(Debug, Default)]
-pub struct Contents {
+pub struct LogContents {
     pub hard_state: HardState,
     /// The index and term of each snapshot that the commit index covers, oldest first.
     pub snapshots: Vec<(u64, u64)>,
@@ -58,7 +58,7 @@ impl Reader {
     }
 
     /// Reads the entries from index `from` on. Skips a torn last write with a warning.
-    pub fn read(&self, from: u64) -> Result<Contents, WalError> {
+    pub fn read(&self, from: u64) -> Result<LogContents, WalError> {
         self.read_with(from, |_| true)
     }
 
@@ -68,7 +68,7 @@ impl Reader {
         &self,
         from: u64,
         keep_data: impl Fn(&Entry) -> bool,
-    ) -> Result<Contents, WalError> {
+    ) -> Result<LogContents, WalError> {
         let first = segment::first_needed(&self.ids, from).unwrap_or(0);
         let after_gap = segment::after_last_gap(&self.ids);
         if first < after_gap {
@@ -76,7 +76,7 @@ impl Reader {
                 self.ids[after_gap].path(&self.dir),
             ));
         }
-        let mut contents = Contents::default();
+        let mut contents = LogContents::default();
         let earlier = &self.ids[first..self.ids.len() - 1];
         let owner = scan::metadata(&self.last)?;
         let scanned = scan::scan(&self.dir, earlier, &self.last, owner, |mut record, _, _| {
@@ -99,7 +99,7 @@ impl Reader {
     }
 }
 
-impl Contents {
+impl LogContents {
     fn add(&mut self, record: Record, from: u64) -> Result<(), &'static str> {
         match record {
             Record::State(state) => self.hard_state = state,

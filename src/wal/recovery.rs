@@ -12,7 +12,7 @@ use super::index::{Index, Location};
 use super::record::{LENGTH_BYTES, Record};
 use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
-use super::writer::{WalSettings, Writer};
+use super::writer::{SegmentWriter, WalSettings};
 
 /// A start reads at most this many segments (32 MB) that only lagging peers may need.
 const MAX_HISTORY_SEGMENTS: usize = 4;
@@ -25,7 +25,7 @@ pub(super) fn recover(
     member_id: u64,
     applied: u64,
     oldest: u64,
-) -> Result<(Writer, Index, HardState), WalError> {
+) -> Result<(SegmentWriter, Index, HardState), WalError> {
     let dir = &*settings.dir;
     let last = Segment::lock(dir, ids[ids.len() - 1])?;
     let metadata = scan::metadata(&last)?;
@@ -69,7 +69,7 @@ pub(super) fn recover(
         false => scanned.remainder,
     };
     repair(dir, &last, end, remainder).map_err(WalError::io("repair", &last.path))?;
-    let writer = Writer::resume(settings.clone(), metadata, last, end, crc)?;
+    let writer = SegmentWriter::resume(settings.clone(), metadata, last, end, crc)?;
     Ok((writer, index, replay.hard_state))
 }
 

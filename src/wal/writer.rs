@@ -66,7 +66,7 @@ impl WalSettings {
 }
 
 /// Writes one segment.
-pub(super) struct Writer {
+pub(super) struct SegmentWriter {
     settings: WalSettings,
     metadata: Metadata,
     pub(super) segment: Arc<Segment>,
@@ -81,7 +81,7 @@ pub(super) struct Writer {
     pub(super) locations: Vec<Location>,
 }
 
-impl Writer {
+impl SegmentWriter {
     /// Continues a segment whose last record ends at `offset` and has the checksum `crc`.
     pub(super) fn resume(
         settings: WalSettings,
@@ -89,8 +89,8 @@ impl Writer {
         segment: Segment,
         offset: u64,
         crc: u32,
-    ) -> Result<Writer, WalError> {
-        Ok(Writer {
+    ) -> Result<SegmentWriter, WalError> {
+        Ok(SegmentWriter {
             settings,
             metadata,
             file_size: segment.size()?,
@@ -112,25 +112,26 @@ impl Writer {
         metadata: Metadata,
         id: SegmentId,
         crc: u32,
-    ) -> Result<Writer, WalError> {
+    ) -> Result<SegmentWriter, WalError> {
         let path = id.path(&*settings.dir);
         let file = settings
             .dir
             .create(TEMPORARY)
             .map_err(WalError::io("create", &path))?;
-        let mut writer = Writer::resume(settings, metadata, Segment { id, path, file }, 0, crc)?;
+        let mut writer =
+            SegmentWriter::resume(settings, metadata, Segment { id, path, file }, 0, crc)?;
         writer.is_temporary = true;
         writer.encoder.segment_header(&metadata);
         Ok(writer)
     }
 
     /// Begins the segment after this one.
-    pub(super) fn begin_next(&self, first_index: u64) -> Result<Writer, WalError> {
+    pub(super) fn begin_next(&self, first_index: u64) -> Result<SegmentWriter, WalError> {
         let id = SegmentId {
             sequence: self.segment.id.sequence + 1,
             first_index,
         };
-        Writer::begin(self.settings.clone(), self.metadata, id, self.encoder.crc)
+        SegmentWriter::begin(self.settings.clone(), self.metadata, id, self.encoder.crc)
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Many calls of one task, handed to consensus together.
 //!
-//! A connection polls its calls inside [`Batch::collect`]. Their proposals and read
-//! barriers stay on the thread until [`Batch::flush`] queues them all and wakes the drive
+//! A connection polls its calls inside [`ProposalBatch::collect`]. Their proposals and read
+//! barriers stay on the thread until [`ProposalBatch::flush`] queues them all and wakes the drive
 //! loop once. The barriers share one round, which begins after all of their requests have
 //! arrived, so the reads stay linearizable. Timeouts use the connection's timer.
 //!
@@ -17,14 +17,14 @@ use tokio::time::{Instant, sleep_until};
 use super::{Consensus, Proposal, Reader, Waiter};
 
 thread_local! {
-    /// Set during [`Batch::collect`].
+    /// Set during [`ProposalBatch::collect`].
     static CURRENT: RefCell<Option<Box<Collected>>> = const { RefCell::new(None) };
 }
 
 /// Collects proposals and read barriers for one [`Consensus`].
-pub struct Batch {
+pub struct ProposalBatch {
     consensus: Consensus,
-    /// Moves to the thread during [`Batch::collect`].
+    /// Moves to the thread during [`ProposalBatch::collect`].
     collected: Option<Box<Collected>>,
 }
 
@@ -42,9 +42,9 @@ pub(super) struct Callers {
     pub(super) readers: Vec<Reader>,
 }
 
-impl Batch {
-    pub fn new(consensus: Consensus) -> Batch {
-        Batch {
+impl ProposalBatch {
+    pub fn new(consensus: Consensus) -> ProposalBatch {
+        ProposalBatch {
             consensus,
             collected: None,
         }
@@ -86,7 +86,7 @@ impl Drop for TakeBack<'_> {
     }
 }
 
-/// As Tokio's `timeout_at`, but registers no timer inside a [`Batch`]. `None`: timed out.
+/// As Tokio's `timeout_at`, but registers no timer inside a [`ProposalBatch`]. `None`: timed out.
 pub fn timeout_at<F: Future>(
     deadline: Instant,
     mut work: Pin<&mut F>,

@@ -14,7 +14,7 @@ use super::call::ActiveCall;
 use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
-use crate::consensus::Batch;
+use crate::consensus::ProposalBatch;
 use crate::h2::{End, ErrorCode, Head, STALL_LIMIT, Service, Stream};
 use crate::http::ClientInfo;
 use crate::rpc::api::Api;
@@ -24,7 +24,7 @@ use crate::rpc::reservation::Reservation;
 pub struct GrpcConnection {
     api: Arc<Api>,
     connection: Arc<ClientInfo>,
-    batch: Batch,
+    batch: ProposalBatch,
     tally: Tally,
 }
 
@@ -40,7 +40,7 @@ impl GrpcServices {
         GrpcConnection {
             api: Arc::clone(&self.api),
             connection,
-            batch: Batch::new(self.api.consensus.clone()),
+            batch: ProposalBatch::new(self.api.consensus.clone()),
             tally: Tally::default(),
         }
     }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use super::*;
-use crate::consensus::{Batch, ProposeError};
+use crate::consensus::{ProposalBatch, ProposeError};
 use crate::proto::etcdserverpb::PutRequest;
 
 async fn propose_put(consensus: &Consensus) -> Result<i64, ProposeError> {
@@ -21,7 +21,7 @@ async fn writes_wait_for_the_end_of_their_pass() {
     let fixture = Fixture::alone();
     let put = || propose_put(&fixture.consensus);
     assert_eq!(put().await, Ok(2));
-    let mut batch = Batch::new(fixture.consensus.clone());
+    let mut batch = ProposalBatch::new(fixture.consensus.clone());
     let mut both = pin!(async { tokio::join!(biased; put(), put()) });
     let cx = &mut Context::from_waker(Waker::noop());
     let poll = || assert!(both.as_mut().poll(cx).is_pending());
@@ -36,7 +36,7 @@ async fn writes_wait_for_the_end_of_their_pass() {
 async fn calls_time_out_by_the_clock_of_their_connection() {
     let fixture = Fixture::new(&[member(1, false), member(2, false)]);
     let consensus = &fixture.consensus;
-    let mut batch = Batch::new(consensus.clone());
+    let mut batch = ProposalBatch::new(consensus.clone());
     let mut both = pin!(async { tokio::join!(propose_put(consensus), consensus.read_barrier()) });
     let (cx, mut polled) = (&mut Context::from_waker(Waker::noop()), Poll::Pending);
     let mut poll_at = |time| batch.collect(time, || polled = both.as_mut().poll(cx));
