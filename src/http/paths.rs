@@ -4,16 +4,17 @@
 
 use axum::Router;
 use axum::extract::Request;
+use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use tower::ServiceExt as _;
 
 /// Adds the redirects and the decoding to `router`.
 pub(super) fn normalize(router: Router) -> Router {
-    Router::new().fallback(|request| redirect_or_route(router, request))
+    let routed = Router::new().fallback_service(router);
+    routed.layer(middleware::from_fn(redirect_or_decode))
 }
 
-async fn redirect_or_route(router: Router, mut request: Request) -> Response {
+async fn redirect_or_decode(mut request: Request, next: Next) -> Response {
     let clean = clean(request.uri().path());
     if clean != request.uri().path() && request.method() != Method::CONNECT {
         return redirection(request.method(), &clean, request.uri().query());
@@ -21,7 +22,7 @@ async fn redirect_or_route(router: Router, mut request: Request) -> Response {
     if let Some(uri) = unescape(request.uri()) {
         *request.uri_mut() = uri;
     }
-    router.oneshot(request).await.into_response()
+    next.run(request).await
 }
 
 /// Redirects to another path of this server.

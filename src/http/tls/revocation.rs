@@ -8,18 +8,21 @@
 //!
 //! A file without a list, or with a damaged one, is an error.
 
+use std::collections::HashSet;
 use std::path::Path;
 
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::{self, PemObject};
-use x509_cert::crl::{CertificateList, TbsCertList};
+use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
+use x509_cert::name::Name;
 
 use super::rejection::{self, Rejection};
 use super::{TlsError, unreadable};
 
+/// The issuer of each list, with its serial numbers without leading zeros.
 #[derive(Debug)]
-pub(super) struct RevocationLists(Vec<TbsCertList>);
+pub(super) struct RevocationLists(Vec<(Name, HashSet<Vec<u8>>)>);
 
 impl RevocationLists {
     pub(super) fn read(path: &Path) -> Result<RevocationLists, TlsError> {
@@ -34,10 +37,11 @@ impl RevocationLists {
         let certificate = rejection::parse(der)?;
         let signed = &certificate.tbs_certificate;
         let serial = without_zeros(signed.serial_number.as_bytes());
-        let applies = |list: &&TbsCertList| self.0.len() == 1 || list.issuer == signed.issuer;
-        let lists = self.0.iter().filter(applies);
-        let mut revoked = lists.flat_map(|list| &list.revoked_certificates).flatten();
-        if revoked.any(|entry| without_zeros(entry.serial_number.as_bytes()) == serial) {
+        let mut listing = self
+            .0
+            .iter()
+            .filter(|(_, revoked)| revoked.contains(serial));
+        if listing.any(|(issuer, _)| self.0.len() == 1 || *issuer == signed.issuer) {
             let problem = format!("is revoked, serial number {}", rejection::serial(serial));
             return Err(Rejection::of(&certificate, &problem).into());
         }
@@ -46,7 +50,6 @@ impl RevocationLists {
 }
 
 fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
-    let list = |der: &[u8]| CertificateList::from_der(der).map(|list| list.tbs_cert_list);
     let not_der = match list(bytes) {
         Ok(list) => return Ok(RevocationLists(vec![list])),
         Err(_) if bytes.is_empty() => return Err("the file is empty".to_owned()),
@@ -61,6 +64,13 @@ fn parse(bytes: &[u8]) -> Result<RevocationLists, String> {
         return Err(format!("as PEM: no section X509 CRL; as DER: {not_der}"));
     }
     Ok(RevocationLists(lists))
+}
+
+fn list(der: &[u8]) -> x509_cert::der::Result<(Name, HashSet<Vec<u8>>)> {
+    let list = CertificateList::from_der(der)?.tbs_cert_list;
+    let revoked = list.revoked_certificates.iter().flatten();
+    let serials = revoked.map(|entry| without_zeros(entry.serial_number.as_bytes()).to_vec());
+    Ok((list.issuer, serials.collect()))
 }
 
 fn without_zeros(serial: &[u8]) -> &[u8] {
