@@ -97,11 +97,8 @@ impl ListResponse<RangeResponse> {
 
 impl<M: Split> ListResponse<M> {
     /// Like [`ListResponse::new`], but leaves the serving thread if there are many records.
-    pub(super) async fn measure(message: M) -> Result<Self> {
-        match message.records() {
-            ..=QUICK_RECORDS => Ok(ListResponse::new(message)),
-            _ => Box::pin(run_blocking(|| Ok(ListResponse::new(message)))).await,
-        }
+    pub(super) fn measure(message: M) -> impl Future<Output = Result<Self>> {
+        visit_records(message.records(), || ListResponse::new(message))
     }
 
     /// Sends the message, and keeps its memory until the connection has taken it.
@@ -134,6 +131,17 @@ impl<M: Split> IntoReply for ListResponse<M> {
     }
 }
 
+/// Runs `work`, which visits this many records. It leaves the serving thread if they are many.
+pub(super) async fn visit_records<T: Send + 'static>(
+    records: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    match records {
+        ..=QUICK_RECORDS => Ok(work()),
+        _ => Box::pin(run_blocking(|| Ok(work()))).await,
+    }
+}
+
 async fn send_long(
     message: impl Split,
     bytes: usize,
@@ -146,12 +154,9 @@ async fn send_long(
         let lists = Vec::new();
         let mut parts = Parts { lists, fields };
         message.split(&mut parts);
-        Ok(parts)
+        parts
     };
-    let parts = match records {
-        ..=QUICK_RECORDS => split()?,
-        _ => run_blocking(split).await?,
-    };
+    let parts = visit_records(records, split).await?;
     parts.send(deferred, pipe).await
 }
 

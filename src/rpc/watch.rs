@@ -14,7 +14,7 @@ use super::audit::Auditor;
 use super::caller::{Call, Caller};
 use super::grpc::{IntoReply, Pipe, Streaming};
 use super::header::HeaderSource;
-use super::list::{ListResponse, field_bytes};
+use super::list::{ListResponse, field_bytes, visit_records};
 use super::watches::{Watches, end_status, reason};
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -121,7 +121,9 @@ impl WatchService {
                 kind.observe(began.elapsed().as_secs_f64(), whole.message.events.len());
             }
             if may_cut {
-                for fragment in cut(whole.message, self.fragment_bytes) {
+                let (message, limit) = (whole.message, self.fragment_bytes);
+                let cutting = visit_records(message.events.len(), move || cut(message, limit));
+                for fragment in cutting.await? {
                     ListResponse::new(fragment).send(pipe).await?;
                 }
             } else {
