@@ -1,8 +1,9 @@
-//! Measures the cost of auth. The same requests run first without auth, and then with a token.
-//! The token's user has access to these keys only.
+//! Measures the cost of auth. The same requests run first without auth, and then with a token. The
+//! token's user can access only the keys that the requests use.
 //!
-//! Both run in the same round, on the same server and data, and the sample reports their ratio. On
-//! a busy machine, separate rounds would not be comparable. Auth is disabled again afterwards.
+//! Both measurements are made in the same round, on the same server and data, and the sample
+//! reports their ratio. On a busy machine, separate rounds would not be comparable. Auth is
+//! disabled again afterwards.
 
 use stele::proto::authpb::{Permission, permission};
 use stele::proto::etcdserverpb::{
@@ -59,7 +60,7 @@ pub fn compared(sample: Sample, without: &Sample) -> Sample {
         .with(P99_CHANGE, p99)
 }
 
-/// Turns auth on and lets the target's clients act as a user.
+/// Enables auth, and makes the target's clients send a user's token.
 async fn enable(target: &mut Target) {
     let mut wire = target.wire();
     if !target.has_accounts {

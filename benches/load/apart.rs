@@ -17,7 +17,7 @@ pub fn for_servers() -> String {
     format!("0-{}", *ALL / 2 - 1)
 }
 
-/// Pins this thread, and the threads that it starts later, to the second half.
+/// Pins this thread, and the threads that it starts later, to the second half of the CPUs.
 ///
 /// # Errors
 /// Fails if there is only one CPU.

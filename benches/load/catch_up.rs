@@ -1,7 +1,7 @@
 //! Measures how fast a watcher catches up from an old revision, and how that affects concurrent
 //! writers.
 //!
-//! An operation is one past event. The latencies are those of the puts.
+//! Each past event counts as one operation. The reported latencies are those of the puts.
 
 use stele::proto::etcdserverpb::WatchCreateRequest;
 

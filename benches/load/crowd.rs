@@ -2,7 +2,8 @@
 //! and others keep leases alive.
 //!
 //! The crowd runs on its own thread and discards data as it arrives. etcd buffers each response
-//! completely and runs out of memory, so it runs only if named in `--target`. Use `ulimit -d` then.
+//! completely and runs out of memory, so it takes part only if `--target` names it. In that case,
+//! limit its memory with `ulimit -d`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -86,7 +87,7 @@ pub async fn run(target: &Target, crowd: usize, timing: Timing) -> Sample {
         .with("listed_mb", count(&answers.bytes) / 1e6)
 }
 
-/// Renews a lease at every third of its TTL, and panics if it expires.
+/// Renews a lease three times per TTL, and panics if it expires.
 async fn keep_alive(mut wire: Wire, measured: Duration) -> Latencies {
     let ttl = Duration::from_secs(TTL_SECONDS.into());
     let id = grant(&mut wire, TTL_SECONDS.into()).await;

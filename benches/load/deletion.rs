@@ -34,8 +34,8 @@ pub enum By {
     Lease,
 }
 
-/// Puts the keys under their own prefix and deletes them with one request. An operation is one key.
-/// Latency and peak memory are measured from the moment the request is sent.
+/// Puts the keys under their own prefix and deletes them with one request. Each key counts as one
+/// operation. Latency and peak memory are measured from the moment the request is sent.
 ///
 /// The request may time out while the deletion continues (after 7 s in etcd). The latency is then
 /// the time until the keys are gone.

@@ -1,8 +1,8 @@
 //! Measures the write outage after a leader is killed: from SIGKILL until a new put succeeds.
 //!
 //! A put that is forwarded to the dead leader times out only seconds later. To measure the cluster
-//! rather than that timeout, concurrent puts go to the surviving members at short intervals. The
-//! killed member restarts and catches up before the next kill.
+//! rather than that timeout, the client sends puts to the surviving members at short intervals,
+//! without waiting for responses. The killed member restarts and catches up before the next kill.
 
 use std::time::{Duration, Instant};
 
@@ -109,7 +109,7 @@ async fn leader(target: &Target) -> (Vec<u64>, usize) {
     }
 }
 
-/// Returns when a put has succeeded, and cancels the others.
+/// Sends puts to the surviving members until one put succeeds, and then cancels the rest.
 async fn first_put(left: &[Clients]) {
     let mut puts = JoinSet::new();
     let mut ticks = interval(PUT_INTERVAL);

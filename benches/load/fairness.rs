@@ -58,7 +58,7 @@ pub async fn run(target: &Target, neighbour: Neighbour, count: usize, timing: Ti
     let sample = closed_loop(clients(target, point, count), timing, target.processes()).await;
     is_over.store(true, Ordering::Relaxed);
     let joined = tokio::task::spawn_blocking(|| heavy.join()).await;
-    // Includes the neighbour's last operation, however long it took.
+    // This duration includes the neighbour's last operation, however long it took.
     let seconds = began.elapsed().as_secs_f64();
     joined
         .expect("waiting does not fail")

@@ -1,6 +1,6 @@
-//! One client's gets while another connection floods the server with HTTP/2 frames.
+//! Measures one client's gets while another connection floods the server with HTTP/2 frames.
 //!
-//! The result is the client's p99 as a multiple of its p99 just before. The flood sends as
+//! The result is the client's p99 as a multiple of its p99 before the flood. The flood sends as
 //! fast as the server reads, and reconnects when it is disconnected.
 
 use std::io;

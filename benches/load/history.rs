@@ -1,4 +1,4 @@
-//! Calls whose cost must not grow with the history: a get of a key's first version, and
+//! Measures calls whose cost must not grow with the history: a get of a key's first version, and
 //! HashKV and a snapshot after a compaction.
 
 use bytes::Bytes;
@@ -12,13 +12,13 @@ use crate::saving;
 use crate::target::Target;
 use crate::wire::{Wire, decode_record, revision};
 
-/// Outside of the data set.
+/// This key is not part of the data set.
 const HOT_KEY: Bytes = Bytes::from_static(b"/registry/leases/hot");
 
 /// Enough clients for large group commits.
 const WRITERS: usize = 1000;
 
-/// A fixed number of gets, since a slow one takes longer than a round.
+/// The number of gets is fixed, because one slow get can take longer than a whole round.
 const GETS: usize = 10;
 
 fn put_hot_key() -> PutRequest {
@@ -29,7 +29,8 @@ fn put_hot_key() -> PutRequest {
     }
 }
 
-/// Puts one key until it has at least `versions` versions. Returns a get of the first one.
+/// Puts one key until it has at least `versions` versions. Returns a request that reads the first
+/// version.
 pub async fn fill_hot_key(target: &Target, versions: usize) -> RangeRequest {
     let mut wire = target.wire();
     wire.put(put_hot_key()).await;
@@ -86,7 +87,7 @@ pub async fn scan_after_compaction(target: &mut Target, scan: Scan) -> Sample {
         })
         .await;
     }
-    // Move to a new revision, because etcd caches the hash of the compacted one.
+    // Move to a new revision, because etcd caches the hash of the compacted revision.
     wire.put(put_hot_key()).await;
     target.wait_until_idle().await;
     repeat(Scanner(wire, scan), 1, target.processes()).await

@@ -1,8 +1,8 @@
 //! Generates keys and values.
 //!
 //! Keys are numbered and equally long, so they sort by number. Each key is a slice of one shared
-//! buffer. Values are slices of a pool of random bytes, so they are incompressible and free to
-//! generate.
+//! buffer. Values are slices of a pool of random bytes, so they are incompressible and cost nothing
+//! to generate.
 
 use std::sync::OnceLock;
 
@@ -50,7 +50,7 @@ impl KeySpace {
         self.all.slice(start..start + self.length)
     }
 
-    /// The number of a key of this space.
+    /// Parses the number out of one of this space's keys.
     pub fn number(&self, key: &[u8]) -> usize {
         key.strip_prefix(self.prefix.as_bytes())
             .and_then(|digits| std::str::from_utf8(digits).ok())
@@ -70,7 +70,7 @@ impl KeySpace {
     pub fn end(&self) -> Bytes {
         let mut end = self.prefix.as_bytes().to_vec();
         let last = end.last_mut().expect("a prefix is not empty");
-        // Prefixes end with a slash, never with the highest byte.
+        // This cannot overflow, because every prefix ends with a slash.
         *last += 1;
         end.into()
     }

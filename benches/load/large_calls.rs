@@ -26,9 +26,9 @@ use crate::{history, leases, points};
 
 pub const CALLERS: usize = 4;
 const LEASE_SECONDS: i64 = 5;
-/// Long enough for the lease to expire.
+/// Long enough for the lease to expire if its renewals are held up.
 const DURATION: Duration = Duration::from_secs(8);
-/// 40 MB in total.
+/// The values of these keys total 40 MB.
 const LARGE_KEYS: usize = 4000;
 const LARGE_VALUE_BYTES: usize = 10_000;
 const ATTACHED_KEYS: usize = 100_000;
@@ -41,7 +41,7 @@ pub enum LargeCall {
     ReadTxn,
     /// 3.9 MB of empty operations in JSON, which the server parses and refuses.
     JsonBody,
-    /// Lists the keys of a lease that has very many.
+    /// Lists the keys of a lease that has very many keys attached.
     LeaseKeys,
     /// Reads the first of a key's many versions.
     OldRevision { versions: usize },
@@ -65,7 +65,7 @@ pub async fn run(target: &Target, call: LargeCall) -> Sample {
             }
         })
     });
-    // Unlike in a closed loop, the last put counts: it may be the slowest.
+    // Unlike `closed_loop`, this also counts the last put, which may be the slowest.
     let mut latencies = latencies();
     while callers.iter().any(|caller| !caller.is_finished()) {
         let sent = Instant::now();

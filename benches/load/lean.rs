@@ -1,8 +1,8 @@
 //! A gRPC client for small unary calls that writes its frames itself.
 //!
-//! tonic's client needs several times stele's CPU time for a get, so with it the benchmark
-//! would measure the client. Like grpc-go, this one indexes its header fields and writes all
-//! waiting requests at once.
+//! For a get, tonic's client uses several times as much CPU as stele does, so the benchmark would
+//! mostly measure the client. Like grpc-go, this client uses HPACK indexing for its header fields
+//! and writes all waiting requests at once.
 
 use std::io;
 
@@ -64,7 +64,7 @@ impl LeanClient {
         LeanClient(sender)
     }
 
-    /// The response, or the server's error message.
+    /// Makes a unary call. Returns the response, or the server's error message.
     pub async fn call<A: Message + Default>(
         &self,
         path: &'static str,
@@ -100,11 +100,12 @@ struct LeanConnection {
     next_id: u32,
     send_window: usize,
     received_bytes: u32,
-    /// The values in the server's header table, newest first. They are too few to be evicted.
+    /// The values in the server's HPACK table, newest first. The table never fills up, so none is
+    /// evicted.
     table: Vec<String>,
     decoder: HeaderDecoder,
     head: Head,
-    /// Here `body` collects the response.
+    /// The calls in flight, by stream id. Their `body` field is reused to collect the response.
     open: HashMap<u32, LeanCall>,
 }
 
@@ -160,7 +161,7 @@ impl LeanConnection {
             ("te", "trailers"),
         ];
         let token = self.token.as_deref().map(|token| ("token", token));
-        // POST and http, from the static table.
+        // These bytes select `:method: POST` and `:scheme: http` from HPACK's static table.
         let mut block = vec![0x83, 0x86];
         for (name, value) in fields.into_iter().chain(token) {
             if let Some(age) = self.table.iter().position(|known| known == value) {

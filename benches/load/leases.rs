@@ -31,8 +31,8 @@ pub enum LeaseWork {
     KeepAlive {
         leases: usize,
     },
-    /// The leases expire as fast as they were granted. Latency is the time from a lease's deadline
-    /// to the delete event of its key.
+    /// The leases expire at the rate at which they were granted. Latency is the time from a lease's
+    /// deadline to the delete event of its key.
     Expiry {
         leases: usize,
     },

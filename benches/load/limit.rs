@@ -1,8 +1,8 @@
-//! The limit: a server on stele's HTTP/2 code, runtime and allocator that stores nothing.
-//! It shows what the transport and the client alone allow.
+//! The limit server uses stele's HTTP/2 code, runtime and allocator, but stores nothing. It shows
+//! the best performance that the transport and the client allow.
 //!
-//! It is this binary, started with [`ARGUMENT`] and the flags of the other servers. A read
-//! returns fixed records (a single key is echoed, so that the client can check it), a write
+//! The server is this same binary, started with [`ARGUMENT`] and the flags of the other servers. A
+//! read returns fixed records (a single key is echoed, so that the client can check it), a write
 //! returns a header, and a watch gets the events of puts.
 
 mod calls;

@@ -15,7 +15,7 @@ use crate::measure::{Client, Sample, Timing, closed_loop, repeat};
 use crate::target::{Kind, Target};
 use crate::wire::{Wire, is_record, next, revision};
 
-/// How many keys a list with a limit asks for: Kubernetes' page size.
+/// The limit of a paged list. Kubernetes uses the same page size.
 pub const PAGE: usize = 500;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,8 @@ pub enum List {
     Page,
     /// Consecutive pages at a past revision.
     PinnedPages,
-    /// Reads every page once at an old revision. Another key has changed `revisions` times since.
+    /// Reads every page once at an old revision. `revisions` is the number of times that another
+    /// key has changed since that revision.
     OldPages {
         revisions: usize,
     },
@@ -79,7 +80,7 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
     }
 }
 
-/// How often a client lists a whole data set in a round.
+/// How many times a client lists a whole data set in a round.
 const WHOLE_COUNT: usize = 2;
 
 /// Changes a tenth of the keys and returns the revision before that. The fixed seed makes the same
@@ -193,7 +194,7 @@ impl ListClient {
             let piece = next(&mut pieces).await;
             let piece = piece.range_response.expect("a piece holds a range");
             listed += piece.kvs.len();
-            // The header comes with the last piece.
+            // Only the last message of the stream has a header.
             if piece.header.is_some() {
                 break;
             }

@@ -18,10 +18,10 @@ use crate::wire;
 /// The prefix of all keys in the data set.
 pub const PREFIX: &str = "/registry/pods/default/";
 
-/// Below etcd's default limit of 128 operations.
+/// Puts per transaction. This is below etcd's default limit of 128 operations.
 pub const BATCH: usize = 100;
 
-/// Concurrent transactions. More do not make etcd faster.
+/// The number of concurrent transactions. A higher number does not make etcd faster.
 pub const IN_FLIGHT: usize = 16;
 
 #[derive(Clone)]
@@ -32,8 +32,9 @@ pub struct DataSet {
     pub lease: i64,
 }
 
-/// Puts all of the target's keys, in `times` passes. Each transaction is one revision with
-/// [`BATCH`] changes. Operations are counted per put, and latency is measured per transaction.
+/// Puts all of the target's keys. `times` is the number of passes over them. Each transaction is
+/// one revision with [`BATCH`] changes. Operations are counted per put, and latency is measured per
+/// transaction.
 pub async fn put_all(target: &mut Target, times: usize) -> Sample {
     let data = DataSet {
         keys: target.keys.clone(),

@@ -32,7 +32,7 @@ pub fn record(latencies: &mut Latencies, latency: Duration) {
     latencies.saturating_record(us);
 }
 
-/// How long a closed loop runs, and how much of that is measured.
+/// How long a closed loop warms up, and how long it is then measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     pub warm_up: Duration,
@@ -91,12 +91,12 @@ impl Interval {
         }
     }
 
-    /// Measures processes from their start at `began`.
+    /// Begins a measurement that includes the startup of the processes, which started at `began`.
     pub fn of_start(processes: Processes, began: Instant) -> Interval {
         Interval {
             processes,
             cpu_us: 0,
-            // Disk writes can only be counted from now.
+            // There is no earlier reading of the disk counter, so disk writes are counted from now.
             disk_bytes: disk_bytes(),
             threads: Threads::default(),
             began,

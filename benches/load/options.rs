@@ -53,7 +53,7 @@ impl Mode {
 #[derive(Clone, Debug)]
 pub struct Options {
     pub mode: Mode,
-    /// Clusters instead of single servers.
+    /// Measures clusters instead of single servers.
     pub is_cluster: bool,
     /// Runs only the overload scenarios.
     pub is_overload: bool,
@@ -67,7 +67,7 @@ pub struct Options {
     pub is_list: bool,
     /// Shows CPU times by thread.
     pub shows_threads: bool,
-    /// Servers and clients share no processor.
+    /// Pins servers and clients to separate CPUs.
     pub is_apart: bool,
     pub is_tls: bool,
     pub is_tonic_only: bool,
@@ -79,7 +79,7 @@ impl Options {
     }
 }
 
-/// Reads the arguments; `None` when help was asked for.
+/// Parses the arguments. Returns `None` if the user asked for help.
 pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error> {
     let mut arguments = arguments;
     let below_target = target_folder().join("bench");
@@ -139,7 +139,7 @@ pub fn read(arguments: lexopt::Parser) -> Result<Option<Options>, lexopt::Error>
         true => vec![Kind::Stele],
         false => vec![Kind::Limit, Kind::Etcd, Kind::Stele],
     });
-    // Separate folders keep these runs from overwriting the results of single servers.
+    // Cluster and overload runs get their own folders, so they do not overwrite other results.
     let out = out.unwrap_or_else(|| match (is_cluster, is_overload) {
         (true, _) => below_target.join("cluster"),
         (_, true) => below_target.join("overload"),

@@ -1,4 +1,4 @@
-//! Single keys: puts, gets, the read-compare-write of Kubernetes, and a mix.
+//! Measures requests for single keys: puts, gets, Kubernetes' read-compare-write, and a mix.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub enum Point {
     /// Reads a key and then puts it if it is unchanged, like an update in Kubernetes. The two
     /// requests count as one operation.
     Update,
-    /// The transaction of an update alone, with a comparison that always holds.
+    /// Like `Update`, but without the read, and with a comparison that always succeeds.
     Txn,
     /// Four gets for each put.
     Mix,

@@ -21,7 +21,8 @@ pub enum Stop {
     Kill,
 }
 
-/// A number and not a time, so that a faster server has no more to recover.
+/// The number of puts that a restarted member must recover or catch up on. With a fixed duration
+/// instead, a faster server would have more to recover.
 const PUTS_BEFORE: usize = 20_000;
 
 pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {

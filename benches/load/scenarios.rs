@@ -44,7 +44,7 @@ pub struct Suite {
 }
 
 pub enum Step {
-    /// Puts every key `times` more times, and measures that.
+    /// Puts every key and measures the puts. `times` is the number of passes over the keys.
     Load {
         name: String,
         times: usize,
@@ -57,7 +57,7 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Headline {
-    /// Operations per second. For a single operation, this reflects its duration.
+    /// Operations per second. If there is only one operation, this is the inverse of its duration.
     Rate,
     P99,
     Memory,
@@ -69,10 +69,10 @@ pub struct Scenario {
     pub name: String,
     pub work: Work,
     pub clients: usize,
-    /// Whether the server that stores nothing can take part.
+    /// Whether the scenario also runs against the limit server, which stores nothing.
     pub has_limit: bool,
     pub headline: Headline,
-    /// Runs only one round, because it consumes its data or takes long.
+    /// The scenario runs for only one round, because it uses up its data or takes a long time.
     pub is_once: bool,
 }
 
@@ -180,7 +180,7 @@ fn points(sizes: Sizes) -> Suite {
     }
 }
 
-/// Large values, whose cost depends on how often each byte is written and copied.
+/// Scenarios with large values. Their cost depends on how often each byte is written and copied.
 fn large_values(sizes: Sizes) -> Suite {
     let put = |name: &str, value_bytes, clients| {
         let put = Work::Point(Point::Put { value_bytes });
@@ -353,7 +353,7 @@ impl Step {
 }
 
 impl Scenario {
-    /// One round on one target.
+    /// Runs one round of the scenario against one target.
     pub async fn run(&self, target: &mut Target, timing: Timing) -> Sample {
         let clients = self.clients;
         match self.work {

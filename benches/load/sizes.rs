@@ -7,7 +7,8 @@ use crate::options::Mode;
 pub struct Sizes {
     /// Keys for single puts and gets.
     pub points: usize,
-    /// Keys for small lists, which run with one version per key and then with each of `versions`.
+    /// The number of keys for small lists. These lists run first with one version per key, and then
+    /// with each version count in `versions`.
     pub small: usize,
     pub versions: &'static [usize],
     /// Events to catch up on, and versions to compact.
@@ -26,7 +27,7 @@ pub struct Sizes {
     /// Clients in the overload scenario. Each lists all `crowded_keys`.
     pub crowd: usize,
     pub crowded_keys: usize,
-    /// How often the leader of a cluster is killed.
+    /// How many times the leader of a cluster is killed.
     pub kills: usize,
 }
 

@@ -68,7 +68,7 @@ pub struct Target {
     pub token: Option<String>,
     pub is_compacted: bool,
     pub tls: Option<TlsPort>,
-    /// Whether small calls use tonic's client too.
+    /// Whether even small calls use tonic's client instead of the lean client.
     pub is_tonic_only: bool,
 }
 
@@ -173,7 +173,7 @@ impl Target {
         shared.iter().cycle().take(clients).cloned().collect()
     }
 
-    /// Like [`Target::wires`], for small unary calls only.
+    /// Like [`Target::wires`], but with the lean client, which supports only small unary calls.
     pub fn lean_wires(&self, clients: usize) -> Vec<Wire> {
         if self.is_tonic_only {
             return self.wires(clients);

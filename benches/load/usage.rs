@@ -55,8 +55,8 @@ struct Process {
     id: u32,
 }
 
-/// Syncs, then returns the bytes written to all disks since boot. Nothing else should write during
-/// a run.
+/// Syncs all file systems, then returns the bytes written to all disks since boot. Nothing else
+/// should write during a run.
 ///
 /// Linux's per-process counter would be too high. It charges a whole page cache folio each time the
 /// folio becomes dirty, so small appends to a log are counted many times.
@@ -67,7 +67,7 @@ pub fn disk_bytes() -> u64 {
     labelled(&text, "pgpgout ") * 1024
 }
 
-/// CPU time of single threads since they began.
+/// The CPU time of each thread since it started, by thread id.
 #[derive(Clone, Debug, Default)]
 pub struct Threads(BTreeMap<u32, Thread>);
 

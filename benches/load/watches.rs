@@ -1,8 +1,8 @@
 //! Measures watch delivery, with many watchers of one prefix or with one watcher per key.
 //!
 //! Each value contains its writer, a sequence number and the send time. A writer waits until all
-//! watchers have its last put, so no backlog builds up and every event is checked. An operation is
-//! one received event, and its latency is measured from the put.
+//! watchers have received its last put, so no backlog builds up and every event is checked. An
+//! operation is one received event, and its latency is measured from the put.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub enum Fan {
     EachKey,
 }
 
-/// Client libraries also put many watchers on one stream.
+/// Watchers per stream. Real client libraries also put many watchers on one stream.
 const PER_STREAM: usize = 100;
 
 /// Size of the stamp at the start of each value: writer, sequence number, nanoseconds.
@@ -111,7 +111,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Returns the number of puts.
+    /// Sends puts until the run is over, and returns how many it sent.
     async fn write(mut self) -> u64 {
         let mut number = 0;
         while self.load.phase.load(Ordering::Relaxed) != OVER {
@@ -164,7 +164,7 @@ impl Stamp {
     }
 }
 
-/// A stream with its watchers, all created.
+/// A stream on which all watchers have been created.
 struct Watchers {
     stream: WatchStream,
     /// The key of each watcher; empty when they watch the prefix.

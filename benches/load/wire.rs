@@ -1,7 +1,6 @@
-//! The calls of the load generator, as cheap as they can be made: one
-//! connection, generated messages of the server's set (a stored record stays
-//! undecoded bytes), no interceptors. An answer that is an error ends the run:
-//! no scenario expects one.
+//! The load generator's gRPC calls, built to use little CPU. They share connections, have no
+//! interceptors, and use the server's message types, which leave stored records undecoded. An
+//! unexpected error response ends the run.
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -25,16 +24,16 @@ use tonic_prost::ProstCodec;
 
 use crate::lean::LeanClient;
 
-/// Requests of one stream on their way: as many as a client waits with.
+/// How many requests can wait to be sent on one stream.
 const STREAM_QUEUE: usize = 256;
 
 /// One connection; clones share it.
 #[derive(Clone)]
 pub struct Wire {
     grpc: Grpc<Channel>,
-    /// If set, it makes the unary calls.
+    /// If set, unary calls use this client instead of tonic's.
     pub lean: Option<LeanClient>,
-    /// Comes with every request, if there is one.
+    /// The auth token, if any. It is sent with every request.
     token: Option<MetadataValue<Ascii>>,
 }
 
@@ -50,14 +49,14 @@ impl Wire {
         }
     }
 
-    /// The same connection, for a user who has logged in.
+    /// Returns a client on the same connection that sends this auth token.
     #[must_use]
     pub fn with_token(mut self, token: Option<&str>) -> Wire {
         self.token = token.map(|token| token.parse().expect("a token is text"));
         self
     }
 
-    /// The same connection, with compressed requests and responses.
+    /// Returns a client on the same connection that uses gzip for requests and responses.
     #[must_use]
     pub fn with_gzip(mut self) -> Wire {
         let gzip = tonic::codec::CompressionEncoding::Gzip;
@@ -69,8 +68,8 @@ impl Wire {
         self.unary("/etcdserverpb.KV/Range", request).await
     }
 
-    /// Sent again when the server has given up waiting for its end, as etcd may while
-    /// watchers catch up: to the client it is one put that takes long.
+    /// Retries the put if it times out on the server, which can happen in etcd while watchers catch
+    /// up. The caller sees one slow put.
     pub async fn put(&mut self, request: PutRequest) -> PutResponse {
         let path = "/etcdserverpb.KV/Put";
         loop {
@@ -80,7 +79,7 @@ impl Wire {
         }
     }
 
-    /// `None` when the server has given up waiting for its end.
+    /// Returns `None` if the request timed out on the server.
     pub async fn delete_range(
         &mut self,
         request: DeleteRangeRequest,
@@ -101,7 +100,7 @@ impl Wire {
         self.unary("/etcdserverpb.Lease/LeaseGrant", request).await
     }
 
-    /// `None` when the server has given up waiting for its end.
+    /// Returns `None` if the request timed out on the server.
     pub async fn revoke(&mut self, request: LeaseRevokeRequest) -> Option<LeaseRevokeResponse> {
         let path = "/etcdserverpb.Lease/LeaseRevoke";
         unless_late(path, self.ask(path, request).await)
@@ -116,8 +115,7 @@ impl Wire {
         self.answers(path, SnapshotRequest {}).await
     }
 
-    /// A watch stream with its first watcher, which is created when this
-    /// returns.
+    /// Opens a watch stream, and waits until its first watcher is created.
     pub async fn watch(&mut self, first: WatchCreateRequest) -> WatchStream {
         let id = first.watch_id;
         let first = create_request(first);
@@ -126,7 +124,7 @@ impl Wire {
         stream
     }
 
-    /// A keep-alive stream whose first request is on its way.
+    /// Opens a keep-alive stream and sends its first request.
     pub async fn keep_alive(
         &mut self,
         first: LeaseKeepAliveRequest,
@@ -144,7 +142,7 @@ impl Wire {
         answer.unwrap_or_else(|status| panic!("{path}: {status}"))
     }
 
-    /// For who expects to be refused.
+    /// Makes a unary call. Returns errors instead of panicking, for callers that expect them.
     pub async fn ask<Q, A>(&mut self, path: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + 'static,
@@ -164,7 +162,7 @@ impl Wire {
         Ok(answer.into_inner())
     }
 
-    /// One request, many answers.
+    /// Makes a server-streaming call.
     async fn answers<Q, A>(&mut self, path: &'static str, request: Q) -> Streaming<A>
     where
         Q: Message + 'static,
@@ -183,8 +181,8 @@ impl Wire {
             .into_inner()
     }
 
-    /// etcd's answer begins with the answer to the first request, and this
-    /// waits for its beginning: so the request comes with the stream.
+    /// Opens a bidirectional stream. The call waits for the response headers, which etcd sends only
+    /// with its first response. The first request must therefore be queued before the call.
     async fn stream<Q, A>(&mut self, path: &'static str, first: Q) -> OpenStream<Q, A>
     where
         Q: Message + 'static,
@@ -220,7 +218,7 @@ fn unless_late<A>(path: &str, answer: Result<A, Status>) -> Option<A> {
     }
 }
 
-/// Both directions of a stream, which lives as long as this.
+/// Both directions of a stream. Dropping this closes the stream.
 pub struct OpenStream<Q, A> {
     requests: mpsc::Sender<Q>,
     answers: Streaming<A>,
@@ -247,7 +245,7 @@ impl WatchStream {
         expect_created(self, id).await;
     }
 
-    /// The next events, and the watcher they are for.
+    /// Waits for the next response, and returns its watch id and events.
     pub async fn events(&mut self) -> (i64, Vec<Bytes>) {
         let response = self.next().await;
         assert!(!response.canceled, "a watcher is cancelled: {response:?}");
@@ -269,7 +267,7 @@ fn create_request(create: WatchCreateRequest) -> WatchRequest {
     }
 }
 
-/// The next message of a stream that must not end.
+/// Returns the next message. Panics if the stream ends or fails.
 pub async fn next<A>(answers: &mut Streaming<A>) -> A {
     match answers.message().await {
         Ok(Some(answer)) => answer,
@@ -282,11 +280,11 @@ pub fn revision(header: Option<&ResponseHeader>) -> i64 {
     header.expect("an answer has a header").revision
 }
 
-/// Whether an encoded `KeyValue` is that of `key` with a value of this size.
-/// The key is its first field in every server; nothing else is decoded.
+/// Whether an encoded `KeyValue` has this key and is long enough for a value of `value_bytes`.
+/// Every server encodes the key first, so nothing else needs decoding.
 pub fn is_record(record: &[u8], key: &[u8], value_bytes: usize) -> bool {
     const KEY_TAG: u8 = 0x0a;
-    // Keys are shorter than 128 bytes: their length is one byte.
+    // Keys are shorter than 128 bytes, so their length is encoded in one byte.
     record.len() > 2 + key.len() + value_bytes
         && record[0] == KEY_TAG
         && usize::from(record[1]) == key.len()
@@ -297,7 +295,7 @@ pub fn decode_record(record: &Bytes) -> KeyValue {
     KeyValue::decode(record.clone()).expect("a stored record decodes")
 }
 
-/// What was put, by an encoded event that must be no deletion.
+/// Decodes a put event and returns its key-value pair. Panics on a delete event.
 pub fn put_record(event: &Bytes) -> KeyValue {
     let event = Event::decode(event.clone()).expect("an event decodes");
     assert_eq!(event.r#type, 0, "nothing is deleted");

@@ -20,7 +20,7 @@ pub(super) struct Content {
     keys: usize,
     /// A whole record, for lists.
     record: Bytes,
-    /// The fields of a record after its key.
+    /// The encoded fields that follow the key in a record.
     after_key: Bytes,
     pub(super) revision: AtomicI64,
     pub(super) watches: Watches,

@@ -9,7 +9,7 @@ use crate::scenarios::Headline;
 use crate::target::Kind;
 
 const WIDTH: f64 = 960.0;
-/// Where names end and the axis begins.
+/// The x coordinate where the scenario names end and the axis begins.
 const LEFT: f64 = 300.0;
 /// Room for the number after the longest bar.
 const RIGHT: f64 = 70.0;
@@ -35,7 +35,7 @@ struct Bar {
     cpu: Option<f64>,
 }
 
-/// `None` when no scenario has both etcd and stele.
+/// Draws the chart. Returns `None` if no scenario has results for both etcd and stele.
 pub fn drawing(rows: &[Row], caption: &str) -> Option<String> {
     let bars: Vec<Bar> = rows.iter().filter_map(bar).collect();
     if bars.is_empty() {
@@ -86,7 +86,7 @@ fn bar(row: &Row) -> Option<Bar> {
             "memory, ",
         ),
     };
-    // In other scenarios, the CPU time includes the background load.
+    // Show CPU time only for rate scenarios. In the others, it includes the background load.
     let has_cpu = row.headline == Headline::Rate && cpu.is_finite() && cpu > 0.0;
     Some(Bar {
         name: format!("{what}{}", row.scenario),

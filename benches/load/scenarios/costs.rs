@@ -1,5 +1,5 @@
-//! Calls at a size that unit tests do not reach: long histories, scans of the whole store,
-//! and large calls beside a client that puts.
+//! Scenarios at sizes that unit tests do not reach: long histories, scans of the whole store, and
+//! large calls that compete with another client's puts.
 
 use super::{Step, Suite, Work, load, scenario};
 use crate::floods::FLOODS;

@@ -1,5 +1,5 @@
-//! List scenarios for small data sets with long histories and for large ones, and the other
-//! scenarios that reuse this data.
+//! Scenarios that list keys, both in a small data set with a long history and in a large data set.
+//! Other scenarios that reuse these data sets are here too.
 
 use super::{Step, Suite, Work, load, load_large, scenario};
 use crate::fairness::Neighbour;
@@ -37,7 +37,7 @@ pub fn small(sizes: Sizes) -> Suite {
         versions: sizes.history,
     };
     steps.extend([
-        // The clients are concurrent writers.
+        // The client count is the number of writers that run during the catch-up.
         scenario(format!("watch-catch-up-{history}/4"), catch_up, 4),
         scenario("put-256B-before-compaction/8".to_owned(), put, 8),
         scenario("put-256B-while-saving/8".to_owned(), Work::Saving, 8)
@@ -59,7 +59,7 @@ pub fn small(sizes: Sizes) -> Suite {
     }
 }
 
-/// Requests more full lists at once than fit in memory.
+/// Requests so many full lists at once that their responses do not fit in memory.
 pub fn overload(sizes: Sizes) -> Suite {
     let (listing, keys) = (sizes.crowd, sizes.crowded_keys);
     let work = Work::BesideCrowd { listing };
