@@ -1,7 +1,7 @@
 //! A raw gRPC client: it sends bytes and returns bytes and a status.
 //!
-//! Every call is treated as a stream with one request, which is identical to a unary call on the
-//! wire. So one function serves all methods and can also send malformed bodies.
+//! Every call is sent as a stream with one request, which looks the same on the wire as a unary
+//! call. This lets one function call every method. It can also send malformed bodies.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Caller {
         }
     }
 
-    /// A caller on the same connection with another auth token.
+    /// Returns a caller that uses the same connection but a different auth token.
     pub fn with_token(&self, token: Option<String>) -> Caller {
         Caller {
             token,

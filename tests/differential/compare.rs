@@ -24,7 +24,8 @@ use super::request::{Damage, Request};
 pub enum Verdict {
     Same,
     Different,
-    /// The responses differ only where the limit cut through a tie. [`are_candidates`] decides.
+    /// The limit fell among keys that sort equally, and the servers returned different ones.
+    /// [`are_candidates`] decides whether the subject's choice is valid.
     CutThroughTies(RangeRequest),
 }
 
@@ -70,8 +71,9 @@ fn is_undecodable(outcome: &Outcome) -> bool {
         if text.contains("unmarshal"))
 }
 
-/// A nested range cannot be repeated against the state that it saw. So if its limit cuts through a
-/// tie, only the sort order is compared.
+/// Compares two txn responses. If the limit of a nested range falls among keys that sort equally,
+/// only the sort order is compared. Checking the keys would need a second read of the same state,
+/// which existed only inside the txn.
 fn are_txns_same(request: &TxnRequest, reference: &TxnResponse, subject: &TxnResponse) -> bool {
     if reference.header != subject.header
         || reference.succeeded != subject.succeeded
@@ -120,7 +122,7 @@ fn compare_ranges(
     }
     let is_cut = reference.more;
     if request.keys_only && request.sort_target() == SortTarget::Value {
-        // The response omits the values that determine the order.
+        // The order cannot be checked, because the response omits the values that it is sorted by.
         return match (is_cut, are_same_keys(&reference.kvs, &subject.kvs)) {
             (true, _) => Verdict::CutThroughTies(request.clone()),
             (false, true) => Verdict::Same,

@@ -2,9 +2,9 @@
 //!
 //! On a busy machine we tolerate a flaky response from etcd, but never from the subject. A seed
 //! with a difference runs up to [`RUNS`] times. The difference is dismissed if etcd then returns
-//! the subject's earlier response, or responds where it had failed to. If etcd repeats its
-//! response, the test fails, even if the subject's has changed. A seed fixes the order of
-//! comparisons, so they are identified by number.
+//! the subject's earlier response, or responds to a request that it had left unanswered. If etcd
+//! repeats its response, the test fails, even if the subject's has changed. A seed fixes the order
+//! of comparisons, so they are identified by number.
 //!
 //! Each repetition is reported directly on stderr, bypassing the test runner's capture.
 
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// How often a seed runs at most.
+/// The maximum number of runs for one seed.
 pub const RUNS: usize = 3;
 
 /// Which server may be at fault.
@@ -50,7 +50,7 @@ impl Ledger {
         Ledger(Arc::new(Mutex::new(Entries { compared: 0, doubt })))
     }
 
-    /// Counts a comparison in which the reference has answered `answer`.
+    /// Counts a comparison. `answer` is the reference's response, which may resolve the doubt.
     pub fn compared(&self, answer: &dyn Debug) {
         let mut entries = self.0.lock();
         entries.compared += 1;
@@ -74,8 +74,9 @@ impl Ledger {
     }
 }
 
-/// Runs a seed until the result is conclusive. `attempt` gets the open doubt. It returns either a
-/// difference, or its result and whether the doubt was resolved.
+/// Runs a seed until the result is conclusive. `attempt` receives the unresolved doubt, if any. On
+/// failure it returns the difference. On success it returns its result and whether the doubt was
+/// resolved.
 pub async fn certain<T, E, F>(
     mut attempt: impl FnMut(Option<Doubt>) -> F,
     cause: impl Fn(&E) -> Cause,

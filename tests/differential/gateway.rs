@@ -2,7 +2,8 @@
 //! to protobuf.
 //!
 //! etcd's gateway has exactly one JSON form for each message, and any other form counts as broken.
-//! So two responses are equal exactly when their messages are, and the usual comparison applies.
+//! The conversion therefore loses nothing, and the responses can be compared in the same way as
+//! gRPC responses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -23,8 +24,8 @@ use crate::support::web::{Lines, Web};
 /// The JSON parser allows 127 levels of nesting, and each txn uses three.
 const DEEPEST: usize = 120;
 
-/// The error of etcd's gateway when it cannot reach its own gRPC server. The request was not sent,
-/// so it can be retried.
+/// etcd's gateway returns this error when it cannot reach its own gRPC server. The request was not
+/// sent, so it can be retried.
 const NOT_CONNECTED: &str = "connection error";
 const TRIES: usize = 40;
 const PAUSE: Duration = Duration::from_millis(50);

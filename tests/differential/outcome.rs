@@ -46,8 +46,8 @@ pub enum Reply {
     Account(String),
 }
 
-/// [`TxnResponse`] with its nested responses left encoded: the headers in them
-/// carry nothing but revisions, so the bytes can be compared as they are.
+/// A [`TxnResponse`] whose nested responses stay encoded. Their headers contain only revisions and
+/// need no masking, so the bytes can be compared directly.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeepTxnResponse {
     #[prost(message, optional, tag = "1")]

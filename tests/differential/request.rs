@@ -29,7 +29,8 @@ pub enum Request {
     LeaseLeases(LeaseLeasesRequest),
     Alarm(AlarmRequest),
     Account(AccountRequest),
-    /// A damaged body. `meaning` is the request that it decodes to, or else the original request.
+    /// A request with a damaged body. `meaning` is the decoded body, or the original request if the
+    /// body cannot be decoded.
     Malformed {
         meaning: Box<Request>,
         body: Bytes,

@@ -1,7 +1,7 @@
 //! Runs one seed against two fresh servers and compares every response.
 //!
 //! Each write goes to both servers in parallel, one write at a time. Consecutive reads are sent
-//! concurrently, which makes a million requests affordable.
+//! concurrently, which keeps a run of a million requests reasonably short.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -33,9 +33,9 @@ pub const HISTORY: usize = 40;
 /// The minimum TTL (LEA-3). The generator revokes such a short lease with the next request.
 const SHORTEST_LEASE: Duration = Duration::from_secs(2);
 
-/// The message with which etcd 3.7.3 crashes after losing a key. A transaction deletes the key with
-/// an open range, which evades the duplicate check, and puts it again. A compaction at exactly that
-/// revision then keeps the deletion instead of the put.
+/// The message with which etcd 3.7.3 crashes after losing a key. The loss happens when a
+/// transaction deletes the key with an open range, which evades the duplicate check, and puts it
+/// again. A compaction at exactly that revision then keeps the deletion instead of the put.
 const LOST_KEY_IN_ETCD: &str = "range failed to find revision pair";
 
 #[derive(Clone, Copy, Debug)]
@@ -286,8 +286,9 @@ impl Run {
         }
     }
 
-    /// Compares all events so far. It first writes a revision newer than all watchers, and keeps
-    /// writing up to the latest start revision, because future watchers hold back progress.
+    /// Compares all events so far. It first puts a key, so that the store's revision is newer than
+    /// every watcher. It repeats the put until the highest start revision is reached, because a
+    /// watcher that starts in the future blocks progress responses.
     async fn sync_watches(&mut self) -> Result<(), Box<Difference>> {
         let furthest = self.watches.furthest_start();
         loop {
@@ -321,7 +322,7 @@ impl Run {
     }
 
     async fn reference_has_lost_a_key(&mut self) -> bool {
-        // The connection ends before the log's last line is written.
+        // Poll the log, because a crashing etcd closes the connection before it logs the reason.
         for _ in 0..20 {
             if self.reference.log().contains(LOST_KEY_IN_ETCD) {
                 return true;

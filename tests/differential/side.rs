@@ -1,12 +1,12 @@
 //! One side of the comparison: a single server, or a cluster that must behave like one.
 //!
-//! Requests go to the members in turn, so writes reach both leader and followers, and reads go to
-//! other members. The revisions must still match: a member responds to a write only after applying
-//! it, and a linearizable read sees all writes.
+//! Requests go to the members in turn, so writes reach both leader and followers, and a read goes
+//! to a different member than the write before it. The revisions must still match: a member
+//! responds to a write only after applying it, and a linearizable read sees all writes.
 //!
 //! As in etcd, some responses come from local state and may lag: serializable reads, hashes, the
-//! lease list, the start of a watch, and the header of a keep-alive. Before those, a linearizable
-//! read brings the member up to date.
+//! lease list, the start of a watch, and the header of a keep-alive. Before such a request, a
+//! linearizable read brings the member up to date.
 
 use crate::call::Caller;
 use crate::gateway::Gateway;
@@ -95,7 +95,8 @@ impl Side {
         }
     }
 
-    /// Kills and restarts all members at once, or does a graceful rolling restart.
+    /// With `is_killed`, kills and restarts all members at once. Otherwise does a graceful rolling
+    /// restart.
     pub async fn restart(&mut self, is_killed: bool) {
         if is_killed {
             self.members.iter_mut().for_each(Server::kill);

@@ -1,9 +1,9 @@
 //! Compares the watch streams of both servers.
 //!
 //! Responses to creates and cancels are compared at once. Events arrive asynchronously, so each
-//! side collects them per watcher and checks order, whole revisions and progress on its own. At a
-//! sync point, both sides request progress until it reaches the current revision. Then the
-//! collected events must be equal.
+//! side collects them per watcher and checks that they are ordered, that no revision is split, and
+//! that progress is correct. At a sync point, both sides request progress until it reaches the
+//! current revision. Then the collected events must be equal.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -55,7 +55,7 @@ impl WatchError {
     }
 }
 
-/// The streams of one seed, each as a pair.
+/// The watch streams of one seed. Each is opened on both servers.
 pub struct Watches {
     streams: Vec<Pair>,
     pub events_compared: u64,
@@ -89,7 +89,7 @@ impl Watches {
     ) -> Result<(), WatchError> {
         let pair = &mut self.streams[stream];
         // etcd keeps the id of a compacted watcher until the client cancels it (WAT-36). Cancel
-        // those first, or the next free id would differ.
+        // such watchers first, or the next free id would differ.
         pair.end_compacted().await?;
         if pair.retired.contains(&create.watch_id) {
             create.watch_id = 0;
@@ -111,8 +111,8 @@ impl Watches {
     }
 
     /// Cancels a watcher on both sides. Without a preceding sync, one side may have sent more
-    /// events. The id is then retired, because etcd would deliver its queued events to the next
-    /// watcher with that id.
+    /// events. After such an unsynced cancel the id is never reused, because etcd would deliver the
+    /// old watcher's queued events to the next watcher with that id.
     pub async fn cancel(
         &mut self,
         stream: usize,
@@ -126,7 +126,7 @@ impl Watches {
             .filter(|(_, watcher)| !watcher.is_compacted)
             .map(|(id, _)| *id)
             .collect();
-        // The extra choice cancels an unknown id, which gets no response (WAT-15).
+        // An index past the last watcher cancels an unknown id, which gets no response (WAT-15).
         let Some(&watch_id) = live.get(choice % (live.len() + 1)) else {
             return pair.send(cancel_request(1 << 40)).await;
         };
@@ -165,7 +165,7 @@ impl Watches {
 
 struct Watcher {
     start_revision: i64,
-    /// Whether it started below the compacted revision, so that the server will cancel it.
+    /// The watcher started below the compacted revision, so the server will cancel it.
     is_compacted: bool,
 }
 
@@ -174,7 +174,7 @@ struct Pair {
     reference: Stream,
     subject: Stream,
     watchers: BTreeMap<i64, Watcher>,
-    /// Ids that are free and must not be used again.
+    /// Ids of cancelled watchers that must not be reused.
     retired: HashSet<i64>,
     is_far: bool,
     ledger: Ledger,
@@ -260,8 +260,8 @@ impl Pair {
         Ok(compared)
     }
 
-    /// Waits for the end of each watcher that began below the compacted
-    /// revision (WAT-34), and cancels it so that etcd forgets it too.
+    /// Waits until the servers have cancelled each watcher that started below the compacted
+    /// revision (WAT-34). Then sends a cancel request for it, so that etcd frees its id.
     async fn end_compacted(&mut self) -> Result<(), WatchError> {
         let ended = self
             .watchers
@@ -341,8 +341,8 @@ struct Received {
 
 #[derive(Default)]
 struct Arrived {
-    /// The store's revision when the watcher was created. Progress up to this revision may predate
-    /// the watcher.
+    /// The store's revision when the watcher was created. A progress response at or below this
+    /// revision may have been sent before the watcher existed.
     created_at: i64,
     /// The highest progress revision that applies to this watcher.
     promised: i64,
@@ -356,11 +356,11 @@ impl Stream {
     fn open(clients: &Clients) -> Stream {
         const QUEUE: usize = 64;
         let (requests, queued) = mpsc::channel(QUEUE);
-        // Capacity for the responses between two polls. If it fills up, the server has to wait.
+        // How many responses can be queued between two polls. A full queue makes the server wait.
         const ARRIVED: usize = 1 << 16;
         let (arrived, responses) = mpsc::channel(ARRIVED);
         let mut client = clients.watch.clone();
-        // Use a task, because the call returns only with the first response.
+        // Spawn a task, because the call does not return until the first response arrives.
         tokio::spawn(async move {
             let mut stream = match client.watch(ReceiverStream::new(queued)).await {
                 Ok(response) => response.into_inner(),
@@ -391,7 +391,7 @@ impl Stream {
             .map_err(|_| "the stream has ended".to_owned())
     }
 
-    /// Waits for the response to a create or cancel, and records all others.
+    /// Waits for the response to a create or cancel, and records all other responses.
     async fn next_answer(&mut self) -> Result<WatchResponse, String> {
         let wait = async {
             loop {
@@ -531,7 +531,8 @@ impl Received {
     }
 
     /// Checks and records events. Revisions must ascend (WAT-21), must not be split (WAT-22), must
-    /// be newer than the last progress (WAT-38), and must not exceed the header's (WAT-24, WAT-25).
+    /// be newer than the last progress (WAT-38), and must not exceed the header's revision (WAT-24,
+    /// WAT-25).
     fn record_events(&mut self, response: WatchResponse, header: i64) -> Result<(), String> {
         let id = response.watch_id;
         let is_fragment_open = response.fragment;
@@ -630,7 +631,8 @@ mod tests {
         let second_half = vec![event("c", 2)];
         let whole = (two.clone(), false);
         assert!(check(&[whole.clone(), (three.clone(), false)], 1, 3).is_ok());
-        // Out of order, duplicated, split, after progress, and newer than the header.
+        // The faults are events that are out of order, duplicated, split across responses, already
+        // covered by progress, or newer than their header.
         assert!(check(&[(three.clone(), false), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), (second_half.clone(), false)], 1, 3).is_err());

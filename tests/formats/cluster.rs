@@ -1,4 +1,5 @@
-//! Three members that were killed with different logs and databases come to agree.
+//! Three members were killed while their logs and databases differed. After a restart, they must
+//! all have the same data.
 
 use std::path::Path;
 
@@ -17,7 +18,8 @@ async fn raft_decides_the_ends_of_the_logs() {
         extract(&format!("{release}-cluster"), dir.path());
         let expected = std::fs::read(dir.path().join("hash.json")).unwrap();
         let expected: Value = serde_json::from_slice(&expected).unwrap();
-        // These two must rebuild the data from m3's log. m2 has it in its database.
+        // Start m1 and m3 first, so that they must rebuild the data from m3's log. m2 already has
+        // the data in its database.
         let mut first = ["m1", "m3"].map(|name| spawn(dir.path(), name));
         for member in &mut first {
             check(member, &expected).await;

@@ -1,4 +1,4 @@
-//! Directories of etcd are imported in place.
+//! Tests that stele imports etcd's data directories in place.
 
 use std::fs::{self, File};
 
@@ -70,7 +70,7 @@ async fn a_received_but_uninstalled_database_is_imported() {
         .filter_map(|name| Some(format!("{}.db", name.to_str()?.split_once('-')?.1)))
         .max();
     fs::rename(snap.join("db"), snap.join(received.unwrap())).unwrap();
-    // Any database with a lower index serves as the old one.
+    // Any database with a lower applied index can stand in for the outdated `db` file.
     let other = unpack("etcd-3.7-cluster");
     fs::copy(
         other.data_dir().with_file_name("m3/member/snap/db"),

@@ -1,4 +1,5 @@
-//! A copy of a running member's directory starts, as kubeadm's rollback requires.
+//! stele must start from a data directory that was copied while its member was running. kubeadm's
+//! rollback relies on this.
 
 use std::fs;
 use std::path::Path;
@@ -8,8 +9,8 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::settings::setting;
 use crate::writers::{Writers, check_acknowledged, summary};
 
-/// Copies in sorted order or in reverse. Waits for writes between listing a folder and copying
-/// its entries. Returns whether no file has disappeared.
+/// Copies a directory tree, in sorted or reverse order. Waits for more writes between listing a
+/// folder and copying its entries. Returns false if a file disappeared in the meantime.
 async fn copy_slowly(from: &Path, to: &Path, is_reversed: bool, writers: &Writers) -> bool {
     if !from.is_dir() {
         let copy = Command::new("cp").arg(from).arg(to).output();
@@ -31,8 +32,8 @@ async fn copy_slowly(from: &Path, to: &Path, is_reversed: bool, writers: &Writer
     is_whole
 }
 
-/// Flushes and compactions happen during every attempt. On this single thread the clients
-/// pause while a file is copied.
+/// Flushes and compactions happen during every attempt. The test runs on a single thread, so the
+/// clients pause while a file is copied.
 #[tokio::test]
 async fn a_slow_copy_succeeds_and_starts() {
     for round in 0..setting("STELE_COPY_ROUNDS", 2) {
@@ -43,7 +44,7 @@ async fn a_slow_copy_succeeds_and_starts() {
         let acknowledged = writers.acknowledged();
 
         let mut copy = Server::create(Settings::new(Program::Stele));
-        // kubeadm puts back this folder alone.
+        // kubeadm's rollback restores only the `member` folder.
         let [from, to] = [&members[0], &copy].map(|server| server.data_dir().join("member"));
         for attempt in 1.. {
             fs::create_dir(copy.data_dir()).unwrap();

@@ -1,7 +1,9 @@
-//! Data directories of every format, and those of etcd, open completely and in place.
+//! stele must open data directories in each of its own formats and in etcd's, in place and without
+//! losing data.
 //!
-//! Each archive holds a directory written by a real release, and that release's answers
-//! about it. `make.sh` and `make-cluster.sh` make them; a new format needs new ones.
+//! Each archive holds a directory written by a real release, and that release's responses to
+//! queries about the data. `make.sh` and `make-cluster.sh` create the archives. Each new format
+//! needs new archives.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -51,7 +53,7 @@ async fn a_server_has_everything_and_can_write() {
 
         let value = "new".repeat(1000);
         server.clients().put("overwritten", value.clone()).await;
-        // Kill it before it has flushed anything in the new format.
+        // Kill the server before it has flushed anything in the new format.
         server.kill();
         server.restart().await;
         check_contents(&server).await;
@@ -115,7 +117,7 @@ fn inspect_reads_the_flushed_state_and_changes_nothing() {
     }
 }
 
-/// A stopped server whose directory is the one from the archive.
+/// Creates a stopped server whose data directory is extracted from the archive.
 fn unpack(archive: &str) -> Server {
     let server = Server::create(Settings::new(Program::Stele).argument("--bcrypt-cost=4"));
     extract(archive, server.data_dir().parent().unwrap());
@@ -136,8 +138,8 @@ async fn refusal(server: &mut Server) -> String {
     server.log_tail()
 }
 
-/// Crashes the server at this step of its conversion and starts it again. Returns false if
-/// there are fewer steps.
+/// Crashes the server at the given step of converting its data directory, and starts it again.
+/// Returns false if the conversion has no such step.
 #[cfg(feature = "failpoints")]
 async fn start_after_crash(server: &mut Server, step: usize) -> bool {
     server.spawn_with_failpoint(&format!("data_dir_step={step}*off->return"));
@@ -156,7 +158,7 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs stele with the data directory between the arguments.
+/// Runs stele with these arguments: `before`, the data directory, `after`.
 fn tool(server: &Server, before: &[&str], after: &[&str]) -> String {
     let mut command = Command::new(Program::Stele.path());
     run(command.args(before).arg(server.data_dir()).args(after))
@@ -202,7 +204,7 @@ async fn check_contents(server: &Server) {
         ("past.json", hash.compact_revision),
     ] {
         let pairs = recorded_pairs(server, name);
-        // A short page takes its count from the index.
+        // With a small limit, the server takes the count from its count index.
         for limit in [1, pairs.len()] {
             let list = RangeRequest {
                 range_end: "\0".into(),

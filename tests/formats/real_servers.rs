@@ -1,4 +1,4 @@
-//! stele takes over from real processes of etcd and of its own earlier release.
+//! Tests that stele takes over from real etcd servers, and from an earlier release of stele.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ fn rounds() -> std::ops::Range<u32> {
     0..setting("STELE_IMPORT_ROUNDS", 3)
 }
 
-/// Takes snapshots often, so that some kills hit one.
+/// Makes etcd take snapshots often, so that some kills interrupt a snapshot.
 fn etcd() -> Settings {
     Settings::new(Program::Etcd).argument("--snapshot-count=100")
 }
@@ -58,7 +58,7 @@ async fn after_a_kill_stele_has_the_same_data_as_etcd() {
         check_acknowledged(&members[0], &acknowledged).await;
         let imported = summary(&members[0], 0).await;
 
-        // The way back, as in docs/moving.md.
+        // Roll back to etcd, as docs/moving.md describes.
         members[0].kill();
         let dir = members[0].data_dir();
         fs::remove_dir_all(dir.join("member")).unwrap();
@@ -103,7 +103,8 @@ async fn a_rolling_upgrade_loses_nothing() {
         .argument("--snapshot-catchup-entries=10");
     let mut members = Server::start_cluster(&settings, 3).await;
     let writers = Writers::start(&members, 2000);
-    // Each member misses enough to need a snapshot, also the last one before its upgrade.
+    // While it is down, each member misses enough writes to need a snapshot. The last member also
+    // restarts once on the old release, and so receives a snapshot before its upgrade.
     let (old, new) = (Program::FormerStele, Program::Stele);
     for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
         writers.wait_for(50).await;
@@ -119,7 +120,7 @@ async fn a_rolling_upgrade_loses_nothing() {
     refusal(&mut members[0]).await;
 }
 
-/// Prints the time, and checks the hash and the memory.
+/// Prints how long a large import takes, and checks the hash and the memory use.
 #[tokio::test]
 #[ignore = "needs real etcd and 5 GB of disk"]
 async fn a_million_keys() {

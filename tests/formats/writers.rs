@@ -85,10 +85,11 @@ pub struct Summary {
     pub hash: u32,
 }
 
-/// HashKV at `revision`, or at the last one for 0.
+/// Calls HashKV at `revision`. 0 selects the latest revision.
 pub async fn summary(server: &Server, revision: i64) -> Summary {
     let mut clients = server.clients();
-    // HashKV itself does not wait for committed entries.
+    // Do a linearizable read first, because HashKV does not wait for committed entries to be
+    // applied.
     clients.kv.range(get_request("any")).await.unwrap();
     let response = clients.maintenance.hash_kv(HashKvRequest { revision });
     let response = response.await.unwrap().into_inner();

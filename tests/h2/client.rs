@@ -16,7 +16,7 @@ pub(crate) struct Client {
     pub(crate) session: Session<TestService>,
     pub(crate) service: TestService,
     pub(crate) now: Instant,
-    /// Sent, but not yet used by the server.
+    /// Bytes that the client has sent and the server has not consumed yet.
     pub(crate) unread: Vec<u8>,
     pub(crate) is_reading: bool,
     pub(crate) next_id: u32,
@@ -42,7 +42,7 @@ pub(crate) struct ClientStream {
 }
 
 impl Client {
-    /// With a wide connection window.
+    /// Creates a client with the default limits and a large connection window.
     pub(crate) fn new(stream_window: u32) -> Client {
         let mut client = Client::with(Limits::default(), stream_window);
         client.send(&frames::window_update(0, WIDE));
@@ -71,12 +71,12 @@ impl Client {
         self.service.0.lock()
     }
 
-    /// A request without a body.
+    /// Sends a request without a body, and returns its stream id.
     pub(crate) fn call(&mut self, path: &str) -> u32 {
         self.request(END_STREAM, &frames::post(path, &[]))
     }
 
-    /// A request whose body follows.
+    /// Sends the headers of a request, and leaves the stream open for the body.
     pub(crate) fn open(&mut self, path: &str) -> u32 {
         self.request(0, &frames::post(path, &[]))
     }
@@ -89,7 +89,7 @@ impl Client {
         id
     }
 
-    /// Sends the next frame of `body` as far as the window allows, and returns its length.
+    /// Sends the next part of `body` in one frame that fits the window. Returns the part's length.
     pub(crate) fn upload(&mut self, id: u32, body: &[u8]) -> usize {
         let stream = self.streams.get_mut(&id).unwrap();
         let allowed = Limits::default().stream_window_bytes + stream.granted_bytes;
@@ -105,7 +105,7 @@ impl Client {
         piece.len()
     }
 
-    /// Lets time pass. The session runs only at the times that it asks for.
+    /// Advances the clock. The session runs only when one of its timers is due.
     pub(crate) fn wait(&mut self, seconds: u64) {
         let until = self.now + Duration::from_secs(seconds);
         while let Some(time) = self.session.next_timer().filter(|time| *time <= until)
@@ -121,7 +121,7 @@ impl Client {
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.unread.extend(bytes);
         while self.violation.is_none() {
-            // About what one read of a socket brings.
+            // Pass about as many bytes as one read from a socket would return.
             let input = &self.unread[..self.unread.len().min(32 << 10)];
             match self.session.pass(input, || self.now) {
                 Ok(used) => drop(self.unread.drain(..used)),
@@ -129,7 +129,7 @@ impl Client {
             }
             if self.is_reading {
                 let output = self.session.output().to_vec();
-                // In two steps, as a full socket takes it.
+                // Consume the output in two steps, to simulate a partial write to a full socket.
                 self.session.advance_output(output.len() / 2);
                 assert!(self.session.output() == &output[output.len() / 2..]);
                 self.session.advance_output(output.len().div_ceil(2));

@@ -1,4 +1,5 @@
-//! Ordinary clients: header fields, windows, turns, timers and the graceful stop.
+//! Tests with well-behaved clients: header fields, flow control, fairness between streams, timers
+//! and the graceful stop.
 
 use stele::h2::{End, ErrorCode, Limits};
 
@@ -33,7 +34,7 @@ fn a_malformed_request_fails_alone() {
         ("te", "gzip"),
         ("content-length", "1"),
     ] {
-        // The second time, the field comes from the table.
+        // The second request refers to the same field by its index in the HPACK table.
         for block in [post("/", &[field]), vec![0x83, 0x86, 0x84, 0xbe]] {
             let id = client.request(END_STREAM, &block);
             assert_eq!(

@@ -1,11 +1,13 @@
-//! Clients that would cost too much: one test for each row of the table in `h2/limits.rs`.
+//! Tests with clients that would use too many resources. There is one test for each row of the
+//! table in `h2/limits.rs`.
 
 use stele::h2::{End, ErrorCode, Limits};
 
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, HEADERS, PING, frame, headers, post, window_update};
 
-/// Sends five seconds' worth of `unit` and checks that the server reads it at that rate.
+/// Checks that the server reads a flood at a rate of `per_second` units. `unit` builds the frames
+/// of one unit, and the flood is large enough to last five seconds.
 #[track_caller]
 fn assert_is_throttled(per_second: u32, unit: impl Fn(u32) -> Vec<u8>) -> Client {
     let mut client = Client::new(WIDE);
@@ -48,7 +50,7 @@ fn floods_of_useless_frames_are_throttled() {
 /// LIM-8.
 #[test]
 fn the_third_early_ping_ends_the_connection() {
-    // With a call, pings may be 5 s apart. Responses excuse any ping.
+    // While a call is open, a ping is allowed every 5 s. After a response, it is allowed at once.
     for (path, seconds, is_allowed) in [
         ("/ignore", 5, true),
         ("/ignore", 4, false),

@@ -1,7 +1,7 @@
-//! The HTTP/2 server alone, with a small service in place of etcd's API.
+//! Tests the HTTP/2 server in isolation, with a small service in place of etcd's API.
 //!
-//! Most tests drive a session frame by frame on a clock of their own, so limits of a minute
-//! and of hundreds of megabytes are tested at full size.
+//! Most tests drive a session frame by frame on a simulated clock. This lets them test the real
+//! limits, even those of a minute or of hundreds of megabytes.
 
 mod client;
 mod flow;

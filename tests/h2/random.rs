@@ -1,4 +1,4 @@
-//! Random frames and header blocks. `STELE_FUZZ_SECONDS` makes each test run that long.
+//! Tests with random frames and header blocks. `STELE_FUZZ_SECONDS` sets how long each test runs.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -91,7 +91,8 @@ fn lawful_client(random: &mut StdRng) {
     assert_eq!(client.session.next_timer(), None);
 }
 
-/// Any frames, damaged and cut anywhere: no panic, valid output, and every call is closed.
+/// Sends arbitrary frames, damaged and split at random. The server must not panic, must write valid
+/// frames, and must close every call.
 fn lawless_client(random: &mut StdRng) {
     const NUMBERS: [u32; 9] = [0, 1, 1, 3, 100, 16_384, WIDE, u32::MAX >> 1, u32::MAX];
     const PATHS: [&str; 8] = [
@@ -166,7 +167,8 @@ fn lawless_client(random: &mut StdRng) {
     assert_eq!(seen.opened, seen.ends.len());
 }
 
-/// Blocks of one connection, separated by `|`. The Huffman strings are from RFC 7541, C.4.
+/// Each entry holds the header blocks of one connection, separated by `|`. The Huffman strings are
+/// from RFC 7541, C.4.
 const BLOCKS: &[&[u8]] = &[
     b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff|\xbe\x58\x86\xa8\xeb\x10\x64\x9c\xbf",
     b"\x40\x88\x25\xa8\x49\xe9\x5b\xa9\x7d\x7f\x89\x25\xa8\x49\xe9\x5b\xb8\xe8\xb4\xbf|\xbe\x7e\x01x\xbf",
@@ -174,7 +176,7 @@ const BLOCKS: &[&[u8]] = &[
     b"\x10\x01n\x00\x0f\x0d\x0212\x00\x01a\x84\xff\xff\xff\xf3\x00\x01b\x83\xff\xfe\x6f",
 ];
 
-/// Another implementation accepts the same blocks and finds the same fields.
+/// Our HPACK decoder must accept the same blocks as `loona_hpack`, and return the same fields.
 #[test]
 fn header_blocks() {
     fuzz(BLOCKS, |blocks| {
@@ -182,11 +184,11 @@ fn header_blocks() {
         let mut theirs = loona_hpack::Decoder::new();
         theirs.set_max_allowed_table_size(4096);
         for block in blocks.split(|byte| *byte == b'|') {
-            // The other decoder refuses a block that has nothing but a resize.
+            // Append a field, because `loona_hpack` rejects a block with only a table size update.
             let block = [block, &[0x90]].concat();
             let (result, expected) = (ours.decode(&block, &mut head), theirs.decode(&block));
             if result.is_err() {
-                // It also accepts a resize in the middle of a block.
+                // Unlike our decoder, `loona_hpack` accepts a size update in the middle of a block.
                 let may_resize = block[1..].iter().any(|byte| byte >> 5 == 1);
                 return assert!(expected.is_err() || may_resize);
             }

@@ -27,7 +27,7 @@ pub(crate) struct Seen {
     pub(crate) opened: usize,
     pub(crate) polls: usize,
     pub(crate) ends: Vec<End>,
-    /// Of the calls to `/ignore`.
+    /// The wakers of the calls to `/ignore`.
     pub(crate) wakers: Vec<Waker>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum TestCall {
     Echo(Vec<u8>),
 }
 
-/// Bytes whose order can be checked.
+/// Returns bytes that depend on their offset, so that reordering can be detected.
 pub(crate) fn pattern(offsets: std::ops::Range<usize>) -> Vec<u8> {
     let period: Vec<u8> = (offsets.start..offsets.start + 251)
         .map(|at| (at % 251) as u8)
@@ -108,7 +108,7 @@ impl Service for TestService {
             }
         };
         stream.send_headers(200, FIELDS);
-        // Several pieces, to check that the queue keeps their order.
+        // Send several pieces, to check that the queue keeps their order.
         let third = rest.len() / 3;
         stream.send_bytes(rest[..third].to_vec().into());
         stream.send_bytes(rest[third..2 * third].to_vec().into());

@@ -1,4 +1,4 @@
-//! The connection's task on real streams: with hyper as the client, and under `h2spec`.
+//! Tests the connection's task over real I/O streams, with hyper or `h2spec` as the client.
 
 use std::future::pending;
 use std::task::Context;
@@ -15,7 +15,8 @@ use crate::client::WIDE;
 use crate::frames::{self, END_STREAM};
 use crate::service::{TestService, pattern};
 
-/// Returns the request's body: `/stream` as it arrives, others after another task has read it.
+/// Echoes the request body. On `/stream`, data is echoed as it arrives. On other paths, another
+/// task reads the whole body first.
 struct TowerEcho;
 
 impl Service for TowerEcho {
@@ -128,7 +129,7 @@ async fn a_drain_has_a_time_limit() {
 async fn h2spec_passes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    // Without a limit, h2spec skips its test of the limit.
+    // Set a stream limit, because h2spec otherwise skips its test of that limit.
     let limits = Limits {
         max_concurrent_streams: 100,
         ..Limits::default()

@@ -231,8 +231,8 @@ fn permission(permission: &Permission) -> String {
     text
 }
 
-/// Describes the parts of a token that all servers share. The number in a simple token is a
-/// raft index, which differs between servers.
+/// Describes the parts of a token that are the same on every server. The number in a simple token
+/// is a raft index, which differs between servers.
 fn described(token: &str) -> String {
     let parts: Vec<&str> = token.split('.').collect();
     match parts[..] {
@@ -259,7 +259,7 @@ fn claims_of(part: &str) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.expect("it is after 1970").as_secs() as i64;
     if let Some(exp) = claims["exp"].as_i64() {
-        // Rounded: the login took a moment.
+        // Round to the nearest minute, because some time has passed since the login.
         claims["exp"] = format!("in {} minutes", (exp - now + 30) / 60).into();
     }
     claims.to_string()

@@ -1,5 +1,5 @@
 //! Lists the scripts that do not run against a cluster, with the reasons.
-//! `scripts_against_a_cluster_of_etcd` checks that all others pass on real etcd.
+//! `scripts_against_a_cluster_of_etcd` checks that all other scripts pass on real etcd.
 
 use crate::support::process::Program;
 use crate::target::Role;
@@ -11,7 +11,7 @@ const SAME_EVERYWHERE: [&str; 6] = ["delete/", "gateway/", "put/", "range/", "re
 pub(crate) fn is_exempt(script: &str, program: Program, role: Role) -> bool {
     match script {
         _ if role == Role::Alone => false,
-        // Logins are impossible, so the members' data cannot be compared.
+        // The test cannot log in, so it cannot compare the members' data.
         "auth/jwt_verify_only" => true,
         // Only the leader sees renewals, and only the leader can transfer leadership.
         "lease/list_follows_renewals" | "maintenance/move_leader" => role == Role::Follower,

@@ -47,8 +47,8 @@ impl Session {
         })
     }
 
-    /// Merges the messages as a client would, and checks that all but the last contain only keys.
-    /// `meanwhile` runs after the first message.
+    /// Merges the messages of a RangeStream as a client would, and checks that all but the last
+    /// contain only keys. The commands in `meanwhile` run after the first message.
     async fn range_stream(
         &mut self,
         words: &[Word],
@@ -211,7 +211,8 @@ impl Session {
         })
     }
 
-    /// Resolves a number or `self`. Asks the member for its ID if no response has shown it yet.
+    /// Parses a member ID, which is a number or `self`. For `self`, it queries the member unless an
+    /// earlier response has included the ID.
     async fn member_id(&mut self, word: Word) -> Result<u64> {
         if word.bytes != "self" {
             return Ok(word.number()?.cast_unsigned());

@@ -1,15 +1,15 @@
 //! Decides when a failed script runs again, so that no test fails by chance.
 //!
-//! Real etcd sometimes responds differently on a busy machine, so a recording counts as stale
-//! only if all [`RUNS`] runs differ. A wrong response from our server always fails the test.
-//! The exception for both servers is an election caused by a stalled machine.
+//! Real etcd sometimes responds differently on a busy machine, so a recording counts as stale only
+//! if all [`RUNS`] runs differ. A wrong response from our server always fails the test. There is
+//! one exception for both servers: a script runs again if a stalled machine caused an election.
 //!
 //! Each retry and its cause are written directly to stderr, bypassing the test runner's
 //! capture.
 
 use std::io::Write as _;
 
-/// How often a script runs at most.
+/// The maximum number of runs for one script.
 pub(crate) const RUNS: usize = 3;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -48,9 +48,9 @@ where
     attempt().await
 }
 
-/// Says that the script `name` runs once more, and why.
+/// Reports on stderr that a script runs again, and why.
 pub(crate) fn announce(name: &str, failure: &Failure) {
-    // The outcome does not depend on this message.
+    // A failed write to stderr does not affect the test's result.
     let _ = writeln!(std::io::stderr(), "\nREPEATED {name}: {failure}");
 }
 
@@ -59,7 +59,7 @@ async fn only_failures_of_etcd_and_elections_are_retried() {
     let ok = &Ok(());
     let wrong = &Err(Failure::Wrong(String::new()));
     let elected = &Err(Failure::RoleLost(String::new()));
-    // Each list has the outcomes of exactly the runs that must happen.
+    // Each list has one outcome per expected run, so it also checks the number of runs.
     for (is_reference, outcomes) in [
         (true, vec![ok]),
         (true, vec![wrong, ok]),

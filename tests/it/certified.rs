@@ -15,7 +15,7 @@ use tower::{Service, service_fn};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls");
 
-/// Connects to `address` with the certificate `name`, and ignores the requested URI.
+/// Connects to `address` and ignores the requested URI. `name` selects the client certificate.
 pub(crate) fn connector(
     address: String,
     name: &str,

@@ -1,5 +1,5 @@
-//! COMPAT.md: each call, flag, feature gate, endpoint and metric of etcd, and
-//! what stele does with it.
+//! Generates and checks COMPAT.md. That page lists each call, flag, feature gate, endpoint and
+//! metric of etcd, and what stele does with it.
 //!
 //! The names come from etcd's tables in `tests/data`, and deliberate differences from
 //! `differences.tsv`. Support is detected on a running node, by making each call, requesting
@@ -29,7 +29,7 @@ const REFUSAL: Duration = Duration::from_secs(5);
 
 const NOT_YET: &str = "**not yet**";
 
-/// Headings for differences that do not belong to a single name.
+/// Headings for differences that do not belong to a single call, flag or other item.
 const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
 
 /// Both etcd 3.7 and stele refuse this flag. stele accepts the other flags that etcd has
@@ -53,10 +53,10 @@ Each call, flag, feature gate, endpoint and metric of etcd, and what stele does 
 <!-- Written by `make compat-page`, from tests/data and from what a running server answers. -->
 ";
 
-/// Compares the page with the detected support, or writes it.
+/// Compares COMPAT.md with the detected support. With `is_written`, rewrites the page instead.
 ///
-/// The page must list everything and claim nothing that is unsupported. A supported item that
-/// the page marks "not yet" only prints a reminder.
+/// The page must list everything and claim nothing that is unsupported. If the page marks a
+/// supported item as "not yet", the test only prints a reminder.
 pub(crate) async fn check(is_written: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("COMPAT.md");
     let page = Page::find().await;
@@ -186,7 +186,7 @@ impl Page {
 }
 
 fn line(text: &mut String, cells: &[&str]) {
-    // A bar inside a cell would end it.
+    // Escape `|`, which would otherwise end the table cell.
     let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
     writeln!(text, "| {} |", cells.join(" | ")).expect("a String takes any text");
 }
@@ -233,7 +233,7 @@ fn is_named(item: &str, name: &str) -> bool {
     }
 }
 
-/// Sends an empty message to each method.
+/// Detects which methods are implemented, by sending an empty message to each.
 async fn calls(channel: Channel) -> Section {
     let mut fields: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for row in rows(API).filter(|row| row[0] == "field") {
@@ -318,7 +318,7 @@ fn flags_of_etcd() -> Section {
     }
 }
 
-/// Setting a gate that has no effect produces a notice.
+/// Detects which feature gates have an effect. Setting any other gate produces a notice.
 fn gates() -> Section {
     let rows = config_of(&[]).features.into_iter().map(|feature| {
         let switch = format!("--feature-gates={}={}", feature.name, !feature.is_on);
@@ -377,7 +377,7 @@ async fn metrics(server: &Target) -> Section {
         .filter_map(|line| line.strip_prefix("# TYPE "));
     let typed = typed.filter_map(|line| line.split(' ').next());
     let mut names: BTreeSet<String> = typed.map(str::to_owned).collect();
-    // A scrape omits families that have no samples yet.
+    // Add the registered names, because a scrape omits metrics that have no samples yet.
     names.extend(stele::metrics::names().map(str::to_owned));
     let rows = rows(METRICS).filter(|row| !METRICS_OF_OTHERS.contains(&row[1]));
     let rows = rows.map(|row| Row {

@@ -159,7 +159,8 @@ impl Session {
     }
 }
 
-/// A lock or election key ends with its lease ID, which the server may have chosen.
+/// Formats a lock or election key. The key ends with a lease ID, which is replaced by a name if the
+/// server chose it.
 fn key(names: &mut Names, key: &[u8]) -> String {
     let text = shown(key);
     let Some((name, lease)) = text.rsplit_once('/') else {
@@ -168,7 +169,7 @@ fn key(names: &mut Names, key: &[u8]) -> String {
     let Ok(id) = i64::from_str_radix(lease, 16) else {
         return text;
     };
-    // Scripts choose small lease IDs.
+    // Scripts choose only small lease IDs, so a large ID came from the server.
     if id > i64::from(u32::MAX) {
         names.name_lease(id);
         return format!("{name}/{}", names.lease(id));

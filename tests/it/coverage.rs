@@ -1,5 +1,5 @@
-//! Every statement of `docs/behaviour.md` is named in a script, or has a reason
-//! here why no script can show it.
+//! Every statement of `docs/behaviour.md` must be cited in a script, or be listed here with the
+//! reason why no script can test it.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const EXEMPT: &[&str] = &[
     "GEN-22 LEA-19 RNG-27 GEN-23",
     // File sizes and speed differ between servers.
     "CMP-13 WAT-47",
-    // This lists steps that have their own scripts.
+    // This statement only lists steps, which have their own scripts.
     "MNT-15",
     // This needs the fixed port 23800: see the tests of member IDs.
     "VEC-12",

@@ -18,7 +18,7 @@ use crate::words::shown;
 pub(crate) struct EventSummary {
     watchers: BTreeMap<i64, Watcher>,
     events: i64,
-    /// Highest revision a progress response for the whole stream has named.
+    /// The highest revision in any progress response for the whole stream.
     progress_revision: i64,
 }
 

@@ -1,5 +1,5 @@
-//! Runs the scripts of `tests/scripts`, which the README there describes. Also tests the API where
-//! no script can: [`protocols`], [`slow_readers`] and [`watch_rights`].
+//! Runs the scripts of `tests/scripts`, which the README there describes. Behaviour that scripts
+//! cannot express is tested in [`protocols`], [`slow_readers`] and [`watch_rights`].
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
@@ -66,7 +66,7 @@ fn scripts_against_a_cluster_of_etcd() {
     run_all(reference(), Role::Follower, false);
 }
 
-/// `STELE_WRITE_COMPAT=1` (`make compat-page`) writes the page instead.
+/// With `STELE_WRITE_COMPAT=1` (`make compat-page`), rewrites the page instead of checking it.
 #[tokio::test]
 async fn the_page_on_compatibility_is_current() {
     compat::check(is_set("STELE_WRITE_COMPAT")).await;

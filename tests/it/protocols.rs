@@ -1,4 +1,4 @@
-//! The protocols of the client port, on a whole node: unusual HTTP/2, the flags that limit
+//! Tests the protocols of the client port, on a whole node: unusual HTTP/2, the flags that limit
 //! connections, gRPC-Web, and the gateway over HTTP/2. `tests/h2` covers HTTP/2 itself.
 
 use std::time::Duration;
@@ -28,7 +28,7 @@ const GET_A_JSON: &[u8] = br#"{"key":"YQ=="}"#;
 const GRPC_WEB: (&str, &str) = ("content-type", "application/grpc-web+proto");
 const ORIGIN: (&str, &str) = ("origin", "https://a.example:1");
 
-/// Only a test that hangs reaches this.
+/// Only a test that hangs reaches this timeout.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +104,8 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     let mut client = RawClient::connect(&server).await;
     let small_window = frames::setting(frames::INITIAL_WINDOW_SIZE, 1000);
     client.send(&small_window).await;
-    // On a busy machine the deadline may pass before the response begins.
+    // Retry with longer timeouts. On a busy machine, a deadline may pass before the response
+    // begins.
     for timeout in ["200m", "2S", "20S"] {
         let fields = [("grpc-timeout", timeout)];
         let id = client.open("/etcdserverpb.Watch/Watch", &fields).await;
@@ -180,7 +181,7 @@ async fn grpc_web_is_served_to_allowed_origins_and_hosts() {
         "--host-whitelist=127.0.0.1",
         &separate,
     ];
-    // With and without plain HTTP on the same port.
+    // Test once with plain HTTP on the gRPC port, and once with HTTP on a separate port.
     for flags in [&flags[..2], &flags] {
         let mut server = Target::single(flags).await;
         let http1 = HttpClient::Http1(server.address());
@@ -190,7 +191,7 @@ async fn grpc_web_is_served_to_allowed_origins_and_hosts() {
             let headers = [GRPC_WEB, ("host", "other.example")];
             assert_eq!(http1.send(method, RANGE, &headers, b"").await.status(), 421);
         }
-        // The host check also sees an authority that is invalid in a URI.
+        // The host check must also apply to an `:authority` that would be invalid in a URI.
         let mut client = RawClient::connect(&server).await;
         let id = client.open(RANGE, &[(":authority", "x y"), GRPC_WEB]).await;
         client.send(&frame(DATA, END_STREAM, id, GET_A)).await;
@@ -222,7 +223,7 @@ async fn check_grpc_web(client: &HttpClient) {
     ];
     let body = BASE64_STANDARD.encode(GET_A);
     let response = client.send("POST", RANGE, &headers, body.as_bytes()).await;
-    // Each chunk of the response has its own padding.
+    // Decode four characters at a time, because each chunk has its own base64 padding.
     let groups = response.body().chunks(4);
     let body: Vec<u8> = groups
         .flat_map(|group| BASE64_STANDARD.decode(group).unwrap())
@@ -248,7 +249,7 @@ async fn http2_serves_the_gateway_only_with_tls() {
     let mut server =
         Target::single(&[&format!("--cert-file={pem}"), &format!("--key-file={pem}")]).await;
     let tls = HttpClient::Http2(server.certified_channel("ann"));
-    // Larger than the windows in both directions.
+    // The value is larger than the flow-control windows in both directions.
     let value = "dmFs".repeat(100_000);
     let put = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
     let response = tls.send("POST", "/v3/kv/put", &[], put.as_bytes()).await;
@@ -313,7 +314,7 @@ impl HttpClient {
     }
 }
 
-/// Sends HTTP/2 frames that client libraries do not let a test choose.
+/// A client that sends raw HTTP/2 frames, which client libraries do not allow.
 struct RawClient {
     stream: TcpStream,
     next_id: u32,
@@ -348,8 +349,8 @@ impl RawClient {
         id
     }
 
-    /// Ends a request with `data` and returns the length of the response body. A failed call
-    /// has none.
+    /// Ends a request with `data` and returns the length of the response body. A failed call has no
+    /// body.
     async fn finish(&mut self, id: u32, data: &[u8]) -> usize {
         self.send(&frame(DATA, END_STREAM, id, data)).await;
         let mut len = 0;

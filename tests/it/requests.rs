@@ -44,7 +44,7 @@ const COMPARE_RESULTS: [&str; 4] = ["=", ">", "<", "!="];
 /// How to print the response to a read.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct PrintOptions {
-    /// First and last key only.
+    /// Print only the first and the last key.
     pub(crate) brief: bool,
     /// Print whether a stream had one message or several.
     pub(crate) parts: bool,
@@ -144,8 +144,8 @@ fn unrolled(line: &Line) -> Result<Vec<Line>> {
     line.unrolled()?.context("a loop is: for NAME FROM TO")
 }
 
-/// `TARGET KEY [END] RESULT VALUE`. The value goes into the oneof field that
-/// belongs to the target; `union=` names another one, or `none`.
+/// Parses `TARGET KEY [END] RESULT VALUE`. The value goes into the oneof field that matches the
+/// target. The option `union=` selects another field, and `union=none` omits the value.
 fn compare(words: &[Word]) -> Result<Compare> {
     let mut given = Arguments::new(words, &["union"]);
     let target = words::choice(given.need()?.text()?, &COMPARE_TARGETS)?;

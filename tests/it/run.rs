@@ -21,7 +21,7 @@ use crate::target::{Role, Target};
 /// thousands of replicated writes, on a machine that runs a dozen servers.
 const TIME_LIMIT: Duration = Duration::from_secs(240);
 
-/// How many servers run at a time; starting one is mostly waiting.
+/// How many servers run at a time. A starting server mostly waits, so several can share a CPU.
 const SERVERS_AT_A_TIME: usize = 6;
 
 /// Selects scripts by `STELE_SCRIPTS`, a pattern for `area/name` with the wildcard `*`. The
@@ -150,7 +150,7 @@ fn difference(commands: &[String], expected: &[String], actual: &[String]) -> St
         .iter()
         .map(|line| format!("    > {line}\n"))
         .collect();
-    // Longest common subsequence, from the ends; outputs are short.
+    // Compute the longest common subsequence backwards. Outputs are short, so a full table is fine.
     let mut common = vec![vec![0_usize; actual.len() + 1]; expected.len() + 1];
     for e in (0..expected.len()).rev() {
         for a in (0..actual.len()).rev() {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-/// Files that a server's flags may name.
+/// The directory of the files that server flags in scripts can refer to.
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 
 pub(crate) struct Script {
@@ -10,7 +10,7 @@ pub(crate) struct Script {
 }
 
 pub(crate) struct Paragraph {
-    /// The number of its first line in the file, counted from 1.
+    /// The line number at which the paragraph starts, counted from 1.
     pub(crate) number: usize,
     pub(crate) lines: Vec<String>,
     /// The lines after `---`.
@@ -27,7 +27,7 @@ impl Script {
         Script { paragraphs }
     }
 
-    /// The rest of each one-line paragraph that begins with `prefix`.
+    /// Finds the directives that begin with `prefix`, and returns the text after the prefix.
     pub(crate) fn directives(&self, prefix: &str) -> Vec<&str> {
         let paragraphs = self.paragraphs.iter().filter(|it| !it.has_commands());
         let found = paragraphs.filter_map(|it| it.lines[0].strip_prefix(prefix));
@@ -78,7 +78,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// The commands of a paragraph as a tree by indentation, comments left out.
+    /// Parses a paragraph's commands into a tree by their indentation. Comments are skipped.
     pub(crate) fn tree(lines: &[String]) -> Result<Vec<Line>> {
         let mut lines = lines.to_vec();
         lines.retain(|line| !line.trim_start().starts_with('#'));
@@ -93,7 +93,7 @@ impl Line {
         Ok(tree)
     }
 
-    /// Expands `for NAME FROM TO`. The body is repeated for each number in `FROM..TO`, which
+    /// Expands `for NAME FROM TO`. The body is repeated for each number in `FROM..TO`. That number
     /// replaces `$NAME` and `${NAME:03}`.
     pub(crate) fn unrolled(&self) -> Result<Option<Vec<Line>>> {
         let words: Vec<&str> = self.text.split_whitespace().collect();

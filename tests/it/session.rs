@@ -1,7 +1,8 @@
 //! Runs the commands of one script. This file dispatches them, and implements those that control
 //! the server, the connection or the script itself.
 //!
-//! A command that fails with a gRPC status prints it. Any other error fails the script.
+//! If a command fails with a gRPC status, the status is its output. Any other error fails the
+//! script.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,7 +112,8 @@ impl Session {
         Ok(printed)
     }
 
-    /// Prints the last round of a loop, and every error of the earlier ones.
+    /// Runs an unrolled loop. Prints all output of the last round, but only the errors of earlier
+    /// rounds.
     async fn repeat(&mut self, lines: &[Line], lines_per_round: usize) -> Result<Vec<String>> {
         let mut printed = Vec::new();
         for (position, line) in lines.iter().enumerate() {
@@ -228,7 +230,7 @@ impl Session {
     }
 }
 
-/// The names of a command's options. `requests` has those of the KV commands.
+/// The names of a command's options. The options of KV commands are in the `requests` module.
 fn options_of(verb: &str) -> &'static [&'static str] {
     match verb {
         "alarm" => &["member"],

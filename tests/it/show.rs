@@ -31,7 +31,7 @@ pub(crate) struct Names {
     pub(crate) member_id: u64,
     cluster_id: u64,
     raft_term: u64,
-    /// Calls that were running during the change may report the old term.
+    /// The leader has changed. Calls that were running at that time may report the old term.
     pub(crate) has_changed_leader: bool,
     pub(crate) cluster: Option<Cluster>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Cluster {
 }
 
 impl Names {
-    /// Names a lease whose ID the server picked.
+    /// Assigns a name such as `$lease1` to a lease whose ID the server chose.
     pub(crate) fn name_lease(&mut self, id: i64) {
         let name = format!("$lease{}", self.leases.len() + 1);
         self.leases.entry(id).or_insert(name);
@@ -56,10 +56,10 @@ impl Names {
             .unwrap_or_else(|| id.to_string())
     }
 
-    /// `$lease1` in a command becomes the ID.
+    /// Replaces names such as `$lease1` in a command with their lease IDs.
     pub(crate) fn replaced(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        // Longest names first: $lease12 before $lease1.
+        // Replace the longest names first, so that `$lease1` does not match inside `$lease12`.
         let mut names: Vec<_> = self.leases.iter().collect();
         names.sort_by_key(|(_, name)| std::cmp::Reverse(name.len()));
         for (id, name) in names {
@@ -322,7 +322,7 @@ pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<St
     lines
 }
 
-/// Header of a response inside a txn: only its revision may be set.
+/// Formats the header of a response inside a txn. Only its revision should be set.
 fn nested(header: Option<ResponseHeader>) -> String {
     match header {
         None => "no-header".to_owned(),
@@ -339,8 +339,8 @@ fn nested(header: Option<ResponseHeader>) -> String {
 
 pub(crate) fn time_to_live(response: &LeaseTimeToLiveResponse, names: &mut Names) -> String {
     let header = names.header(response.header);
-    // The previous command may have been slow, so three quarters of the TTL count as the full
-    // TTL.
+    // Treat three quarters of the TTL or more as "full", since the previous command may have been
+    // slow.
     let tolerance = (response.granted_ttl / 4).max(2);
     let is_full = (response.granted_ttl - tolerance..=response.granted_ttl).contains(&response.ttl);
     let remaining = match response.ttl {

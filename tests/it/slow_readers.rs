@@ -1,5 +1,5 @@
-//! Clients that list everything and then stop reading, over gRPC and the gateway. The server
-//! must stay within its memory budget, refuse the excess and serve other clients.
+//! Tests clients that list everything and then stop reading, over gRPC and the gateway. The server
+//! must stay within its memory budget, refuse calls that exceed it, and serve other clients.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tonic_prost::ProstCodec;
 use crate::support::web::{Lines, Web, fetch};
 use crate::target::Target;
 
-/// Their responses total 1.6 GB. Sockets and windows hold a few megabytes of each.
+/// The responses to these clients total 1.6 GB. Socket buffers and flow-control windows absorb only
+/// a few megabytes of each response.
 const CLIENTS: usize = 100;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
@@ -22,7 +23,7 @@ const VALUE_BYTES: usize = 1 << 20;
 /// Enough for a few responses.
 const BUDGET_BYTES: usize = 64 << 20;
 
-/// Far more than the budget plus overhead, and far less than all responses.
+/// Far more than the budget plus overhead, and far less than the total size of all responses.
 const MAX_GROWTH_BYTES: usize = 500 << 20;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -111,7 +112,7 @@ fn put(number: usize) -> PutRequest {
     }
 }
 
-/// A response that has started and is not read.
+/// A response that the server has started to send, and that the client does not read.
 #[allow(dead_code, reason = "it is only held")]
 enum Unread {
     Grpc(tonic::Streaming<RangeResponse>),

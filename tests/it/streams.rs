@@ -36,7 +36,7 @@ const REQUESTS: usize = 4096;
 /// How many responses may be queued: more than any script causes.
 const RESPONSES: usize = 1 << 20;
 
-/// One stream: requests go in, responses are taken when the script asks.
+/// One open stream. Its responses are queued until the script asks for them.
 pub(crate) struct Stream<Q, A> {
     requests: Option<mpsc::Sender<Q>>,
     responses: mpsc::Receiver<Result<A, Status>>,
@@ -95,7 +95,8 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         Ok(())
     }
 
-    /// Runs a command that all streams have. Returns the responses, and why no more came.
+    /// Runs a command that works on every kind of stream. Returns the responses, and the reason why
+    /// no more arrived.
     async fn receive(&mut self, verb: &str, words: &[Word]) -> Result<(Vec<A>, Option<String>)> {
         let (most, patience) = match verb {
             "expect" => (argument(words)?, TIME_LIMIT),
@@ -238,7 +239,7 @@ impl Stream<WatchRequest, WatchResponse> {
         Ok(vec!["no response came".to_owned()])
     }
 
-    /// Receives until `wanted` events have arrived or a watcher is canceled, and returns a
+    /// Receives events until their count reaches `wanted` or a watcher is canceled. Returns a
     /// summary.
     async fn gather(&mut self, wanted: i64, names: &mut Names) -> Vec<String> {
         let mut gathered = EventSummary::default();
@@ -282,7 +283,7 @@ mod tests {
 
     #[tokio::test]
     async fn sending_on_a_refused_stream_is_no_error() {
-        // The sending side is gone before the script sends anything.
+        // Drop the receiver of the requests, so that sending fails as on a refused stream.
         let (requests, _) = mpsc::channel(1);
         let refused = async { Err(Status::unauthenticated("no")) };
         let mut stream = AnyStream::Watch(Stream::start(requests, refused, false));

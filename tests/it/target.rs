@@ -42,7 +42,7 @@ pub(crate) enum Role {
 pub(crate) struct Target {
     role: Role,
     members: Vec<Server>,
-    /// The first member listens here if the flags name a certificate.
+    /// The first member serves TLS on this port if the flags include a certificate.
     tls_port: Port,
     /// In a cluster, the members' IDs and the leader's index.
     ids: Vec<u64>,
@@ -58,7 +58,7 @@ impl Target {
             .argument("--warning-apply-duration=1h")
             .argument("--warning-unary-request-duration=1h");
         if program == Program::Etcd {
-            // etcd responds the same without fsync, and a run takes a third of the time.
+            // Without fsync, etcd gives the same responses and a run takes a third of the time.
             settings = settings.argument("--unsafe-no-fsync");
         }
         let has_tls = flags.iter().any(|flag| flag.starts_with("--cert-file="));
@@ -162,7 +162,7 @@ impl Target {
             lines.extend(log.lines().map(str::to_owned));
         }
         lines.retain(|line| !BUSY_MACHINE.iter().any(|text| line.contains(text)));
-        // In a cluster, members warn about peers that are down or slow.
+        // Ignore warnings in a cluster, where members warn about peers that are down or slow.
         lines.retain(|line| self.role == Role::Alone || !line.contains(r#""level":"warn""#));
         Ok(lines)
     }
@@ -182,7 +182,7 @@ impl Target {
             || matches!(self.ask().await, Ok((_, Some(leader))) if leader == self.leader)
     }
 
-    /// Gives the first member its role.
+    /// Moves leadership if necessary, so that the first member has the requested role.
     async fn take_role(&mut self) -> Result<()> {
         let leads = self.role == Role::Leader;
         let target = usize::from(!leads);
@@ -196,7 +196,7 @@ impl Target {
         self.move_leader(target, |leader| leader == target).await
     }
 
-    /// Makes `target` the leader unless the current leader is acceptable. Waits until all
+    /// Makes `target` the leader unless `is_good` accepts the current leader. Waits until all
     /// members agree.
     async fn move_leader(&mut self, target: usize, is_good: impl Fn(usize) -> bool) -> Result<()> {
         if self.role == Role::Alone {

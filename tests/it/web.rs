@@ -2,8 +2,8 @@
 //! body or message.
 //!
 //! JSON is printed without white space and with sorted keys. Values that the server chooses are
-//! named as in `show`. Errors show only the keys that etcd 3.7 has. `fields` prints only field
-//! names, and `cors` adds the CORS headers.
+//! replaced by names, as in the `show` module. Errors show only the keys that etcd 3.7 has.
+//! `fields` prints only field names, and `cors` adds the CORS headers.
 
 use std::io;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Session {
                 printed.push(format!("  {}", document(&text, fields, &mut self.names)));
             }
         }
-        // Text that is not JSON may differ between servers.
+        // Collapse consecutive lines of non-JSON text, because such text differs between servers.
         printed.dedup_by(|next, before| next == before && next.ends_with(OWN_WORDS));
         Ok(printed)
     }
@@ -186,7 +186,7 @@ fn document(text: &[u8], fields: bool, names: &mut Names) -> String {
     }
 }
 
-/// Replaces the values that the server chose by names.
+/// Substitutes names for the values that the server chose.
 fn named(value: Value, names: &mut Names) -> Value {
     match value {
         Value::Array(values) => values
@@ -200,7 +200,8 @@ fn named(value: Value, names: &mut Names) -> Value {
             let fields = fields.map(|(name, value)| {
                 let value = match (name.as_str(), value) {
                     ("ID" | "memberID", Value::String(id)) => id_named(&id, names).into(),
-                    // Go's protobuf picks one of two spaces by a hash of the binary.
+                    // Go's protobuf library writes a normal or a non-breaking space here, depending
+                    // on a hash of the binary.
                     ("message", Value::String(text)) => {
                         text.replace("proto:\u{a0}", "proto: ").into()
                     }
@@ -238,7 +239,8 @@ fn id_named(id: &str, names: &Names) -> String {
     }
 }
 
-/// Rounds the remaining TTL up as `show` does, since the previous command may have been slow.
+/// Shows a TTL within two seconds of the granted TTL as "full", since the previous command may have
+/// been slow.
 fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     let seconds = |name| object.get(name)?.as_str()?.parse::<i64>().ok();
     if let (Some(left), Some(granted)) = (seconds("TTL"), seconds("grantedTTL"))

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 
-/// Longer values are abbreviated. Only tests of limits have them, and theirs are megabytes
+/// Longer values are abbreviated. They occur only in tests of limits, where they are megabytes
 /// long.
 const LONGEST_SHOWN_BYTES: usize = 64;
 
@@ -86,7 +86,7 @@ fn repeated(bytes: Vec<u8>) -> Bytes {
     }
 }
 
-/// Bytes as a word of a script.
+/// Formats bytes as a word of a script.
 pub(crate) fn shown(bytes: &[u8]) -> String {
     if bytes.len() > LONGEST_SHOWN_BYTES {
         return if bytes.iter().all(|&b| b == bytes[0]) && bytes[0].is_ascii_alphanumeric() {
@@ -154,7 +154,7 @@ impl Arguments {
         Ok(self.need()?.text()?.to_owned())
     }
 
-    /// The next argument, which is empty if there is none.
+    /// Takes the next argument. Returns empty bytes if there is none.
     pub(crate) fn bytes(&mut self) -> Bytes {
         self.next().map(|word| word.bytes).unwrap_or_default()
     }
@@ -182,7 +182,7 @@ impl Arguments {
         self.value(name)?.map_or(Ok(0), |word| word.number())
     }
 
-    /// An enum option: the index of a name in `values`, or any number.
+    /// Parses an enum option. A name in `values` yields its index, and a number is used as it is.
     pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32> {
         match self.value(name)? {
             None => Ok(0),

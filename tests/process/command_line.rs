@@ -1,10 +1,10 @@
-//! The command line as a person uses it: help, versions, manual pages, errors.
+//! Tests the command line: help, versions, manual pages and error messages.
 
 use std::process::Command;
 
 use crate::support::process::Program;
 
-/// The exit code, and stdout followed by stderr.
+/// Runs a command. Returns its exit code, and its stdout followed by its stderr.
 pub fn output_of(command: &mut Command) -> (i32, String) {
     let output = command.output().expect("the program starts");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

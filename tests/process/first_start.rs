@@ -1,4 +1,5 @@
-//! An operator's first start: with the default directory, as the wrong user, under a supervisor.
+//! Tests an operator's first start: with the default directory, as the wrong user, under a
+//! supervisor.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
@@ -13,7 +14,7 @@ use crate::command_line::output_of;
 use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::put_request;
 
-/// Runs a shell command in `dir`, in which `stele` is the binary under test.
+/// Runs a shell command in `dir`. In that command, `stele` calls the binary under test.
 fn shell(dir: &Path, line: &str) -> (i32, String) {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!(r#"stele() {{ "$STELE" "$@"; }}; {line}"#)]);
@@ -74,8 +75,8 @@ async fn a_restore_raises_the_revision_beyond_32_bits() {
 #[test]
 fn a_directory_of_another_user_is_named_as_such() {
     const NOBODY: u32 = 65534;
-    // Another user may not be able to reach the target directory. `cp` makes the copy,
-    // because a file that this process has open for writing cannot be executed.
+    // Copy the binary, because another user may not have access to Cargo's target directory. Use
+    // `cp`, because a file that this process has open for writing cannot be executed.
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     assert_eq!(

@@ -1,4 +1,5 @@
-//! `stele healthcheck` finds a member's listener from the options of its process.
+//! Tests that `stele healthcheck` finds a member's listener by reading the options of the member's
+//! process.
 
 use std::process::Command;
 
@@ -72,7 +73,7 @@ async fn the_listener_may_come_from_a_configuration_file() {
     );
 }
 
-/// A member whose HTTP listener requires a client certificate from `authority`.
+/// Starts a member whose HTTP listener requires a client certificate from `authority`.
 async fn with_client_certificates(authority: &str, port: &Port) -> Server {
     let settings = Settings::new(Program::Stele)
         .argument(&format!(

@@ -1,4 +1,5 @@
-//! The server as a process: command line, signals, sockets and metrics. `tests/it` covers the API.
+//! Tests the server as a process: command line, signals, sockets and metrics. `tests/it` covers the
+//! API.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|

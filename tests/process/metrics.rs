@@ -1,4 +1,5 @@
-//! Compares the metrics of stele and real etcd after the same load, for the sake of dashboards.
+//! Compares the metrics of stele and real etcd after the same load, so that dashboards made for
+//! etcd keep working.
 //!
 //! stele must have each of etcd's series, with the same type, labels and histogram bounds. A series
 //! that is not zero in etcd must not be zero in stele. `tests/data/differences.tsv` lists the
@@ -29,7 +30,7 @@ use crate::support::web::fetch;
 
 const DIFFERENCES: &str = include_str!("../data/differences.tsv");
 
-/// How often a difference must be seen.
+/// How many times a difference must be seen before the test fails.
 const REPETITIONS: usize = 3;
 
 /// The load can fail on a busy machine, so it is tried several times.
@@ -51,7 +52,7 @@ const BY_CHANCE: &[&str] = &[
     "etcd_server_slow_read_indexes_total",
 ];
 
-/// Labels whose values differ from run to run, or from etcd to us.
+/// Labels whose values differ from run to run, or between etcd and stele.
 const VARYING: &[&str] = &[
     "server_id",
     "server_version",
@@ -93,12 +94,12 @@ async fn compare() -> BTreeSet<String> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    // After a timeout, the last scrape reports the differences.
+    // Ignore a timeout here. The final scrape below reports any remaining differences.
     let _ = tokio::time::timeout(LATENESS, settling).await;
     lacking(&there, &scrape(&stele).await)
 }
 
-/// A server that has seen the load.
+/// Starts a server and runs the load against it.
 async fn loaded(program: Program) -> Server {
     let mut failure = None;
     for _ in 0..ATTEMPTS {
@@ -112,7 +113,7 @@ async fn loaded(program: Program) -> Server {
     panic!("{program:?} refuses the load: {failure:?}");
 }
 
-/// The series of `there` that `here` lacks, except for deliberate differences.
+/// The series that etcd has (`there`) and stele lacks (`here`), except for deliberate differences.
 fn lacking(there: &Scrape, here: &Scrape) -> BTreeSet<String> {
     let lacks = |(series, moved): (&String, &bool)| match here.get(series) {
         None => Some(format!("{series} is missing")),
@@ -173,7 +174,7 @@ async fn scrape(server: &Server) -> Scrape {
             continue;
         }
         if let Some(family) = part_of("_bucket") {
-            // The counts in the buckets depend on the machine's speed.
+            // Record only that the bucket exists. Its count depends on the machine's speed.
             scrape.entry(shown(family, labels)).or_default();
             continue;
         }
@@ -184,7 +185,7 @@ async fn scrape(server: &Server) -> Scrape {
     scrape
 }
 
-/// `name{label="value",...}` with the labels in order.
+/// Formats a series as `name{label="value",...}`, with sorted labels.
 fn shown(name: &str, labels: &str) -> String {
     let labels = labels.trim_end_matches('}').split("\",");
     let pairs = labels.filter_map(|pair| pair.split_once("=\""));
@@ -192,7 +193,7 @@ fn shown(name: &str, labels: &str) -> String {
         .map(|(label, value)| {
             let value = value.trim_end_matches('"');
             let value = match label {
-                // Go writes a million as 1e+06.
+                // Normalise the number, because Go writes a million as 1e+06.
                 "le" => value.parse::<f64>().expect("a bound").to_string(),
                 label if VARYING.contains(&label) => "*".to_owned(),
                 _ => value.to_owned(),
@@ -271,7 +272,7 @@ async fn keys(clients: &mut Clients) -> Result<(), Status> {
     }
 }
 
-/// A watch over one event, and one from a revision that is compacted.
+/// Runs one watch that receives an event, and another that starts at a compacted revision.
 async fn watches(clients: &mut Clients) -> Result<(), Status> {
     let (requests, receiver) = mpsc::channel(4);
     let send = async |request: RequestUnion| {

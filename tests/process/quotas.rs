@@ -1,4 +1,4 @@
-//! Sizes and quotas of prefixes, through the tools, the gateway and the metrics.
+//! Tests the sizes and quotas of prefixes, through the tools, the gateway and the metrics.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::support::requests::{delete_request, put_request};
 use crate::support::web::Web;
 
-/// Returns stdout, or stderr if the tool fails. The words of a line are joined by single spaces.
+/// Runs a stele command. Returns stdout, or stderr if it fails. Repeated spaces are collapsed.
 fn stele(server: &Server, line: &str) -> Result<String, String> {
     let mut command = Command::new(Program::Stele.path());
     command.env("ETCDCTL_ENDPOINTS", server.url());

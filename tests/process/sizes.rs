@@ -2,7 +2,8 @@
 //! random prefixes with a full scan. Between the rounds the state is compacted, reopened, or
 //! transferred to another member.
 //!
-//! `STELE_SIZES_KEYS=10000000` runs it at full size. It prints the times of the queries.
+//! `STELE_SIZES_KEYS=10000000` runs the test at full size. The test prints how long the queries
+//! take.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -139,7 +140,7 @@ impl Member {
     }
 }
 
-/// Each top level has enough keys that deleting it needs a sweep.
+/// Each top-level prefix has enough keys that deleting it needs a sweep.
 fn key(number: u32) -> Vec<u8> {
     let (top, middle, last) = (number / 20_000, number % 20_000 / 100, number % 100);
     format!("/{top:03}/{middle:03}/{last:02}").into_bytes()

@@ -1,4 +1,5 @@
-//! Starts with a Unix socket, with unrelated files in the data directory, and with invalid flags.
+//! Tests startup with a Unix socket, with unrelated files in the data directory, and with invalid
+//! flags.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::process::Command;

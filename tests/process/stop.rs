@@ -1,6 +1,6 @@
 //! SIGTERM under load: a member must respond to every call that it has accepted.
 //!
-//! The longest wait is printed, but not asserted.
+//! The test prints the longest response time, but does not check it.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ const CLIENTS: u32 = 64;
 /// Each client gets this many responses before the signal is sent.
 const WARM_UP: u32 = 5;
 
-/// How often a stop is repeated if unrelated elections disturb it.
+/// How many times a stop is repeated if unrelated elections disturb it.
 const ATTEMPTS: usize = 20;
 
 /// The results of the calls that ended after the signal.
 #[derive(Debug, Default)]
 struct Outcome {
     answered: usize,
-    /// These never reached the member, so a client can safely retry them elsewhere.
+    /// These calls never reached the member, so a client can safely retry them elsewhere.
     unsent: usize,
     cut: Vec<String>,
     longest_wait: Duration,
@@ -69,7 +69,7 @@ async fn stop_undisturbed(members: &mut [Server], number: usize) -> Outcome {
     panic!("the members elect a leader whenever one of them stops");
 }
 
-/// The member's status, once it knows a leader.
+/// Waits until the member knows a leader, and returns its status.
 async fn status(member: &Server) -> StatusResponse {
     loop {
         match member.clients().maintenance.status(StatusRequest {}).await {
@@ -168,8 +168,8 @@ fn causes(status: &Status) -> String {
     text
 }
 
-/// Whether the connection was refused, was closed before the request was written, or got a GOAWAY
-/// that excludes the request.
+/// Whether the request certainly was not processed. That is the case if the connection was refused,
+/// was closed before the request was written, or got a GOAWAY that excludes the request.
 fn is_unsent(status: &Status) -> bool {
     const UNSENT: [&str; 3] = [
         "connect error",

@@ -2,7 +2,8 @@
 //!
 //! `clock.c` is compiled with the system's C compiler and loaded with `LD_PRELOAD`. It reads the
 //! clock's offset from a file next to the member's data. The timestamps in the member's log prove
-//! that it saw a jump: members ping each other and log a warning if their clocks differ.
+//! that it saw a jump. A jump causes a log line, because members ping each other and warn if their
+//! clocks differ.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -68,7 +69,8 @@ impl WallClock {
         ]
     }
 
-    /// Sets the offset from the machine's clock. Writes in place, because the file is mapped.
+    /// Sets the offset from the machine's clock. Writes in place, because the file is memory-mapped
+    /// by the member.
     pub fn set(&self, seconds: i64) -> io::Result<()> {
         self.offset.write_all_at(&seconds.to_ne_bytes(), 0)
     }
@@ -102,7 +104,7 @@ fn time_of(line: &str) -> Option<u64> {
     let number = |from: usize, to: usize| time.get(from..to)?.parse::<u64>().ok();
     let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
     let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-    // Years begin in March here, so that a leap day is the last of its year.
+    // Years begin in March here, so that a leap day is the last day of its year.
     let (year, month) = if month > 2 {
         (year, month - 3)
     } else {

@@ -23,13 +23,13 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A member is skipped if its status takes longer than this.
+/// A member is skipped if its Status call takes longer than this.
 const ANSWER: Duration = Duration::from_secs(1);
 
 struct Member {
     server: Server,
     proxy: Proxy,
-    /// False after its removal from the cluster.
+    /// False once the member has been removed from the cluster.
     is_present: bool,
     clock: Option<WallClock>,
 }
@@ -77,7 +77,8 @@ impl Cluster {
         (0..self.members.len()).filter(is_present).collect()
     }
 
-    /// Use [`Cluster::spawn`] to start the process, because the network needs its id.
+    /// Start this server only through [`Cluster::spawn`], which registers the process id with the
+    /// network.
     pub fn server(&mut self, number: usize) -> &mut Server {
         &mut self.members[number].server
     }
@@ -124,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Kills a member if it runs, starts it, and waits until it serves.
+    /// Kills a member if it is running, starts it, and waits until it serves.
     pub async fn restart(&mut self, number: usize, failpoint: Option<&str>) {
         self.server(number).kill();
         self.spawn(number, failpoint);
@@ -157,7 +158,7 @@ impl Cluster {
         self.restart_all().await;
     }
 
-    /// Kills all members, and starts one of them once with `--force-new-cluster`.
+    /// Kills all members, and restarts `survivor` with `--force-new-cluster` for that start only.
     pub async fn force_new(&mut self, survivor: usize) {
         for (number, member) in self.members.iter_mut().enumerate() {
             member.is_present = number == survivor;
@@ -270,7 +271,7 @@ impl Cluster {
         panic!("there is no leader\n{}", self.logs());
     }
 
-    /// Any member other than `number`.
+    /// Returns the number of any present member except the given one.
     fn other_than(&self, number: usize) -> usize {
         let other = self.present().into_iter().find(|other| *other != number);
         other.expect("there is another member")
@@ -288,7 +289,8 @@ impl Cluster {
         }
     }
 
-    /// The id of the member `number`, if the member `through` lists it.
+    /// Looks up a member's id in the member list, or returns `None` if it is not listed. `number`
+    /// is the member to look for, and `through` is the member to ask.
     pub async fn id_of(&self, number: usize, through: usize) -> Option<u64> {
         let url = self.members[number].proxy.url();
         let mut list = self.list(through).await.into_iter();
@@ -306,7 +308,7 @@ impl Cluster {
                 Err(status) => self.wait_a_moment(started, "member remove", &status).await,
             }
         }
-        // The process exits by itself only if it has learned of its removal.
+        // Kill the process, because it exits by itself only if it has learned of its removal.
         self.server(number).kill();
         self.server(number).wipe().unwrap();
         self.members[number].is_present = false;

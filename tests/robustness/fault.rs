@@ -84,14 +84,16 @@ impl Fault {
                 faults.push(StallDisk);
             }
         }
-        // Go bypasses the preload library, and a single member logs no clock difference.
+        // Clock jumps need a cluster of stele. etcd's Go runtime bypasses the preload library, and
+        // a single member logs no clock difference that would confirm the jump.
         if program == Program::Stele && members > 1 && cfg!(target_os = "linux") {
             faults.push(JumpClock);
         }
         faults
     }
 
-    /// Whether the fault suddenly takes the leader away. The write outage is measured for these.
+    /// Whether the fault suddenly takes the leader away. The write outage is measured for such
+    /// faults.
     pub fn is_loss_of_leader(self) -> bool {
         use Fault::*;
         matches!(
@@ -257,7 +259,7 @@ async fn stall_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
     cluster.restart(victim, None).await;
 }
 
-/// One write in twenty takes a tenth of a second, in one member.
+/// Delays one in twenty of the victim's log writes by 100 ms.
 async fn slow_disk(cluster: &mut Cluster, victim: usize, time: Duration) {
     for point in [Some("raft_before_save=5%sleep(100)"), None] {
         cluster.restart(victim, point).await;
@@ -272,7 +274,8 @@ async fn jump_clock(cluster: &Cluster, victim: usize, random: &mut StdRng, time:
         let ahead = random.random_range(SECONDS);
         let ahead = if random.random() { ahead } else { -ahead };
         println!("    {ahead} s ahead");
-        // Grant one lease during the jump, and another after the member has seen it.
+        // Grant one lease while the clock jumps, and another after the member has seen the new
+        // time.
         tokio::join!(
             cluster.outlive_lease(victim),
             cluster.jump_clock(victim, ahead)

@@ -190,7 +190,8 @@ impl Client {
         self.call(Request::Write(intent)).await;
     }
 
-    /// Grants a lease if the client has none. Otherwise uses, renews, revokes or abandons it.
+    /// Grants a lease if the client has none. Otherwise uses, renews, revokes or abandons the
+    /// lease.
     async fn use_lease(&mut self) {
         let Some(lease) = self.lease else {
             return self.take_lease().await;
@@ -252,7 +253,7 @@ async fn probe(mut client: Client) {
     }
 }
 
-/// Keeps a lease with a key alive, through random members.
+/// Attaches a key to a lease, and keeps renewing the lease through random members.
 async fn keep_lease(mut client: Client) {
     const PERIOD: Duration = Duration::from_millis(300);
     loop {

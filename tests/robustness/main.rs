@@ -5,7 +5,7 @@
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
 //! reproduces known bugs of etcd, by issue number.
 //!
-//! `make test` runs the [`crash`] faults and the tests of the checks. The other trials take
+//! `make test` runs the [`crash`] faults and the checkers' own tests. The other trials take
 //! minutes; `make robustness` runs them, one at a time.
 //!
 //! | variable | meaning | default |

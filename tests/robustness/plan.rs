@@ -25,14 +25,14 @@ pub struct Plan {
     pub pause: Duration,
     /// The share of requests that only read.
     pub reads: f64,
-    /// The share of the other requests that concern leases.
+    /// Among the requests that are not reads, the share that concerns leases.
     pub leases: f64,
     pub compacts: bool,
     /// The number of shared keys. With few keys, clients conflict often.
     pub keys: usize,
     pub max_value_bytes: usize,
     pub ttl_seconds: i64,
-    /// For how many election timeouts after its end a lease may still be renewed.
+    /// How long a renewal may still succeed after its lease has ended, in election timeouts.
     pub lease_tolerance: u32,
     /// Sends linearizable reads as serializable ones, to test that the checks notice.
     pub is_sabotaged: bool,
@@ -61,7 +61,7 @@ impl Plan {
             compacts: false,
             keys: 12,
             max_value_bytes: 100,
-            // Above etcd's minimum for the election timeouts used here.
+            // This is above etcd's minimum TTL for the election timeouts used here.
             ttl_seconds: 3,
             lease_tolerance: 2,
             is_sabotaged: false,
@@ -78,11 +78,11 @@ pub fn first_seed() -> u64 {
 pub struct Shared {
     pub plan: Plan,
     pub urls: Vec<String>,
-    /// All recorded times count from here.
+    /// All recorded times are relative to this instant.
     pub start: Instant,
     /// The finished requests.
     pub operations: Mutex<Vec<Operation>>,
-    /// Each request holds this for reading, so a write lock suspends the load.
+    /// Each request holds a read lock on this, so taking the write lock suspends the load.
     pub gate: RwLock<()>,
     /// The collector has received every revision up to this one.
     pub collected: AtomicI64,

@@ -2,9 +2,9 @@
 //! between two members has a mode.
 //!
 //! Unlike network namespaces, this needs no privileges. All callers use the same proxy address, so
-//! the proxy identifies the calling process through `/proc`. Bytes from `a` to `b` follow the link
-//! `(a, b)` regardless of which side opened the connection, so a fault can affect just one
-//! direction.
+//! the proxy identifies the calling process through `/proc`. Bytes from `a` to `b` are subject to
+//! the mode of the link `(a, b)` regardless of which side opened the connection, so a fault can
+//! affect just one direction.
 //!
 //! The proxy cannot lose, repeat or reorder bytes within a connection, but TCP hides such faults
 //! from programs anyway.
@@ -220,8 +220,8 @@ fn inode_of(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u64>> {
     Ok(inode)
 }
 
-/// Whether a process has that socket open. An unreadable table means that the
-/// process has ended meanwhile.
+/// Whether a process has the socket with this inode open. If its file descriptors cannot be listed,
+/// the process has exited.
 fn has_socket(process_id: u32, inode: u64) -> bool {
     let Ok(entries) = fs::read_dir(format!("/proc/{process_id}/fd")) else {
         return false;

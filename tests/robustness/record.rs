@@ -11,7 +11,8 @@ use stele::proto::client::mvccpb::{Event, KeyValue};
 use crate::support::operation::Intent;
 use crate::support::read_back::EVERYTHING;
 
-/// A request, its outcome, and the times at which it was sent and its client stopped waiting.
+/// A request and its outcome, with the time when it was sent and the time when its client stopped
+/// waiting.
 #[derive(Clone, Debug)]
 pub struct Operation {
     #[expect(dead_code, reason = "shown when something is wrong")]
@@ -101,14 +102,14 @@ impl Spec {
     }
 }
 
-/// One watch, from its creation until its stream ended. A watcher that resumes
-/// has several.
+/// One watch, from its creation until its stream ended. A watcher starts a new watch each time it
+/// resumes.
 #[derive(Clone, Debug)]
 pub struct Watch {
     pub watcher: usize,
     pub member: usize,
     pub spec: Spec,
-    /// 0 starts after the current revision.
+    /// If this is 0, the watch starts after the current revision.
     pub start_revision: i64,
     pub responses: Vec<Response>,
 }

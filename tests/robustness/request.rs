@@ -101,7 +101,7 @@ async fn write(mut clients: Clients, changes: &[Change]) -> Answer {
     Ok(Outcome::Wrote { revision })
 }
 
-/// Puts the key if its mod_revision is still `seen`, and reads it otherwise.
+/// Puts the key if its mod_revision still equals `seen`, and reads it otherwise.
 async fn increment(mut clients: Clients, key: &Bytes, seen: i64, value: &Bytes) -> Answer {
     let txn = TxnRequest {
         failure: vec![RequestOp {

@@ -133,7 +133,7 @@ async fn set_up(member: &Channel) -> Result<(), Status> {
     Ok(())
 }
 
-/// All values that a member has ever had.
+/// Returns every value in a member's history.
 async fn history(cluster: &Cluster, number: usize) -> BTreeSet<Bytes> {
     let clients = cluster.clients(number);
     let read = async {
@@ -169,7 +169,7 @@ impl Session {
         member.expect("not empty").clone()
     }
 
-    /// Attaches the token to a request, after logging in if there is none.
+    /// Attaches the session's token to a request. Logs in first if the session has no token.
     async fn sign<T>(&mut self, message: T) -> Request<T> {
         while self.token.is_none() {
             let login = AuthenticateRequest {
@@ -315,7 +315,8 @@ impl User {
         known
     }
 
-    /// Retries a write until it succeeds. `PermissionDenied` is a failure unless `is_doubtful`.
+    /// Retries a write until it succeeds. `PermissionDenied` fails the test unless `is_doubtful` is
+    /// set.
     async fn write_permitted(&mut self, key: &str, when: &str) -> Result<(), String> {
         for number in 0.. {
             match self.put(key, number, when).await {

@@ -27,7 +27,7 @@ use crate::support::read_back;
 use crate::support::settings::random;
 use crate::trial::Trial;
 
-/// A log so short that a member needs a snapshot after even a brief absence.
+/// These flags keep the log so short that a member needs a snapshot after even a brief absence.
 const TINY_SNAPSHOTS: [&str; 2] = ["--snapshot-count=10", "--snapshot-catchup-entries=5"];
 
 /// Runs a plan with these faults and checks it.
@@ -103,8 +103,9 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
     run(plan, &faults).await;
 }
 
-/// Compacting at the revision of a deletion removed that deletion, although a watch may start
-/// there. The watch missed the event, either after the compaction (18089) or during it (19179).
+/// Compacting at the revision of a deletion removed that deletion, although a watch may start at
+/// that revision. The watch missed the event, either after the compaction (18089) or during it
+/// (19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
 async fn issue_18089_a_deletion_at_the_compacted_revision_is_watched() {
@@ -179,7 +180,7 @@ async fn issue_20221_a_watch_of_the_future_gets_nothing_of_the_past() {
 }
 
 /// A member retried ReadIndex with the same context. After a pause, it mistook a late response to
-/// the old round for one to the new round, and a linearizable read was stale.
+/// the first attempt for the response to the retry, so a linearizable read was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
 async fn issue_20418_pauses_make_no_read_stale() {
@@ -254,20 +255,21 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     run(plan, &faults).await;
 }
 
-/// Gives a member a data directory from another cluster with the same ids, so its log fits but its
-/// keys differ. The periodic check must raise an alarm, and the initial check must stop the member.
+/// Gives a member a data directory from another cluster with the same ids, so raft accepts its log
+/// although its keys differ. The periodic check must raise an alarm, and the initial check must
+/// stop the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
 async fn a_member_with_different_data_is_detected() {
     let mut plan = Plan::new(first_seed());
-    // The others must be a majority.
+    // The members with correct data must be a majority.
     plan.members = plan.members.max(3);
     plan.arguments.push("--corrupt-check-time=1s");
     let mut cluster = Cluster::start(&plan).await;
     let odd = 0;
     let dir = cluster.server(odd).data_dir();
     let saved = dir.with_extension("saved");
-    // The first history is shorter, so its member just looks like a lagging follower.
+    // The first cluster gets fewer puts, so a member with its data looks like a lagging follower.
     for puts in [5, 50] {
         // Both clusters must be in the same term, or raft would notice the conflict.
         while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {

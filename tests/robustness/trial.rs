@@ -36,7 +36,7 @@ pub struct Trial {
     pub shared: Arc<Shared>,
     load: JoinSet<()>,
     watchers: JoinSet<Vec<Watch>>,
-    /// The contents of members, with their numbers.
+    /// Each dump, with the number of the member that it came from.
     dumps: Vec<(usize, Dump)>,
     /// The time from each loss of the leader until its repair.
     losses: Vec<(Fault, RangeInclusive<Duration>)>,
@@ -84,7 +84,8 @@ impl Trial {
         }
     }
 
-    /// Adds a watcher that is pinned to `member` and starts `ahead` revisions in the future.
+    /// Adds a watcher that is pinned to `member` and starts at a future revision. `ahead` is the
+    /// distance from the latest collected revision.
     pub fn watch_ahead(&mut self, member: usize, ahead: i64) {
         let mut watcher = Watcher::new(self.watchers.len(), self.shared.clone());
         let newest = self.shared.collected.load(Ordering::Relaxed);
@@ -92,8 +93,8 @@ impl Trial {
         self.watchers.spawn(watcher.run());
     }
 
-    /// Records a member's contents from the revision `after` on, and returns its revision.
-    /// The load must be suspended.
+    /// Records a member's contents for all revisions greater than `after`, and returns its current
+    /// revision. The load must be suspended.
     pub async fn dump(&mut self, member: usize, after: i64) -> Result<i64, String> {
         let after = after.max(highest_compaction(&self.shared.operations.lock()));
         let dump = Dump::read(&self.cluster.clients(member), after).await?;
@@ -184,7 +185,8 @@ fn highest_compaction(operations: &[Operation]) -> i64 {
     revisions.max().unwrap_or(0)
 }
 
-/// Requires equal member lists, and equal hashes once the compacted revisions are equal.
+/// Checks that all members report the same member list. Their hashes must match too, once they have
+/// the same compacted revision.
 async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String> {
     let (present, started) = (&cluster.present(), Instant::now());
     loop {
@@ -192,7 +194,7 @@ async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String>
         for number in present {
             let request = HashKvRequest { revision };
             let mut clients = cluster.clients(*number);
-            // HashKV does not wait for committed entries, but a read does.
+            // Read first. Unlike HashKV, a read waits until committed entries are applied.
             clients.count("k", 0).await;
             let reply = clients.maintenance.hash_kv(request).await;
             let reply = reply.map_err(|status| format!("hash: {status:?}"))?;

@@ -2,7 +2,7 @@
 //!
 //! When its stream breaks, a watcher resumes after its last complete revision, on either its pinned
 //! member or a random one. The *collector* watches all keys, and its events become the reference
-//! history. Only revisions that it has seen are compacted.
+//! history. Clients compact only revisions that the collector has seen.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +44,8 @@ pub struct Watcher {
     /// The member that the watcher is pinned to, if any.
     pub home: Option<usize>,
     pub spec: Spec,
-    /// The start revision of the next watch. 0 starts after the current revision.
+    /// The start revision of the next watch. If it is 0, the watch starts after the current
+    /// revision.
     pub next: i64,
     /// Reads slowly, with small flow-control windows.
     pub is_slow: bool,
@@ -168,7 +169,7 @@ impl Watcher {
                 }
                 _ = ticks.tick() => {
                     let ask = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    // If the queue is full, a request is already pending.
+                    // A full queue is fine, because then a progress request is already pending.
                     drop(requests.try_send(WatchRequest { request_union: Some(ask) }));
                 }
                 // Wake up when the trial ends.

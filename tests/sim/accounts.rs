@@ -2,7 +2,7 @@
 //!
 //! The first member to apply an entry reports it here. The model then predicts every member's
 //! permissions after that entry, the result of each command, and the valid results of a request
-//! that overlaps with changes.
+//! that runs concurrently with auth changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -27,7 +27,7 @@ pub type Wanted = Vec<(Access, Bytes)>;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct State {
     pub is_enabled: bool,
-    /// Successful changes so far: the auth revision is one more.
+    /// The number of successful changes so far. The auth revision is this number plus one.
     changes: u64,
     pub users: BTreeMap<String, BTreeSet<String>>,
     pub roles: BTreeMap<String, Vec<Permission>>,
@@ -99,7 +99,7 @@ impl State {
         roles.is_some_and(|roles| roles.contains(role))
     }
 
-    /// AUT-28 and AUT-29, for a single key.
+    /// Whether the user may access this key, according to AUT-28 and AUT-29.
     pub fn permits(&self, user: &str, access: Access, key: &[u8]) -> bool {
         let refused = match access {
             Access::Read => Type::Write,
@@ -115,7 +115,8 @@ impl State {
         })
     }
 
-    /// The verdict for a user authenticated at `revision`. An empty name means no login.
+    /// Decides whether a request is allowed. `revision` is the auth revision at which the user was
+    /// authenticated. An empty user name means that the client has not logged in.
     fn judge(&self, user: &str, revision: u64, wanted: &Wanted) -> Result<(), Denied> {
         if !self.is_enabled {
             Ok(())
@@ -189,11 +190,11 @@ fn is_same_range(permission: &Permission, key: &[u8], range_end: &[u8]) -> bool 
     permission.key == key && permission.range_end == range_end
 }
 
-/// The history of auth states, and the verdicts on the commands between them.
+/// The history of auth states, and whether each command was allowed or denied.
 pub struct Accounts {
-    /// Each state, with the index and the change of the entry that produced it.
+    /// Each state, with the log index and the auth change that produced it.
     states: Vec<(u64, Option<Change>, State)>,
-    /// The verdict on each write, indexed by its unique values.
+    /// Whether each write was allowed, keyed by the unique values that it puts.
     verdicts: HashMap<Bytes, Result<(), Denied>>,
     /// Index of the latest state whose change was acknowledged.
     pub shown: usize,
@@ -204,7 +205,7 @@ pub struct Accounts {
 /// A login that was acknowledged.
 pub struct Token {
     pub text: String,
-    /// When the login started. `count` is the number of states at that time.
+    /// When the login started. `count` is the number of auth states at that time.
     pub began: u64,
     pub count: usize,
 }
@@ -226,13 +227,13 @@ impl Accounts {
         state
     }
 
-    /// The number of states so far.
+    /// The number of auth states so far.
     pub fn count(&self) -> usize {
         self.states.len()
     }
 
-    /// Applies the next committed command. If it is denied, returns its values, which must never
-    /// become visible.
+    /// Applies the next committed command. If it is denied, returns the values that it tried to
+    /// write, which must never become visible.
     pub fn command(&mut self, index: u64, header: &Header, body: &Body) -> Vec<Bytes> {
         let latest = self.latest();
         if let Body::AuthChange(change) = body {
@@ -271,8 +272,8 @@ impl Accounts {
         }
     }
 
-    /// Whether `verdict` is correct in any state from `floor` on. For a committed write, `value`
-    /// identifies the one correct verdict.
+    /// Whether `verdict` is correct in at least one auth state with an index of `floor` or higher.
+    /// A committed write has only one correct verdict, which is looked up by `value`.
     pub fn allows(
         &self,
         user: &str,
@@ -310,7 +311,8 @@ impl Accounts {
     }
 }
 
-/// A command's keys and values. Returns `None` if its keys alone do not decide its permissions.
+/// Returns the key accesses that a command needs and the values that it writes. Returns `None` if
+/// its authorization depends on more than its keys.
 fn wanted(body: &Body) -> Option<(Wanted, Vec<Bytes>)> {
     match body {
         Body::Put(put) if put.lease == 0 => Some((

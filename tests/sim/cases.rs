@@ -1,6 +1,6 @@
 //! Sequences of events that random runs rarely produce, played step by step.
 //!
-//! The seed still decides who leads and how long each message and sync takes.
+//! The seed still decides which member leads, and how long each message and sync takes.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -19,8 +19,8 @@ const SEEDS: u64 = 4;
 /// Simulated time that is enough for several elections.
 const PATIENCE: u64 = 10 * SECOND;
 
-/// etcd issue 22652: the leader of two removes itself and sees a single voter,
-/// for which raft confirms a read without asking anybody.
+/// etcd issue 22652: the leader of a two-member cluster removes itself, which leaves a single
+/// voter. With a single voter, raft confirms a read without contacting any peer.
 #[test]
 fn a_leader_that_removed_itself_answers_no_stale_read() {
     let runtime = idle_runtime();
@@ -29,10 +29,10 @@ fn a_leader_that_removed_itself_answers_no_stale_read() {
         let (mut world, old) = led(seed, 2);
         let new = 1 - old;
         let (old_id, new_id) = (world.hosts[old].id, world.hosts[new].id);
-        // In half of the runs it applies its removal only while the read waits.
+        // In half of the runs, the old leader does not apply its removal until the read is waiting.
         let applies_late = seed % 2 == 1;
         life(&mut world, old).is_apply_planned = applies_late;
-        // With a slow clock it does not notice that its quorum is gone.
+        // Slow down the old leader's clock, so that it does not notice the loss of its quorum.
         world.hosts[old].tick *= 10;
         let removal = MemberChange {
             kind: MemberChangeKind::Remove.into(),
@@ -62,7 +62,7 @@ fn a_leader_that_removed_itself_answers_no_stale_read() {
     }
 }
 
-/// Expired leases are revoked by the leader's own commands, too.
+/// This also matters for lease expiry, because the leader proposes those revocations itself.
 #[test]
 fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
     const MAX_SYNC: u64 = 300 * MILLISECOND;
@@ -77,7 +77,8 @@ fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
         };
         forward(&mut world);
         let mut own = Call::put(&mut world, leader);
-        // The running sync, the one queued behind it, and its own.
+        // Allow for three syncs: the one in progress, the next queued one, and the one for this
+        // put.
         let deadline = world.now() + 3 * MAX_SYNC + 50 * MILLISECOND;
         while own.poll().is_none() && world.now() < deadline {
             forward(&mut world);
@@ -86,12 +87,12 @@ fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
     }
 }
 
-/// An idle cluster, and the position of its leader.
+/// Starts an idle cluster, and returns it with the index of its leader.
 fn led(seed: u64, members: u64) -> (World, usize) {
     let mut world = World::calm(seed, members);
     assert!(world.run_until(PATIENCE, |world| world.leader().is_some()));
     world.run_until(SECOND, |_| false);
-    // A removed member keeps running, so that it can be asked.
+    // Keep removed members running, so that tests can still send them requests.
     for at in 0..world.hosts.len() {
         life(&mut world, at).is_leaving = true;
     }

@@ -30,7 +30,7 @@ pub enum Op {
     Delete {
         key: Bytes,
     },
-    /// Puts if the key's mod_revision is `expected`.
+    /// Puts if the key's mod_revision equals `expected`.
     Swap {
         key: Bytes,
         value: Bytes,
@@ -80,7 +80,7 @@ pub enum Answer {
     Changed,
     /// Contains the token.
     LoggedIn(String),
-    /// Auth is off.
+    /// The login was refused because auth is disabled.
     NoLogin,
     UnknownToken,
     Unknown,
@@ -97,7 +97,8 @@ pub struct InFlight {
     /// The highest revision that any client had seen when the operation began.
     pub floor: i64,
     pub user: &'static str,
-    /// The number of auth states when it began. `states_floor` is the latest acknowledged one.
+    /// The number of auth states when the operation began. `states_floor` is the index of the
+    /// latest state that had been acknowledged by then.
     pub states: usize,
     pub states_floor: usize,
     pub asking: Asking,
@@ -122,7 +123,7 @@ pub struct Traffic {
     pub has_many_leases: bool,
     /// Clients renew leases that others have revoked meanwhile.
     pub has_shared_leases: bool,
-    /// Users, roles and logins.
+    /// Whether the run includes users, roles and logins.
     pub has_accounts: bool,
 }
 
@@ -319,7 +320,7 @@ impl Client {
                 },
                 Answer::ReadRefused,
             ) => {
-                // Compacted, or not yet known to this member.
+                // The revision is compacted, or this member has not reached it yet.
                 if *revision == 0 || !is_serializable && *revision >= oracle.compacted {
                     oracle.fail(format!("a read at {revision} was refused"));
                 }
@@ -340,7 +341,7 @@ impl Client {
                 self.leases.retain(|(held, _)| held != id);
             }
             (Op::Compact { .. }, Answer::Done(..) | Answer::Refused(_)) => {}
-            // An earlier change got in the way, or the user was deleted.
+            // The request conflicts with an earlier auth change, or the user was deleted.
             (Op::Change(_) | Op::Login { .. }, Answer::Refused(CommandError::Auth(_)))
             | (Op::Login { .. }, Answer::Refused(CommandError::AuthNotEnabled))
             | (Op::Login { .. }, Answer::NoLogin) => {}
@@ -355,8 +356,8 @@ impl Client {
 }
 
 impl Op {
-    /// The operation's keys and first value. `None` if its keys alone do not decide its
-    /// permissions.
+    /// Returns the key accesses that the operation needs and the first value that it writes.
+    /// Returns `None` if its authorization depends on more than its keys.
     pub fn wanted(&self) -> Option<(Wanted, Option<Bytes>)> {
         let (read, write) = (Access::Read, Access::Write);
         let wanted = match self {

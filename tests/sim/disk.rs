@@ -1,8 +1,8 @@
 //! A simulated disk under the real raft log.
 //!
-//! The process sees its file operations at once. The disk carries them out later, in
-//! order, so a crash can fall between any two. A power loss then also undoes some of what
-//! was not synced: each sector, each file size and each name is old or new by chance.
+//! The process sees its file operations at once. The disk carries them out later, in order, so a
+//! crash can happen between any two operations. A power loss also undoes some unsynced changes:
+//! each sector, file size and file name randomly ends up in its old or its new state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,14 +22,14 @@ pub struct Disk(Arc<Mutex<Layers>>);
 
 #[derive(Default)]
 struct Layers {
-    /// `cached` with the pending operations applied.
+    /// The files as the process sees them: `cached` with the pending operations applied.
     visible: Files,
     pending: Vec<Operation>,
-    /// Survives a kill.
+    /// The files in the page cache, which survive a kill.
     cached: Files,
-    /// Survives a power loss.
+    /// The synced files, which survive a power loss.
     durable: Files,
-    /// One operation fails after this many others.
+    /// If set, this many operations succeed and the next one fails.
     failure_in: Option<u32>,
 }
 
@@ -52,7 +52,7 @@ enum Operation {
 }
 
 impl Disk {
-    /// Segments are small, so that a run starts and deletes many.
+    /// Segments are small, so that a run creates and deletes many of them.
     pub fn wal_settings(&self) -> WalSettings {
         WalSettings {
             dir: Arc::new(self.clone()),
@@ -81,7 +81,8 @@ impl Disk {
         lost
     }
 
-    /// Makes one operation fail as on a full disk. A write stops at a sector near its middle.
+    /// Lets this many operations succeed, and fails the next one as a full disk would. A failing
+    /// write stops about halfway, at a sector boundary.
     pub fn fail_after(&self, operations: u32) {
         self.0.lock().failure_in = Some(operations);
     }

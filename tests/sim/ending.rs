@@ -1,4 +1,5 @@
-//! After the repair, every member must serve again and all must have the same data.
+//! The end of a run. Once all faults are repaired, every member must serve again and all members
+//! must have the same data.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,7 @@ impl World {
         }
     }
 
-    /// A client's operation after the repair; `None` once it has succeeded.
+    /// Returns a client's final operation after the repair, or `None` once that has succeeded.
     pub fn last_op(&mut self, number: usize) -> Option<Op> {
         if self.administrator == Some(number) {
             // Check again later, because a delayed change may still be applied.
@@ -59,7 +60,7 @@ impl World {
         }
     }
 
-    /// A watch that has just reconnected may still be behind.
+    /// Delivers all remaining events, because a watch that has just reconnected may be behind.
     fn catch_up_watches(&mut self) {
         for life in self.hosts.iter_mut().filter_map(|host| host.life.as_mut()) {
             while life.hub.catch_up(&mut life.sweep) {}

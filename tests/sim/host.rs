@@ -1,7 +1,7 @@
 //! A host, which survives crashes, and the member's process on it.
 //!
-//! The process has the real consensus, log, machine, RocksDB, lessor and watch hub. The
-//! world decides when each of them takes a step.
+//! The process has the real consensus, log, machine, RocksDB, lessor and watch hub. The simulator's
+//! `World` decides when each of them takes a step.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -84,7 +84,7 @@ pub struct Life {
     /// Pending proposals of the chores. They time out at `chores_until`.
     pub chores: Vec<Pending>,
     pub chores_until: u64,
-    /// The last revision that a serializable read has shown.
+    /// The last revision that a serializable read has returned.
     pub last_read: i64,
 }
 
@@ -138,14 +138,14 @@ impl Host {
     }
 
     fn open_engine(&self) -> Engine {
-        // More than a run writes. RocksDB would flush a full buffer in its own thread, and
-        // runs would not repeat.
+        // The memtable is larger than all writes of a run. Otherwise RocksDB would flush it on a
+        // background thread, and runs would not be reproducible.
         let settings = storage::Settings {
             block_cache_bytes: 16 << 20,
             memtable_bytes: 8 << 20,
             background_jobs: 1,
             is_stepped: true,
-            // Members must agree even if their thresholds differ.
+            // Vary this threshold between members, to check that they still agree on the data.
             large_value_bytes: [usize::MAX, 0, 6][self.id as usize % 3],
         };
         Engine::open(&self.dir.join("state"), &settings).unwrap()
@@ -263,7 +263,7 @@ impl Life {
         std::mem::take(&mut *self.outgoing.lock())
     }
 
-    /// One step of the apply thread.
+    /// Runs one step of the apply loop.
     pub fn apply(&mut self) {
         self.stepped.apply();
         let machine = self.stepped.machine();
@@ -324,8 +324,8 @@ impl Transport for Outgoing {
     fn set_peers(&mut self, _peers: &[Peer]) {}
 }
 
-/// Makes a checkpoint of the state for each snapshot that raft asks for. The
-/// message carries its number.
+/// Makes a checkpoint of the state for each snapshot that raft asks for. The snapshot message
+/// carries the checkpoint's number.
 struct Source {
     engine: Arc<Engine>,
     summary: Arc<Mutex<Summary>>,

@@ -1,7 +1,7 @@
-//! The raft log alone on the simulated disk.
+//! Tests the raft log in isolation on the simulated disk.
 //!
-//! In a cluster's run, writes are small and few crashes hit one. Here every crash
-//! interrupts a write or a repair, and writes span many sectors.
+//! In a simulated cluster, writes are small and crashes rarely interrupt one. Here every crash
+//! interrupts a write or a log repair, and writes span many sectors.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -48,7 +48,7 @@ fn a_crash_or_a_full_disk_leaves_all_of_a_write_or_none() {
                     Err(WalError::FailedBefore)
                 ));
             }
-            // The second crash interrupts the repair after the first.
+            // A second crash interrupts the log's recovery from the first crash.
             for _ in 0..rng.random_range(1..3) {
                 disk.crash(rng);
                 let history = model.base.0 - acknowledged.base.0;
@@ -76,7 +76,7 @@ impl Model {
         }
     }
 
-    /// Appends entries. Sometimes they replace others, or follow a snapshot.
+    /// Appends entries. Sometimes they overwrite earlier entries, or follow a snapshot.
     fn write(&mut self, wal: &Wal, rng: &mut StdRng) -> Result<(), WalError> {
         self.hard_state.term += 1;
         let term = self.hard_state.term;

@@ -1,4 +1,5 @@
-//! Clusters in one thread: the real code on a simulated network, log disk and clock.
+//! Simulates a cluster on one thread. The real code runs on a simulated network, log disk and
+//! clock.
 //!
 //! A seed determines a run. Up to five members serve clients through crashes, power loss,
 //! pauses, partitions, slow disks, membership changes and snapshots. Then everything is
@@ -52,11 +53,11 @@ use self::world::{Outcome, run};
 /// Deliberate bugs that the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A write is reported before it is durable (etcd issue 14370).
+    /// A write is acknowledged before it is durable (etcd issue 14370).
     AcknowledgeBeforeSync,
-    /// A member that believes it leads serves reads without a read index.
+    /// A member that considers itself the leader serves reads without a read index.
     ReadWithoutIndex,
-    /// Raft confirms reads by its clock instead of a quorum.
+    /// Raft confirms reads with a clock-based leader lease instead of asking a quorum.
     LeaseReads,
     /// A former leader may revoke leases that expired in its term (etcd issue 15247).
     ExpireInAnyTerm,
@@ -153,7 +154,7 @@ fn a_seed_repeats_exactly() {
 /// Enough runs to find even the rarest fault several times.
 const FAULTY_SEEDS: u64 = 1000;
 
-/// Runs seeds until one detects a planted fault. `first_seed` only saves time.
+/// Runs seeds until one detects a planted fault. `first_seed` serves only to find it sooner.
 fn find(fault: Fault, expected: &str, first_seed: u64) {
     for seed in first_seed..first_seed + FAULTY_SEEDS {
         let outcome = run_seed(seed, Some(fault), false);
@@ -169,8 +170,8 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 
 #[test]
 fn acknowledging_before_the_sync_is_found() {
-    // Raft also panics when a follower loses acknowledged entries. We want a loss that
-    // clients see.
+    // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
+    // and look for a loss that clients can see.
     find(Fault::AcknowledgeBeforeSync, "what clients were shown", 20);
 }
 

@@ -11,11 +11,11 @@ use rand::rngs::StdRng;
 use super::clock::MILLISECOND;
 
 pub struct Network {
-    /// (from, to)
+    /// The blocked directions, as (sender, receiver).
     blocked: BTreeSet<(u64, u64)>,
     pub lost_per_mille: u32,
     pub max_delay: u64,
-    /// The maximum delay for one message in twenty.
+    /// One message in twenty uses this maximum delay instead of `max_delay`.
     pub max_late: u64,
 }
 
@@ -45,7 +45,7 @@ impl Network {
         !self.blocked.contains(&(from, to))
     }
 
-    /// How long a message takes; `None` when it is lost.
+    /// Returns the delay of a message, or `None` if the message is lost.
     pub fn send(&self, from: u64, to: u64, rng: &mut StdRng) -> Option<u64> {
         if !self.reaches(from, to) || rng.random_ratio(self.lost_per_mille, 1000) {
             return None;

@@ -25,9 +25,9 @@ use super::support::history::{History, is_put, key_of};
 pub struct Oracle {
     /// The first violation.
     pub violation: Option<String>,
-    /// Each revision as the first member committed it.
+    /// The events of each revision, taken from the first member that committed it.
     pub history: History,
-    /// The revision that wrote a value; each is written once.
+    /// Maps each value to the revision that wrote it. No value is written twice.
     values: HashMap<Bytes, i64>,
     /// The values of refused writes, which must never appear.
     refused: HashSet<Bytes>,
@@ -37,7 +37,7 @@ pub struct Oracle {
     pub compacted: i64,
     pub leases: BTreeMap<i64, Lease>,
     pub accounts: Accounts,
-    /// The last entry that some member has applied.
+    /// The highest log index that any member has applied.
     entry: u64,
     pub counts: Counts,
 }
@@ -59,7 +59,7 @@ pub struct Counts {
     /// Requests that lacked a permission.
     pub denied: u64,
     pub messages: u64,
-    /// The longest time, in milliseconds, until all served again.
+    /// The longest time from the repair until all members served again, in milliseconds.
     pub slowest_recovery: u64,
 }
 
@@ -92,9 +92,9 @@ impl Counts {
 pub struct Lease {
     /// The lease must not expire before this time.
     promised_until: u64,
-    /// A client has asked to revoke it, so it may end at any time.
+    /// A client has asked to revoke the lease, so it may end at any time.
     pub is_revoking: bool,
-    /// When the first member applied its revocation.
+    /// When the lease's revocation was first applied on any member.
     ended_at: Option<u64>,
 }
 
@@ -152,7 +152,7 @@ impl Oracle {
         }
     }
 
-    /// Appends a new revision to the history, or compares a known one with it.
+    /// Appends a new revision to the history. If the history has it already, compares the events.
     fn published(&mut self, published: &RevisionEvents) -> Result<(), String> {
         let revision = published.revision;
         let mut events = Vec::new();
@@ -199,8 +199,8 @@ impl Oracle {
         self.shown = self.shown.max(revision);
     }
 
-    /// Checks an acknowledged write. Its revision must contain exactly `changes`, where `None` is
-    /// a deletion, and must be newer than `floor`.
+    /// Checks an acknowledged write. Its revision must be greater than `floor` and contain exactly
+    /// `changes`. A value of `None` means a deletion.
     pub fn wrote(&mut self, revision: i64, floor: i64, changes: &[(Bytes, Option<Bytes>)]) {
         self.counts.writes += 1;
         self.showed(revision);
@@ -225,7 +225,8 @@ impl Oracle {
         self.refused.insert(value);
     }
 
-    /// Checks a read of a key, at a past revision or at that of its header.
+    /// Checks a read of a key. `revision` is the requested past revision, or else the revision in
+    /// the response header.
     pub fn read(&mut self, key: &[u8], revision: i64, found: Option<&Bytes>) {
         self.counts.reads += 1;
         let expected = self.history.get(key, revision).cloned();
@@ -272,7 +273,7 @@ impl Oracle {
         }
     }
 
-    /// Checks an acknowledged grant or renewal that was sent at `began`.
+    /// Checks an acknowledged grant or renewal of a lease. `began` is when the request was sent.
     pub fn lease_promised(&mut self, id: i64, began: u64, ttl_seconds: i64) {
         let lease = self.leases.entry(id).or_default();
         let until = began + ttl_seconds as u64 * SECOND;

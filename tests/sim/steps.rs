@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// A removed member stops.
+    /// Stops a removed member, or tries again later if the cluster still needs it.
     fn leave(&mut self, at: usize) {
         if self.is_needed(at) {
             let lives = self.hosts[at].lives;
@@ -72,10 +72,11 @@ impl World {
         self.hosts[at].is_gone = true;
     }
 
-    /// Whether the only remaining member has not applied this member's removal yet.
+    /// Whether this removed member is still needed: only one other member remains, and that member
+    /// has not applied the removal yet.
     ///
-    /// Until it has, it needs the removed member's vote, as in etcd. An operator must check
-    /// this before stopping one of two members.
+    /// Until then, the remaining member needs the removed member's vote, as in etcd. An operator
+    /// must check this before stopping one of two members.
     fn is_needed(&self, at: usize) -> bool {
         let Some(life) = &self.hosts[at].life else {
             return false;
@@ -89,8 +90,8 @@ impl World {
         })
     }
 
-    /// The planted fault [`Fault::SkipPermission`]: one grant comes to member 2 as an
-    /// entry without a command.
+    /// Plants [`Fault::SkipPermission`]: member 2 receives an empty entry in place of one
+    /// permission grant.
     fn skip_permission(&mut self, at: usize, message: &mut Message) {
         if self.around.fault != Some(Fault::SkipPermission) || at != 1 {
             return;
@@ -122,7 +123,7 @@ impl World {
         let is_stranger = life.stepped.machine().published().is_removed(from);
         if is_stranger {
             self.lose(at, &message);
-            // The real transport tells the sender that it was removed.
+            // Like the real transport, tell the sender that it was removed from the cluster.
             let sender = &self.hosts[from as usize - 1];
             if let Some(life) = &sender.life
                 && sender.paused_until <= self.now()
@@ -148,7 +149,7 @@ impl World {
         }
     }
 
-    /// Drops a message. The sender learns of the loss only if it is a snapshot.
+    /// Drops a message. The sender learns of the loss only if the message is a snapshot.
     pub fn lose(&mut self, to: usize, message: &Message) {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.report_snapshot(message.from, to, false);
@@ -303,7 +304,8 @@ impl World {
         }
         let published = life.stepped.machine().published();
         if self.traffic.has_accounts && published.version_of(host.id) != Some(Version::OWN) {
-            // Like `node` at its start. Auth commands need the versions of all members.
+            // Publish the version, as `node` does at startup. Auth commands need the versions of
+            // all members.
             let publish = Publish {
                 member: Some(member(host.id)),
                 version: Some(Version::OWN),

@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Moves a client to the next running member.
+    /// Switches a client to the next running member.
     fn move_on(&mut self, number: usize) -> usize {
         let (at, all) = (self.clients[number].host, self.hosts.len());
         let mut others = (1..=all).map(|step| (at + step) % all);

@@ -14,7 +14,7 @@ use super::world::{Event, World, member};
 
 #[derive(Debug, Clone)]
 pub enum Trouble {
-    /// Choose a trouble, and plan the next choice.
+    /// Injects a random fault, and schedules the next one.
     Next,
     Crash(usize),
     Restart(usize),
@@ -29,11 +29,11 @@ pub struct Troubles {
     /// With a small number, logs are trimmed often and members need snapshots.
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
-    /// A member crashes at one in this many events. 0 disables such crashes.
+    /// At each event, a member crashes with a probability of 1 in this number. 0 disables this.
     crash_one_in: u32,
     has_conf_changes: bool,
     mean_gap: u64,
-    /// Leaders are suspended for longer than leases last.
+    /// Leaders are sometimes paused for longer than a lease's TTL.
     pub has_pauses: bool,
     conf_change: Option<Pending>,
     conf_change_until: u64,
@@ -107,7 +107,7 @@ impl World {
         self.plan(after, Event::Trouble(Trouble::Restart(at)));
     }
 
-    /// Prefers the leader, whose faults matter most.
+    /// Chooses the member for a fault. Prefers the leader, whose faults matter most.
     fn victim(&mut self) -> usize {
         let leader = self.leader();
         match leader {
@@ -263,7 +263,7 @@ impl World {
         let learner = members.iter().find(|member| member.is_learner);
         let (kind, changed) = match learner {
             Some(learner) => {
-                // `MemberPromote` has the same check.
+                // Promote only a learner that has caught up, as `MemberPromote` does.
                 let progress = life.stepped.progress(learner.id);
                 let committed = life.consensus.status().committed_index;
                 let is_ready = progress.is_some_and(|progress| {

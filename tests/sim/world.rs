@@ -1,6 +1,6 @@
 //! One run: a queue of events for the members, the network and the clients.
 //!
-//! The seed decides when each message arrives, each sync ends and each member applies.
+//! The seed decides when each message arrives, each sync ends and each member applies entries.
 //! Nothing runs in parallel. `troubles` injects the faults.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ use super::watches::Watch;
 /// After a pause, all threads resume within this time.
 pub const WAKING: u64 = 3 * MILLISECOND;
 
-/// How long troubles last.
+/// How long faults are injected in a run.
 pub const TROUBLED: u64 = 14 * SECOND;
 
 /// Every member must serve again within this time after the repair.
@@ -85,7 +85,7 @@ pub struct World {
     pub administrator: Option<usize>,
     /// The entry that [`Fault::SkipPermission`] has emptied.
     pub skipped: Option<u64>,
-    // Last, so that it is dropped after the stores in it.
+    // This field is last, so that the directory is dropped after the stores inside it.
     _dir: tempfile::TempDir,
 }
 
@@ -115,15 +115,15 @@ pub fn run(seed: u64, fault: Option<Fault>, is_traced: bool) -> Outcome {
 }
 
 impl World {
-    /// Members without clients or troubles, for a test that directs them itself.
+    /// Creates a cluster without clients or faults, for a test that controls the members itself.
     pub fn calm(seed: u64, members: u64) -> World {
         let mut world = World::new(seed, Some(members), None, false);
         world.is_healed = true;
         world
     }
 
-    /// Handles events until `is_done`, for at most `limit` microseconds. Returns
-    /// whether it was done in time.
+    /// Handles events until `is_done` returns true. Returns false if that takes more than `limit`
+    /// microseconds.
     pub fn run_until(&mut self, limit: u64, mut is_done: impl FnMut(&World) -> bool) -> bool {
         let deadline = self.now() + limit;
         while !is_done(self) {
@@ -176,8 +176,8 @@ impl World {
             fault,
             Some(Fault::ExpireInAnyTerm | Fault::RenewUnconfirmed)
         ) {
-            // These faults show when a paused leader wakes after its successor has renewed
-            // a lease.
+            // These bugs appear when a paused leader resumes after the new leader has renewed a
+            // lease.
             traffic.has_many_leases = true;
             troubles.has_pauses = true;
         }
@@ -236,7 +236,7 @@ impl World {
     pub fn add_host(&mut self, id: u64, members: &[Member], start: members::Start) {
         let mut host = Host::new(id, &self.root);
         host.tick = self.rng.random_range(93..=107) * MILLISECOND;
-        // Equal timeouts would split the vote forever.
+        // Vary the election timeouts, because equal ones would split the vote forever.
         host.election_ticks = 10 + (self.rng.random_range(0..3) * 3 + id as usize) % 9;
         host.entries_per_flush = self.troubles.entries_per_flush;
         host.catch_up_entries = self.troubles.catch_up_entries;
@@ -282,7 +282,7 @@ impl World {
         self.around.clock.now()
     }
 
-    /// Schedules an event `after` microseconds from now.
+    /// Schedules an event. `after` is the delay in microseconds.
     pub fn plan(&mut self, after: u64, event: Event) {
         self.event_count += 1;
         let at = self.now() + after;
@@ -372,7 +372,7 @@ impl World {
         self.settle_soon(host);
     }
 
-    /// Delays an event until a paused member resumes. Its events then happen in random
+    /// Delays an event until a paused member resumes. All delayed events then happen in random
     /// order.
     pub fn put_off(&mut self, host: usize, event: Event) {
         let after = self.hosts[host].paused_until - self.now();

@@ -7,7 +7,7 @@ use crate::support::process::{Program, Server, Settings};
 use crate::tools::{Tool, run, try_run};
 use crate::workload::Workload;
 
-/// A store at revision 6.
+/// Starts a server and fills it up to revision 6.
 async fn small() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
     let clients = server.clients();

@@ -19,7 +19,7 @@ use crate::workload::Workload;
 const BULK_VALUES: usize = 300;
 const BULK_VALUE_BYTES: usize = 50_000;
 
-/// A server that has run the workload and holds the bulk values.
+/// Starts a server, runs the workload, and puts the bulk values.
 async fn filled() -> Server {
     let server = Server::start(Settings::new(Program::Stele)).await;
     Workload::new(1).run(&server).await;
@@ -39,14 +39,14 @@ pub(crate) fn restore_after_kills(arguments: &[String]) {
     }
     let last = try_run(Tool::Stele, arguments);
     let reason = String::from_utf8_lossy(&last.stderr);
-    // One of them may have been done before it was killed.
+    // A killed attempt may have finished first, in which case the directory is not empty.
     assert!(
         last.status.success() || reason.contains("not empty"),
         "{arguments:?}: {reason}"
     );
 }
 
-/// Kills a child at a random moment within `most`.
+/// Kills a child after a random delay. `most` is the maximum delay.
 fn kill_within(child: &mut Child, most: Duration) {
     std::thread::sleep(most.mul_f64(rand::random()));
     // An error means that the process has already exited.
@@ -74,7 +74,7 @@ async fn a_restore_survives_a_crash_at_each_step() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("saved.db");
     let expected = super::saved_workload(1, &file).await;
-    // Before and after each of three renames.
+    // A restore makes three renames. Crash before and after each of them.
     for step in 0..6 {
         let (point, is_done) = (format!("data_dir_step={step}*off->return"), step == 5);
         let mut server = Server::create(Settings::new(Program::Stele));
@@ -97,7 +97,7 @@ async fn a_restore_survives_a_crash_at_each_step() {
     }
 }
 
-/// Puts one key after the other until that fails; returns how many were acknowledged.
+/// Puts new keys until a put fails. Returns how many puts were acknowledged.
 fn write(mut clients: Clients, first: usize) -> JoinHandle<usize> {
     tokio::spawn(async move {
         for number in first.. {
@@ -131,7 +131,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
         kill_within(&mut saving, took);
         check_whole_if_there(&file);
 
-        // Save again over the leftovers, and this time kill the server.
+        // Save again over the files that the killed tool left, and this time kill the server.
         let _ = std::fs::remove_file(&file);
         let mut saving = spawn(Tool::Stele, &arguments, &[]);
         std::thread::sleep(took.mul_f64(rand::random()));
@@ -154,7 +154,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
     assert_eq!(content(&server).await, expected);
 }
 
-/// `status` reads everything and compares it with the checksum.
+/// If the file exists, checks it with `snapshot status`, which verifies its checksum.
 fn check_whole_if_there(file: &Path) {
     if file.exists() {
         let path = file.to_str().expect("a path of our own");

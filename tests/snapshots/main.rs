@@ -1,5 +1,5 @@
-//! Snapshots move data between real etcd and stele, in both directions. History, leases and users
-//! must be unchanged after each move. The modules test stele's own tools.
+//! Tests that snapshots transfer data between real etcd and stele, in both directions. History,
+//! leases and users must be unchanged after each transfer. The submodules test stele's own tools.
 //!
 //! etcdctl and etcdutl must be in the same directory as `STELE_REFERENCE_ETCD`.
 
@@ -25,12 +25,12 @@ use support::settings::setting;
 use tools::{Tool, run};
 use workload::Workload;
 
-/// The data that must survive a move.
+/// The data that must survive a save and a restore.
 #[derive(Debug, PartialEq)]
 struct Content {
     revision: i64,
     compact_revision: i64,
-    /// HashKV at some revisions, the last one among them.
+    /// The results of HashKV at several revisions, including the latest.
     hashes: Vec<(i64, u32)>,
     keys: usize,
     /// Each user with its roles, and each role with its permissions.
@@ -80,7 +80,7 @@ async fn content(server: &Server) -> Content {
     }
 }
 
-/// Saves a server that has run the workload to `file`, and returns its content.
+/// Runs the workload on a new server and saves a snapshot to `file`. Returns the server's content.
 async fn saved_workload(seed: u64, file: &Path) -> Content {
     let server = Server::start(Settings::new(Program::Stele)).await;
     Workload::new(seed).run(&server).await;
@@ -130,10 +130,10 @@ fn save(tool: Tool, server: &Server, file: &Path) {
     );
 }
 
-/// stele and etcdutl must print the same about a file, in every output format.
+/// stele and etcdutl must print the same output for a snapshot file, in every output format.
 fn check_tools_agree(file: &Path, content: &Content) {
     let dir = file.parent().expect("a file in a directory");
-    // etcdutl modifies the file that it hashes.
+    // Use a copy, because etcdutl modifies the file that it hashes.
     let copy = dir.join("copy.db");
     let path = file.to_str().expect("a path of our own");
     for form in ["simple", "json", "fields", "table"] {
@@ -161,7 +161,7 @@ async fn round_trips(seed: u64) {
     let expected = content(&etcd).await;
     assert!(expected.keys > 10 && expected.leases.len() > 1);
     let mut server = etcd;
-    // Both tools take turns in saving each server.
+    // Alternate between the tools, so that each tool saves both kinds of server.
     for saver in [Tool::Stele, Tool::Etcdctl, Tool::Stele] {
         for restorer in [Tool::Stele, Tool::Etcdutl] {
             let dir = tempfile::tempdir().unwrap();
@@ -172,7 +172,7 @@ async fn round_trips(seed: u64) {
             assert_eq!(content(&server).await, expected, "{saver:?}, {restorer:?}");
         }
     }
-    // The data of a stopped etcd, without a checksum.
+    // Also restore from the database file of a stopped etcd, which has no checksum.
     server.terminate().await;
     let database = server.data_dir().join("member/snap/db");
     let server = restored(Tool::Stele, &database, &["--skip-hash-check"]).await;
@@ -190,7 +190,7 @@ fn data_move_between_etcd_and_stele() {
     }
 }
 
-/// The commands come from Kubernetes' manual, with stele installed as etcdutl.
+/// Runs the commands from Kubernetes' manual, with stele installed as etcdutl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_manuals_run_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -220,7 +220,8 @@ async fn commands_of_manuals_run_unchanged() {
     assert_eq!(content(&server).await, expected);
 }
 
-/// With Bitnami's variables, each member restores the same file, but only at its first start.
+/// With Bitnami's environment variables, each member restores the same file, but only at its first
+/// start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_begins_with_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! A volume without hard links: a restore works, and a new member gets the state.
+//! On a volume without hard links, a restore must work and a new member must receive the state.
 
 use std::process::Command;
 

@@ -51,12 +51,12 @@ async fn a_prefix_is_restored() {
     assert!(after.iter().map(content).eq(before.iter().map(content)));
 }
 
-/// The tool prints each restored key. The test does not read that output, so the tool blocks
-/// halfway through a page of keys that it has already read.
+/// The tool prints each restored key. The test does not read that output, so the tool blocks on a
+/// full pipe, after it has fetched a page of keys but before it has restored them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_changed_meanwhile_is_left_alone() {
     const KEYS: usize = 200;
-    /// A hundred such keys overflow a pipe.
+    /// A hundred keys of this size fill a pipe's buffer.
     const KEY_BYTES: usize = 1000;
     let server = Server::start(Settings::new(Program::Stele)).await;
     let clients = server.clients();

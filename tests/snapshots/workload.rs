@@ -50,7 +50,7 @@ impl Workload {
         }
     }
 
-    /// Authentication stays off: the tools then need no password.
+    /// Adds users and roles. Auth stays disabled, so that the tools need no password.
     async fn add_accounts(&mut self, server: &Server) {
         let mut auth = AuthClient::new(server.channel());
         for number in 0..3 {

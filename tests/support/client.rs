@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::requests::{delete_request, get_request, put_request};
 
-/// Cheap to clone; all clients of one value share one connection.
+/// One client per service, all on the same connection. Cheap to clone.
 #[derive(Clone)]
 pub struct Clients {
     pub kv: KvClient<Channel>,
@@ -50,7 +50,7 @@ impl Clients {
         response.into_inner().header.unwrap().revision
     }
 
-    /// Counts the keys below `folder/` at `revision`, or at the latest one for 0.
+    /// Counts the keys below `folder/` at `revision`. 0 selects the latest revision.
     pub async fn count(&self, folder: &str, revision: i64) -> usize {
         let request = RangeRequest {
             range_end: format!("{folder}0").into(),
@@ -67,7 +67,7 @@ impl Clients {
         self.lease.clone().lease_grant(request).await.unwrap();
     }
 
-    /// Returns when the compacted revisions have been removed.
+    /// Compacts, and waits until the compacted revisions have been removed.
     pub async fn compact(&self, revision: i64) {
         let request = CompactionRequest {
             revision,

@@ -82,7 +82,8 @@ pub(crate) fn cancel(id: u32) -> Vec<u8> {
     frame(RST_STREAM, 0, id, &[0, 0, 0, 8])
 }
 
-/// A field that is added to the table. The newest one then has the index byte 0xbe.
+/// Encodes a header field that the receiver adds to its HPACK table. The byte 0xbe refers to the
+/// newest field in that table.
 pub(crate) fn literal(name: &str, value: &str) -> Vec<u8> {
     let mut field = vec![0x40];
     for text in [name, value] {
@@ -97,14 +98,14 @@ pub(crate) fn literal(name: &str, value: &str) -> Vec<u8> {
     field
 }
 
-/// The header block of a POST over http.
+/// Encodes the header block of a POST request with the scheme `http`.
 pub(crate) fn post(path: &str, fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = [vec![0x83, 0x86], literal(":path", path)].concat();
     block.extend(fields.iter().flat_map(|(name, value)| literal(name, value)));
     block
 }
 
-/// HEADERS, and as many CONTINUATION frames as the block needs.
+/// Encodes a HEADERS frame, and as many CONTINUATION frames as the block needs.
 pub(crate) fn headers(id: u32, flags: u8, block: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut next = (HEADERS, flags);

@@ -1,7 +1,7 @@
 //! A mutation fuzzer. It replaces parts of known inputs with parts of others or with random bytes.
 //!
 //! Each test tries a few thousand inputs. With `STELE_FUZZ_SECONDS=1800` it runs for that long and
-//! prints the count. A failure shows the shortest failing input found.
+//! prints how many inputs it tried. A failure shows the shortest failing input found.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use proptest::test_runner::{Config, TestError, TestRunner};
 
 const CASES: u32 = 2000;
 
-/// How much of a text is replaced at a time.
+/// The maximum number of bytes that one mutation replaces.
 const MAX_REPLACED_BYTES: usize = 20;
 
 /// Runs `check` on mutations of the `known` inputs. `check` reports a failure by panicking.

@@ -49,7 +49,7 @@ impl History {
         (2..).zip(self.revisions.iter().map(Vec::as_slice))
     }
 
-    /// Empty if there is no such revision.
+    /// Returns the events of a revision, or none if the revision does not exist.
     pub fn events(&self, revision: i64) -> &[Event] {
         let index = usize::try_from(revision - 2).unwrap_or(usize::MAX);
         self.revisions.get(index).map_or(&[], Vec::as_slice)

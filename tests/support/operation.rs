@@ -1,4 +1,4 @@
-//! Write requests, and the events that etcd's documentation requires them to cause.
+//! Write requests, and the events that they must cause according to etcd's documentation.
 
 use bytes::Bytes;
 use stele::proto::client::mvccpb::Event;
@@ -7,9 +7,9 @@ use super::history::{History, delete, is_in_range, put};
 
 #[derive(Clone, Debug)]
 pub enum Intent {
-    /// A put, a delete, or a txn of several that change different keys.
+    /// A put, a delete, or a txn of several puts and deletes on different keys.
     Write(Vec<Change>),
-    /// Puts the key if its mod_revision is still `seen` (0: absent).
+    /// Puts the key if its mod_revision still equals `seen`. 0 means that the key must not exist.
     Increment {
         key: Bytes,
         seen: i64,
@@ -35,8 +35,8 @@ pub enum Change {
 }
 
 impl Intent {
-    /// The events if the request runs right after the revision `after`. A request without events
-    /// creates no revision.
+    /// The events that the request causes. `after` is the store's revision when the request runs. A
+    /// request without events creates no revision.
     pub fn events(&self, history: &History, after: i64) -> Vec<Event> {
         match self {
             Intent::Write(changes) => changes

@@ -1,10 +1,10 @@
 //! Free TCP ports for child processes.
 //!
 //! The ports are below the kernel's ephemeral range, so outgoing connections never take them. Each
-//! test process reserves a block, and each server keeps its ports while it is down. Otherwise its
-//! clients could end up talking to another test's server. An unrelated process can still take a
-//! port. The child then fails with "address already in use", and the caller retries with other
-//! ports.
+//! test process reserves a block of ports, and each server keeps its ports while it is down.
+//! Otherwise its clients could end up talking to another test's server. An unrelated process can
+//! still take a port. The child then fails with "address already in use", and the caller retries
+//! with other ports.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +23,8 @@ const BLOCK_PORTS: u32 = 1_000;
 /// The ports of this process.
 struct Block {
     first: u32,
-    /// Locked until the process exits. `None` if all blocks were taken and this one is shared.
+    /// The block's lock file, held until the process exits. It is `None` if all blocks were taken,
+    /// so that this process has to share one.
     _lock: Option<File>,
 }
 
@@ -48,7 +49,7 @@ static BLOCK: LazyLock<Block> = LazyLock::new(|| {
 /// The ports reserved for this process's servers.
 static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// A port that stays reserved within this process until it is dropped.
+/// A port that stays reserved within this process until this value is dropped.
 pub struct Port(u16);
 
 impl fmt::Display for Port {

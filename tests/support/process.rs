@@ -19,7 +19,7 @@ use super::settings::setting;
 /// The default time limit for a start or a graceful stop. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often a start is tried if other processes take its ports.
+/// How many times to try starting a server if other processes take its ports.
 const ATTEMPTS: usize = 5;
 
 /// How much of a child's output a failure message shows.
@@ -36,7 +36,8 @@ pub enum Program {
 }
 
 impl Program {
-    /// The program under test. Setting `variable` to `etcd` validates the test itself.
+    /// The program under test, chosen by the given environment variable. Choosing `etcd` validates
+    /// the test itself.
     pub fn subject(variable: &str) -> Program {
         match setting(variable, "stele".to_owned()).as_str() {
             "stele" => Program::Stele,
@@ -66,7 +67,7 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     pub working_dir: Option<PathBuf>,
     log_level: &'static str,
-    /// `None` starts a cluster of one.
+    /// `None` starts a single-member cluster.
     pub membership: Option<Membership>,
     /// The parent of the server's directory. The default is the system's temporary directory.
     parent: Option<PathBuf>,
@@ -210,7 +211,7 @@ impl Server {
         Ok(())
     }
 
-    /// A member that is not running yet, on an empty directory.
+    /// Creates a member with an empty directory, but does not start it.
     pub fn create(settings: Settings) -> Server {
         let mut builder = tempfile::Builder::new();
         builder.prefix("stele-test-");
@@ -313,7 +314,8 @@ impl Server {
                 self.child = None;
                 break format!("exited with {status}");
             }
-            // Use a new connection each time, because a refused one backs off.
+            // Use a new connection each time, because a channel backs off after a refused
+            // connection.
             let mut kv = self.clients().kv;
             let probe = kv.range(get_request("ready"));
             match tokio::time::timeout(self.settings.patience, probe).await {
@@ -339,7 +341,7 @@ impl Server {
         }
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits until the process has exited.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // An error means that the process has already exited.
@@ -348,7 +350,7 @@ impl Server {
         }
     }
 
-    /// SIGTERM; returns how the process ended.
+    /// Sends SIGTERM, waits for the process to exit, and returns its status.
     pub async fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         let status = self.wait_for_exit().await;
@@ -358,12 +360,12 @@ impl Server {
     /// Sends SIGTERM and requires a clean exit.
     pub async fn stop(&mut self) {
         let status = self.terminate().await;
-        // etcd raises the signal again after a graceful stop (LIM-11).
+        // After a graceful stop, etcd raises the signal again, so its status is not 0 (LIM-11).
         let is_clean = status.success() || self.program() == Program::Etcd;
         assert!(is_clean, "{status}\n{}", self.log_tail());
     }
 
-    /// SIGSTOP: the process keeps its connections and does nothing.
+    /// Sends SIGSTOP. The process freezes, but its connections stay open.
     pub fn pause(&self) {
         self.signal("STOP");
     }
@@ -383,7 +385,7 @@ impl Server {
         assert!(sent.success(), "SIG{name} could not be sent");
     }
 
-    /// Removes all data of a child that does not run.
+    /// Removes the data directory. The child must not be running.
     pub fn wipe(&mut self) -> io::Result<()> {
         assert!(self.child.is_none(), "the child runs");
         std::fs::remove_dir_all(self.data_dir())

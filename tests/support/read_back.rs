@@ -37,7 +37,7 @@ pub async fn everything(clients: &Clients, revision: i64) -> Result<(i64, Vec<Ke
     Ok((revision, reply.kvs))
 }
 
-/// All events after one revision up to another, with previous values.
+/// Returns the events with `after < revision <= up_to`, including their previous values.
 pub async fn events(clients: &Clients, after: i64, up_to: i64) -> Result<Vec<Event>, String> {
     if after >= up_to {
         return Ok(Vec::new());

@@ -41,7 +41,8 @@ pub fn delete_request(key: &Bytes, end: &Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Puts the key if its mod_revision is still `seen` (0: absent), else does nothing.
+/// Builds a txn that puts the key only if its mod_revision still equals `seen`. 0 means that the
+/// key must not exist.
 pub fn put_if_unchanged(key: &Bytes, seen: i64, value: &Bytes) -> TxnRequest {
     TxnRequest {
         compare: vec![Compare {
@@ -55,7 +56,7 @@ pub fn put_if_unchanged(key: &Bytes, seen: i64, value: &Bytes) -> TxnRequest {
     }
 }
 
-/// A change as one operation of a transaction.
+/// Converts a change to an operation of a transaction.
 pub fn op(change: &Change) -> RequestOp {
     let request = match change {
         Change::Put { key, value, lease } => Op::RequestPut(put_request(key, value, *lease)),

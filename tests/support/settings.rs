@@ -17,12 +17,13 @@ pub fn setting<T: FromStr + Display>(name: &str, default: T) -> T {
         .unwrap_or_else(|_| panic!("{name}={text} does not parse"))
 }
 
-/// Whether the environment variable `name` is neither unset, empty nor 0.
+/// Whether the environment variable `name` is set to a non-empty value other than 0.
 pub fn is_set(name: &str) -> bool {
     std::env::var(name).is_ok_and(|text| !text.is_empty() && text != "0")
 }
 
-/// A seed for this run: from `name` if set (to replay), else from the clock.
+/// Reads the seed from the environment variable `name`, which replays a run. If the variable is
+/// unset, the seed comes from the clock.
 pub fn seed(name: &str) -> u64 {
     let nanoseconds = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

@@ -172,14 +172,15 @@ impl Accounts {
         }
     }
 
-    /// Drops root's invalid tokens, which would block all further changes. Other users keep theirs.
+    /// Drops root's tokens once they are invalid, because using them would block all further auth
+    /// changes. Other users keep their invalid tokens.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
             self.logins.retain(|caller| caller.user != ROOT);
         }
     }
 
-    /// A key or lease request on which both servers must agree.
+    /// Generates a key or lease request for which both servers must give the same response.
     fn for_keys(&mut self) -> Request {
         loop {
             let mut request = self.keys.plain_request();

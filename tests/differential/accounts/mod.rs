@@ -75,7 +75,8 @@ async fn run_once(
         forget_lease_order(&mut left);
         forget_lease_order(&mut right);
         ledger.compared(&left);
-        // Limits that cut through ties are checked by the main differential test.
+        // A range's limit may fall among keys that sort equally. Only the main differential test
+        // checks which of those keys are returned.
         if is_lost(&left) || compare(&request, &left, &right) == Verdict::Different {
             let cause = match is_lost(&left) {
                 true => Cause::Reference,

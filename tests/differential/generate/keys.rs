@@ -127,7 +127,7 @@ fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from(end)
 }
 
-/// A revision to read at: usually valid, but sometimes compacted, in the future or negative.
+/// Picks a revision to read at: usually valid, but sometimes compacted, in the future or negative.
 pub fn revision(random: &mut StdRng, model: &Model) -> i64 {
     let oldest = model.compacted.max(1);
     match random.random_range(0..100) {

@@ -36,14 +36,14 @@ use crate::request::Request;
 use crate::support::requests::get_request;
 use crate::support::settings::pick;
 
-/// The maximum nesting of txns.
+/// The maximum nesting depth of txns.
 const DEEPEST_CHAIN: usize = 48;
 
 /// There are few ids, so that grants, revocations and puts interact.
 const LEASE_IDS: [i64; 9] = [1, 2, 3, 4, 5, 77, -9, i64::MAX, i64::MIN];
 
-/// TTLs in seconds. None expires during a test, and they are far enough apart that the order of
-/// expiry is certain.
+/// TTLs in seconds. They outlast any test, and are far enough apart that the order of expiry is
+/// certain.
 const LONG_TTLS: [i64; 4] = [20_000, 100_000, 1_000_000, 9_000_000_000];
 
 pub enum Step {
@@ -52,8 +52,7 @@ pub enum Step {
         stream: usize,
         create: WatchCreateRequest,
     },
-    /// Cancels one of the stream's watchers, chosen by `choice`, or one that
-    /// does not exist.
+    /// Cancels a watcher. `choice` selects one of the stream's watchers, or an unknown id.
     CancelWatch {
         stream: usize,
         choice: usize,
@@ -152,8 +151,8 @@ impl Generator {
     /// Updates the model from the reference's response.
     pub fn observe(&mut self, request: &Request, outcome: &Outcome) {
         if let Request::Compact(request) = request {
-            // A physical compaction waits for all pending removal even if it is refused, unless its
-            // revision is in the future.
+            // A physical compaction waits until all previously compacted entries are removed. It
+            // does so even if it is refused, unless its revision is in the future.
             self.model.is_compaction_finished =
                 request.physical && request.revision <= self.model.revision;
         }
@@ -458,7 +457,8 @@ impl Generator {
 
     fn hash(&mut self) {
         if !self.model.is_compaction_finished {
-            // This compaction is refused, but only after the pending removal has finished.
+            // This compaction only serves to wait. It is refused, but not before the previous
+            // compaction has removed its entries.
             let revision = self.model.compacted;
             let wait = CompactionRequest {
                 revision,
@@ -516,6 +516,6 @@ impl Generator {
     }
 }
 
-/// The index of the last watch stream. Its watchers start so far in the future that it never
-/// responds to a progress request (WAT-39).
+/// The index of the last watch stream. Its watchers start so far in the future that progress
+/// requests on this stream get no response (WAT-39).
 pub const FAR_STREAM: usize = 3;

@@ -67,7 +67,7 @@ impl Generator {
         without_crash(txn)
     }
 
-    /// A txn with a few ops. Without claims, it may contain duplicate keys.
+    /// Generates a txn with a few ops. A branch whose claims are `None` may write a key twice.
     fn branching_txn(
         &mut self,
         success: &mut Option<Claims>,
@@ -107,8 +107,8 @@ impl Generator {
                 is_allowed.then_some(Op::RequestDeleteRange(delete))
             }
             58..72 if depth > 1 => {
-                // Only one of the nested branches runs, but claiming for both
-                // together keeps the rule of TXN-23 simple.
+                // Only one of the nested branches runs. They still share their claims, because that
+                // is the simplest way to satisfy TXN-23.
                 Some(Op::RequestTxn(TxnRequest {
                     compare: self.compares(),
                     success: self.branch(depth - 1, claims),
@@ -142,7 +142,7 @@ impl Generator {
         } else {
             self.random.random_range(0..4)
         };
-        // The value may also belong to another target, or be missing (TXN-5).
+        // Sometimes the value is missing, or does not match the compare's target (TXN-5).
         let given = if self.random.random_bool(0.9) {
             target
         } else {
@@ -198,7 +198,7 @@ impl Generator {
         txn
     }
 
-    /// Each key is put once, the other ops are cheap reads.
+    /// Generates `count` ops. No key is put twice, and the remaining ops are cheap reads.
     fn many_ops(&mut self, count: usize) -> Vec<RequestOp> {
         let mut all = self.keys.all().to_vec();
         let first = self.random.random_range(0..all.len());
@@ -216,7 +216,7 @@ impl Generator {
             .collect()
     }
 
-    /// A chain of txns with a put at its end (TXN-28).
+    /// Generates deeply nested txns, with a put in the innermost one (TXN-28).
     fn deep_txn(&mut self) -> TxnRequest {
         let depth = self.random.random_range(1..super::DEEPEST_CHAIN);
         let key = self.keys.some_key(&mut self.random);

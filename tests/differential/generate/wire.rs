@@ -14,7 +14,7 @@ use crate::request::{Damage, Request};
 use crate::support::requests::{delete_request, get_request, put_request};
 use crate::support::settings::pick;
 
-/// Field 100 in every wire type, a group among them.
+/// The unknown field 100, encoded once in each wire type, including as a group.
 const UNKNOWN_FIELDS: [&[u8]; 5] = [
     b"\xa0\x06\x01",
     b"\xa1\x06\x01\x02\x03\x04\x05\x06\x07\x08",
@@ -35,7 +35,7 @@ const WRONG_TAGS: [&[u8]; 7] = [
     b"\xa2\x06\x7f12",
 ];
 
-/// The longest legal varint, one too long, one padded, one cut short.
+/// Four varints: the longest legal one, an overlong one, a padded one and a truncated one.
 const VARINTS: [&[u8]; 4] = [
     b"\xa0\x06\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
     b"\xa0\x06\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
@@ -43,8 +43,8 @@ const VARINTS: [&[u8]; 4] = [
     b"\xa0\x06\xff",
 ];
 
-/// For a range: sort_order beyond 32 bits, sort_target of -1, and keys_only as
-/// a number that is neither 0 nor 1.
+/// Unusual fields of a range request: sort_order beyond 32 bits, sort_target of -1, and keys_only
+/// as a number that is neither 0 nor 1.
 const ODD_RANGE_FIELDS: [&[u8]; 4] = [
     b"\x28\x81\x80\x80\x80\x10",
     b"\x30\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
@@ -53,7 +53,8 @@ const ODD_RANGE_FIELDS: [&[u8]; 4] = [
 ];
 
 impl Generator {
-    /// A request with a damaged body. Returns `None` if it decodes to one of the excluded cases.
+    /// Generates a request with a damaged body. Returns `None` if the body decodes to a request
+    /// that the generator must avoid (see the parent module).
     pub(super) fn malformed(&mut self) -> Option<Request> {
         let (base, body, damage) = if self.random.random_bool(0.25) {
             (self.read_to_damage(), self.garbage(), Damage::Garbage)
@@ -166,8 +167,8 @@ impl Generator {
         ]
     }
 
-    /// A delete whose events, with previous values, exceed the request size limit. It is watched
-    /// with and without fragments (WAT-31).
+    /// Generates a delete whose events exceed the request size limit when they include previous
+    /// values. One watcher receives the events in fragments, and one does not (WAT-31).
     pub(super) fn giant_events(&mut self) -> Vec<Step> {
         const SIZE: usize = 700_000;
         let prefix = || (Bytes::from_static(b"giant/"), Bytes::from_static(b"giant0"));

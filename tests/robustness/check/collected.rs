@@ -1,7 +1,8 @@
 //! Builds the reference history from the events that the collecting watcher received.
 //!
-//! The collector is an ordinary watcher and could be wrong. So the other checks compare its
-//! history with every acknowledged write, with the members' contents, and with its own streams.
+//! The collector is an ordinary watcher and could be wrong. To catch that, the other checks compare
+//! the history with every acknowledged write, with the members' contents, and with the collector's
+//! own watch responses.
 
 use crate::record::{Content, Watch};
 use crate::support::history::{History, revision_of};

@@ -15,7 +15,7 @@ pub struct Dump {
 }
 
 impl Dump {
-    /// Reads the revisions that follow `after`, which must not be compacted.
+    /// Reads all revisions greater than `after`. The revision `after` must not be compacted.
     pub async fn read(clients: &Clients, after: i64) -> Result<Dump, String> {
         let (revision, kvs) = read_back::everything(clients, 0).await?;
         if revision < after {
@@ -27,7 +27,7 @@ impl Dump {
             lists.push((past, read_back::everything(clients, past).await?.1));
         }
         let mut events = read_back::events(clients, after, revision).await?;
-        // A lease may have expired in the meantime.
+        // Drop newer events, because a lease may have expired since the keys were read.
         events.retain(|event| revision_of(event) <= revision);
         Ok(Dump {
             revision,

@@ -2,12 +2,13 @@
 //! never comes back afterwards (etcd issue 20615).
 //!
 //! A renewal takes effect between its request and its response, so the TTL is counted from the
-//! *request*. A lease counts as ended from the moment a client first sees that. Both bounds favour
-//! the server.
+//! *request*. A lease counts as ended from the moment a client first observes its end. Both choices
+//! give the server the benefit of the doubt.
 //!
-//! Renewals bypass the raft log. A partitioned leader may accept a few before it notices, and etcd
-//! 3.7 does not wait for unapplied entries (FastLeaseKeepAlive, on by default). So a trial can
-//! tolerate renewals for a short time after a lease has ended.
+//! Renewals bypass the raft log. A partitioned leader may accept a few renewals before it notices
+//! the partition. Also, etcd 3.7 renews without waiting for unapplied entries (FastLeaseKeepAlive,
+//! on by default). For these reasons, a trial can tolerate renewals for a short time after a lease
+//! has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +30,7 @@ struct Lease<'a> {
     end: Option<i64>,
 }
 
-/// `tolerance` is how long after its end a lease may still be renewed.
+/// Checks all leases. A renewal may still succeed for up to `tolerance` after its lease ended.
 pub fn check(
     operations: &[Operation],
     found: &Found<'_>,
@@ -45,7 +46,7 @@ pub fn check(
     Ok(leases.len())
 }
 
-/// Checks a list of leases that was read after all `operations`. No lease may have expired.
+/// Checks a list of leases that was read after all `operations`. Assumes that no lease has expired.
 pub fn check_list(operations: &[Operation], listed: &BTreeSet<i64>) -> Result<(), String> {
     let (mut required, mut allowed) = (BTreeSet::new(), BTreeSet::new());
     for operation in operations {

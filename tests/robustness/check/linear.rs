@@ -30,7 +30,7 @@ pub type Sighting = (Duration, i64);
 #[derive(Clone, Copy, Debug)]
 pub enum Cause<'a> {
     Request(&'a Operation),
-    /// No request: this lease expired.
+    /// No request caused the revision. The lease with this id expired.
     Expiry(i64),
 }
 
@@ -214,7 +214,7 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// The lease to which all deleted keys were attached, if nothing else happened.
+/// If all events delete keys that were attached to the same lease, returns that lease.
 fn lease_that_ended(events: &[Event]) -> Option<i64> {
     let lease_of = |event: &Event| Some(event.prev_kv.as_ref().filter(|_| !is_put(event))?.lease);
     let first = lease_of(events.first()?)?;
@@ -222,7 +222,7 @@ fn lease_that_ended(events: &[Event]) -> Option<i64> {
     (first != 0 && events.iter().all(is_same)).then_some(first)
 }
 
-/// Checks rule 2, also for the writes whose response says something about the state.
+/// Checks rule 2 for reads, and for writes whose response reveals something about the state.
 fn check_result(history: &History, operation: &Operation) -> Result<(), String> {
     let Some(revision) = operation.outcome.revision() else {
         return Ok(());

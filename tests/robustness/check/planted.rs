@@ -74,8 +74,8 @@ fn unknown() -> Outcome {
     Outcome::Unknown("lost".to_owned())
 }
 
-/// A read of all keys that returns `revision`. It starts 10 ms after the write of revision `when`
-/// was acknowledged.
+/// A read of all keys that returns the state at `revision`. It starts 10 ms after a write was
+/// acknowledged. `when` is the revision of that write.
 fn read(when: u64, revision: i64, is_serializable: bool) -> Operation {
     let read = Read {
         key: EVERYTHING,
@@ -130,7 +130,7 @@ fn a_lost_write_is_found() {
     let request = Request::Write(Intent::Write(vec![Change::put("d", "6", 0)]));
     operations.push(operation(request, 900, 950, Outcome::Wrote { revision: 9 }));
     assert_found(linear(&operations), "lost");
-    // A write lost in the middle shows up as a revision with another request's events.
+    // If a write is lost in the middle of the history, its revision holds another request's events.
     let mut operations = writes();
     operations[1].request = Request::Write(Intent::Write(vec![Change::put("d", "6", 0)]));
     assert_found(linear(&operations), "was acknowledged for");

@@ -27,7 +27,7 @@ fn right_watches_are_accepted() {
     for start in [0, 1, 2, 5] {
         assert_eq!(check(watch(start, Spec::all())), Ok(()));
     }
-    // Fragments.
+    // A revision may be split into fragments.
     let mut parts = watch(0, Spec::all());
     parts.spec.is_fragmented = true;
     let second = events_of(&mut parts.responses[2]).pop().unwrap();
@@ -124,7 +124,7 @@ fn resumable() {
 fn bookmarkable() {
     let ahead = changed(|responses| responses.insert(3, response(4, Content::Progress)));
     assert_found(ahead, "bookmarkable");
-    // Progress at a revision also requires that revision's own events.
+    // A progress response must also come after the events of the revision that it reports.
     let ahead = changed(|responses| responses.insert(4, response(5, Content::Progress)));
     assert_found(ahead, "bookmarkable");
 }

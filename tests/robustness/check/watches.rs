@@ -38,8 +38,9 @@ pub struct Compared {
 pub struct Allowances {
     /// The highest revision in any compaction request.
     pub compacted: i64,
-    /// This many initial event responses may lack previous values. Only etcd needs this: it starts
-    /// a watch before it records the `prev_kv` option (3.7.3, v3rpc/watch.go).
+    /// The number of event responses at the start of a watch that may lack previous values. Only
+    /// etcd needs this: it starts a watch before it records the `prev_kv` option (3.7.3,
+    /// v3rpc/watch.go).
     pub bare_responses: usize,
 }
 
@@ -111,7 +112,7 @@ struct Reader<'a> {
     start: i64,
     /// All events that the stream should contain.
     expected: Vec<&'a Event>,
-    /// How many of them have arrived.
+    /// How many of the expected events have arrived.
     sent: usize,
     /// The last response was a fragment, so more must follow.
     is_open: bool,
@@ -276,8 +277,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The revision after the last event must really be compacted. Progress does not count, because
-    /// a member may track a watch's position by its events alone.
+    /// Checks a cancellation for compaction: the revision after the last event must really be
+    /// compacted. Progress responses are ignored, because a member may track a watch's position by
+    /// its events alone.
     fn check_compacted(&self, compact_revision: i64) -> Result<(), String> {
         let next = self.start.max(self.newest() + 1);
         if compact_revision <= next || compact_revision > self.allowances.compacted {

@@ -1,7 +1,7 @@
 //! A server is killed, and its raft log is damaged before it starts again.
 //!
-//! It must have every acknowledged write, or name the damaged file in a warning or a
-//! refusal. A full disk is tested by the failpoint `wal_write` and in
+//! The server must either have every acknowledged write, or report the damaged file in a warning or
+//! a startup error. A full disk is tested by the failpoint `wal_write` and in
 //! `tests/clients/full-disk`.
 
 use std::fs::{self, File};
@@ -41,7 +41,7 @@ enum Outcome {
     Refuses,
 }
 
-/// The damage, and the outcomes of stele and of etcd 3.7.
+/// Each case has the damage, stele's expected outcome, and that of etcd 3.7.
 const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::FlipInValue(MIDDLE), Refuses, Refuses),
     (Damage::FlipInValue(LAST), Refuses, Refuses),
@@ -53,7 +53,7 @@ const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::TruncateBefore(MIDDLE), Starts, Starts),
     (Damage::RemoveFirstSegment, Refuses, Refuses),
     (Damage::RemoveLastSegment, Starts, Starts),
-    // etcd takes these for a torn write, and drops the intact records after them.
+    // etcd treats this damage as a torn write, and drops the intact records after it.
     (Damage::FlipInLength(MIDDLE), Refuses, Starts),
     (Damage::ZeroPage(MIDDLE), Refuses, Starts),
     // etcd starts as a new member.
@@ -108,7 +108,7 @@ async fn start(program: Program) -> Server {
 
 async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
     let mut server = start(program).await;
-    // A new member flushes its store in the background. A stop waits for that.
+    // A new member flushes its store in the background. A graceful stop waits for that flush.
     if matches!(damage, Damage::RemoveOnlySegment) {
         server.terminate().await;
         server.restart().await;
@@ -122,7 +122,8 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
         damage,
         Damage::RemoveFirstSegment | Damage::RemoveLastSegment
     ) {
-        // The lease does not exist. So these fill the log, and the store is not flushed.
+        // These puts fail because their lease does not exist. They fill the log but add no data to
+        // the store, so they cause no flush.
         let filler = put_request(&"filler".into(), &vec![b'f'; 1 << 20].into(), 1);
         while segments(&server).len() < 2 {
             clients.kv.put(filler.clone()).await.unwrap_err();

@@ -1,7 +1,7 @@
 //! Checks that a deletion of very many keys is atomic under kill -9.
 //!
-//! The server writes such a deletion in parts before it commits it. Parts left by a kill must not
-//! be visible at any revision, and must not disturb a later deletion of the same keys.
+//! The server writes such a deletion in parts before the commit. Parts left by a kill must not be
+//! visible at any revision, and must not disturb a later deletion of the same keys.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ struct KeySet {
     /// A multiple of [`PUTS`].
     keys: usize,
     value_bytes: usize,
-    /// The lease to revoke, to which all keys are attached. With 0, a range is deleted instead.
+    /// The lease that holds all keys and is revoked. If it is 0, a DeleteRange deletes the keys.
     lease: i64,
 }
 

@@ -1,4 +1,4 @@
-//! Crashes of a single member under load: no acknowledged write may be lost or applied in part.
+//! Crashes a single member under load. No acknowledged write may be lost or partly applied.
 //!
 //! After each [`Crash`] the load is suspended, and the restarted member's contents are recorded for
 //! the trial's checks. Then a graceful restart must leave its hash unchanged.
@@ -33,7 +33,7 @@ use crate::trial::Trial;
 
 /// Each trial has a new directory. That keeps the checks fast, and tests first starts too.
 const ROUNDS_PER_TRIAL: usize = 8;
-/// A start passes each failpoint fewer times than this.
+/// During startup, a member reaches each failpoint fewer times than this.
 const PASSES_OF_A_START: u32 = 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ async fn nothing_acknowledged_is_lost() {
     }
 }
 
-/// The last two points simulate a failing disk.
+/// The last two failpoints simulate a failing disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(feature = "failpoints"), ignore = "needs failpoints")]
 async fn nothing_is_lost_between_log_and_reply() {
@@ -84,7 +84,8 @@ async fn nothing_is_lost_between_log_and_reply() {
     assert!(writes >= rounds * POINTS.len(), "only {writes} writes");
 }
 
-/// The flag changes the membership without a log entry.
+/// `--force-new-cluster` changes the membership without a log entry. The change must still survive
+/// a kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_new_cluster_survives_a_kill() {
     for seed in (first_seed()..).take(setting("STELE_CRASH_FORCED_ROUNDS", 2)) {
@@ -119,7 +120,7 @@ fn plan(seed: u64) -> Plan {
         leases: 0.2,
         compacts: random.random(),
         keys: 100,
-        // Values from 1 KB on are stored apart from their keys.
+        // Values of 1 KB or more are stored separately from their keys.
         max_value_bytes: [300, 1300, 1300, 30_000][random.random_range(0..4)],
         // No lease expires, so the store does not change while the load is suspended.
         ttl_seconds: 100_000,
@@ -186,7 +187,8 @@ async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
     assert!(status.is_some(), "no exit at {point}\n{}", cluster.logs());
 }
 
-/// Records the revisions after `after`, checks leases and hash, and returns the last revision.
+/// Records the revisions greater than `after`, checks the leases and the hash, and returns the last
+/// revision.
 async fn check_recovery(trial: &mut Trial, member: usize, after: i64) -> Result<i64, String> {
     let revision = trial.dump(member, after).await?;
     let clients = trial.cluster.clients(member);

@@ -43,8 +43,8 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
         let [receiver, other, _] = &mut members[..] else {
             unreachable!("three were started")
         };
-        // A leader keeps its log for a recently active member, so the first attempt may not
-        // cause a snapshot.
+        // Retry until a snapshot is sent. A leader keeps the log entries that a recently active
+        // member needs, so the first attempt may not cause a snapshot.
         let began = Instant::now();
         loop {
             assert!(began.elapsed() < 2 * PATIENCE, "no snapshot was sent");
@@ -55,7 +55,7 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
             }
         }
         receiver.restart().await;
-        // This put follows all unanswered ones, and shows that the receiver serves.
+        // This put is ordered after all unanswered puts. It also shows that the receiver serves.
         put(receiver, &mut random).await;
         other.wait_until_ready().await.unwrap();
         assert_eq!(
@@ -67,8 +67,8 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
     }
 }
 
-/// Writes for more than two election timeouts. After that, a leader stops keeping its log for
-/// a silent member.
+/// Writes for more than two election timeouts. After that, a leader stops keeping log entries for a
+/// member that does not respond.
 async fn write(server: &Server, random: &mut StdRng) {
     for _ in 0..50 {
         put(server, random).await;
@@ -92,8 +92,8 @@ async fn put(server: &Server, random: &mut StdRng) {
     }
 }
 
-/// Starts a member and crashes it during a transfer. Returns false, and leaves it
-/// running, if it has caught up without one.
+/// Starts a member and crashes it during a snapshot transfer. If the member catches up without a
+/// snapshot, this returns false and leaves it running.
 async fn crash_in_transfer(
     server: &mut Server,
     failpoint: Option<&str>,

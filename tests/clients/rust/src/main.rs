@@ -1,4 +1,4 @@
-//! Runs the crate etcd-client against one server.
+//! Tests the `etcd-client` crate against one server.
 //!
 //! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). Panics at the first difference from
 //! etcd.
@@ -258,7 +258,7 @@ async fn maintenance(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// The call must have failed with this gRPC code and text.
+/// Asserts that the call failed with this gRPC code and message.
 fn expect_status<T: std::fmt::Debug>(result: Result<T, Error>, code: i32, message: &str) {
     match result {
         Err(Error::GRpcStatus(status)) => {
