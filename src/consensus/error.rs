@@ -1,4 +1,4 @@
-//! Why a start or a proposal fails.
+//! Errors of starting consensus and of proposing a command.
 
 use thiserror::Error;
 
@@ -24,7 +24,7 @@ pub enum ConsensusStartError {
 /// Why a proposal has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// Applied, and refused by the machine: nothing has changed.
+    /// The command was committed, but the machine refused it. Nothing has changed.
     #[error(transparent)]
     Rejected(CommandError),
     #[error("request is too large")]
@@ -48,7 +48,7 @@ pub enum ProposeError {
     /// Only the leader can do this.
     #[error("not leader")]
     NotLeader,
-    /// Not every member knows this command yet.
+    /// Not every member supports this command yet.
     #[error("not capable")]
     NotCapable,
     #[error("server stopped")]

@@ -1,7 +1,7 @@
 //! Orders commands, makes them durable, and applies them.
 //!
-//! Each command gets one place in the order. Its reply is sent only after the change is
-//! durable and applied. After a failed write, no further write is accepted. The machine
+//! All members apply the commands in the same order. A command's reply is sent only after the
+//! change is durable and applied. After a failed write, no further write is accepted. The machine
 //! defines what a command means, and `node` decides who is told of its effects.
 //!
 //! | module | job |
@@ -24,9 +24,9 @@
 //!                 └──> threads/apply ──> machine, then the replies
 //! ```
 //!
-//! A single server is a raft group with one voter, and uses the same path. It wins the
-//! election as it starts. Its first entry commits the whole log, and the entries that the
-//! store lacks are applied again.
+//! A single server is a raft group with one voter, and uses the same path. It wins the election as
+//! it starts. Committing the first entry of its new term commits the whole log, and the entries
+//! that the store lacks are applied again.
 //!
 //! The member list is part of the machine's state. A member with an empty list is joining,
 //! and waits for a snapshot.

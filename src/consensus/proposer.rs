@@ -34,10 +34,10 @@ use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
 
-/// Readers that may wait for one round. The limits of the connections are reached earlier.
+/// Limit on readers that wait for a read index. The connections normally hit their limits first.
 const MAX_READERS: usize = 1 << 16;
 
-/// Room for the proposals that need no permit.
+/// Extra queue capacity for proposals with `Priority::First`, which need no permit.
 const FIRST_PROPOSALS: usize = 256;
 
 /// The queue has room for all proposals in flight.
@@ -145,7 +145,7 @@ impl Consensus {
         if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
             return Err(ProposeError::Stopped);
         }
-        // After a start, the existing log is applied first.
+        // After startup, wait until the existing log has been applied.
         inner.shared.lifecycle.caught_up().await;
         if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
@@ -219,8 +219,8 @@ impl Consensus {
         );
         let for_readers = add_or_fail(&waiting.readers, &mut callers.readers, Reader::fail);
         if for_proposals || for_readers {
-            // A loop with a full inbox is awake, and checks the queues before it sleeps.
-            // A loop that has ended has closed them and dropped their callers.
+            // A failed send is harmless. If the inbox is full, the loop is awake and will check the
+            // queues. If the loop has ended, it has closed the queues and dropped the callers.
             let _ = self.inner.drive.try_send(DriveEvent::Waiting);
         }
     }
@@ -234,7 +234,7 @@ impl Consensus {
         }
     }
 
-    /// Which of etcd's three time-outs it was (`parseProposeCtxErr`).
+    /// Chooses among etcd's three timeout errors, as its `parseProposeCtxErr` does.
     fn cause_of_timeout(&self, began: Instant) -> ProposeError {
         let shared = &self.inner.shared;
         let two_elections = 2 * self.inner.election_timeout.as_millis() as u64;
@@ -250,8 +250,8 @@ impl Consensus {
     /// Returns when this member has applied every write that any member acknowledged before
     /// the call (GEN-10, GEN-15).
     ///
-    /// A single member returns at once, because it replies only after applying. Others ask
-    /// the leader for a read index. Concurrent readers share one request.
+    /// A single member returns at once, because it replies only after applying. Members of a larger
+    /// cluster ask the leader for a read index. Concurrent readers share one request.
     ///
     /// # Errors
     /// `LeaderChanged` after an election, `Timeout` after the request timeout.
@@ -276,7 +276,7 @@ impl Consensus {
         outcome
     }
 
-    /// Hands leadership over to the voter `to`; returns when it leads.
+    /// Transfers leadership to the voter with id `to`, and waits until that voter is the leader.
     ///
     /// # Errors
     /// `NotLeader` when this member does not lead, `LeaderTransferTimeout`
@@ -296,7 +296,7 @@ impl Consensus {
         leads.await.map_err(|_| ProposeError::LeaderTransferTimeout)
     }
 
-    /// Resolves when the leader known here is not `from`; 0 means no leader.
+    /// Resolves when the id of the known leader differs from `from`. The id 0 means no leader.
     pub async fn leader_changed(&self, from: u64) {
         let raft = &self.inner.shared.raft;
         raft.wait_for_leader(|leader| leader != from).await;
@@ -310,13 +310,12 @@ impl Consensus {
         self.bounded(answered).await
     }
 
-    /// Resolves when this member is no longer one of the group. It should
-    /// then be stopped (CLU-8).
+    /// Resolves when this member is removed from the cluster. It should then be stopped (CLU-8).
     pub async fn removed(&self) {
         self.inner.shared.membership.removed().await;
     }
 
-    /// Leader, term and indexes as of now.
+    /// The current leader, term and indexes.
     pub fn status(&self) -> GroupStatus {
         self.inner.shared.status()
     }
@@ -348,7 +347,8 @@ impl Consensus {
     }
 }
 
-/// Returns whether the drive loop must be woken.
+/// Queues the callers, or calls `fail` on each if the queue refuses them. Returns whether the drive
+/// loop must be woken.
 fn add_or_fail<T>(
     queue: &CallerQueue<T>,
     callers: &mut Vec<T>,
@@ -377,9 +377,9 @@ fn conf_change(command: &Command) -> Option<(ConfChangeType, u64)> {
     Some((kind, change.member.as_ref().map_or(0, |member| member.id)))
 }
 
-/// Whether the client controls the command's depth. prost decodes 100 levels, and a command
-/// is one level deeper than its request. An undecodable command in the log would stop every
-/// member.
+/// Whether the command has nested transactions, and so may be too deep to decode. prost decodes at
+/// most 100 levels, and a command is one level deeper than its request. An undecodable command in
+/// the log would stop every member.
 fn is_nested(command: &Command) -> bool {
     let Some(Body::Txn(txn)) = &command.body else {
         return false;
@@ -388,7 +388,7 @@ fn is_nested(command: &Command) -> bool {
     ops.any(|op| matches!(op.request, Some(Op::RequestTxn(_))))
 }
 
-/// Counts a proposal as pending while it lives.
+/// A guard that counts a proposal in the pending metric until it is dropped.
 struct Pending;
 
 impl Pending {

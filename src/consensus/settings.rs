@@ -9,18 +9,20 @@ use super::transport::MAX_WAITING_BYTES;
 /// this many are applied again, at about 10 us each.
 pub const ENTRIES_PER_FLUSH: u64 = 32_768;
 
-/// The size of the committed entries in one `Ready`. A restart reads this much at a time.
+/// Limit on the size of the committed entries in one `Ready`. A restart replays the log in chunks
+/// of this size.
 const COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
 
-/// The size of the entries in one message to a follower, as in etcd.
+/// Limit on the size of the entries in one message to a follower, as in etcd.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Unacknowledged messages per follower. When a follower returns, raft reads all of them
-/// from disk at once: 32 MB, or some tens of milliseconds without heartbeats. In a busy
-/// cluster each message carries one sync's proposals, so this is many syncs ahead.
+/// Limit on unacknowledged messages per follower. When a follower reconnects, raft reads this many
+/// from disk at once. That is 32 MB, and delays heartbeats by some tens of milliseconds. Under load
+/// each message carries the proposals of one sync, so the leader can still be many syncs ahead.
 const MAX_INFLIGHT_MESSAGES: usize = 32;
 
-// Otherwise the transport would drop messages, and raft would read and send them again.
+// The messages in flight must fit in a lane. Otherwise the transport would drop some, and raft
+// would read and send them again.
 const _: () =
     assert!(MAX_INFLIGHT_MESSAGES as u64 * MAX_MESSAGE_BYTES <= MAX_WAITING_BYTES as u64 / 2);
 
@@ -30,7 +32,7 @@ const READ_RETRY: Duration = Duration::from_millis(500);
 /// The settings of one member.
 #[derive(Debug, Clone)]
 pub struct ConsensusSettings {
-    /// Created if it is missing.
+    /// The directory of the raft log. It is created if it is missing.
     pub raft_dir: PathBuf,
     /// Never 0.
     pub member_id: u64,
@@ -38,7 +40,7 @@ pub struct ConsensusSettings {
     pub heartbeat: Duration,
     /// At least two heartbeats.
     pub election_timeout: Duration,
-    /// LIM-1: limit of an encoded command.
+    /// The maximum size of an encoded command (LIM-1).
     pub max_request_bytes: usize,
     /// A command that takes longer to apply is logged.
     pub slow_apply: Duration,
@@ -53,13 +55,13 @@ pub struct ConsensusSettings {
     /// Entries between two flushes of the store; fewer if they are large. The log is
     /// trimmed after each flush.
     pub entries_per_flush: u64,
-    /// Applied entries that the log keeps for lagging peers. `None` keeps those since the
-    /// previous flush.
+    /// The number of applied entries that the log keeps for lagging peers. With `None`, it keeps
+    /// all entries since the previous flush.
     pub catch_up_entries: Option<u64>,
 }
 
 impl ConsensusSettings {
-    /// GEN-12: how long a request may take: 5 s and two elections.
+    /// How long a request may take: 5 s plus two election timeouts (GEN-12).
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
     }

@@ -1,6 +1,7 @@
 //! The traits through which raft obtains and installs snapshots.
 //!
-//! Raft's message only identifies a snapshot. `transfer` moves the data, and then the message.
+//! Raft's message only identifies a snapshot. `transfer` sends the data, and then gives the message
+//! to the receiver's raft.
 
 use raft::eraftpb::{Snapshot, SnapshotMetadata};
 
@@ -10,8 +11,8 @@ use crate::storage::StorageError;
 /// The sending side: asked by the drive thread when a member needs entries
 /// that the log no longer has. Must not block.
 pub trait SnapshotSource: Send {
-    /// Returns a snapshot for the member `to`, or `None` if none is ready. Raft then asks again at
-    /// the next heartbeat.
+    /// Returns a snapshot for the member with id `to`. If none is ready, returns `None`, and raft
+    /// asks again at the next heartbeat.
     ///
     /// `current` describes an entry that is already applied here; the snapshot may be newer. It
     /// must not be older than `truncated`, because the log has only the entries after that index.

@@ -1,7 +1,7 @@
 //! A member without threads or a clock, for simulations.
 //!
-//! A test runs the production loops one step at a time. It supplies the network, the
-//! log's disk and the ticks, and it flushes the store in the trimmer's place.
+//! A test runs the production loops one step at a time. It supplies the network, the log's disk and
+//! the ticks, and it flushes the store itself, because there is no trim thread.
 
 use std::ops::Deref;
 
@@ -14,7 +14,7 @@ use super::threads::assembly::{Assembled, assemble};
 pub use super::threads::assembly::{MemberParts, open_log};
 use crate::machine::Machine;
 
-/// See the [module](self).
+/// A member whose loops the caller runs step by step. See the [module documentation](self).
 pub struct Stepped {
     member: Assembled,
     /// A write that the drive loop has not been told about.
@@ -22,7 +22,7 @@ pub struct Stepped {
 }
 
 impl Stepped {
-    /// Like [`super::start`]. `configure` can fix raft's random election timeout, or plant
+    /// Like [`super::start`]. `configure` can make raft's election timeout deterministic, or inject
     /// a fault.
     pub fn start(
         settings: &ConsensusSettings,
@@ -93,7 +93,7 @@ impl Stepped {
         self.send(DriveEvent::Flushed(index));
     }
 
-    /// Drop the result before the next step.
+    /// Locks the machine. Drop the returned guard before the next step.
     pub fn machine(&self) -> impl Deref<Target = Machine> + '_ {
         self.member.apply_loop.machine()
     }

@@ -1,4 +1,4 @@
-//! A single member with a real machine, store and log: stops, crashes, trimming, limits and
+//! Tests a single member with a real machine, store and log: stops, crashes, trimming, limits and
 //! failures.
 
 pub(super) mod fixture;
@@ -113,7 +113,7 @@ async fn the_log_is_trimmed_and_a_crash_replays_little() {
         member.put(&format!("big/{i:03}"), &value).await;
     }
     member.trimmed(32).await;
-    // No segment may disappear during the copy.
+    // Purge first, so that no segment is deleted while `crash` copies the directory.
     member.threads().log.purge().unwrap();
     let member = open(member.crash()).await;
     assert_eq!(member.values("big/").len(), 40);
@@ -121,7 +121,7 @@ async fn the_log_is_trimmed_and_a_crash_replays_little() {
     assert!(replayed < 40, "{replayed} applied again");
 }
 
-/// This happens to a member that has missed an upgrade.
+/// A member that has missed an upgrade can receive a command that it does not know.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_of_a_later_release_stops_the_member() {
     let member = new_member().await;
@@ -144,7 +144,7 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     assert_eq!(refused.unwrap_err(), ProposeError::Stopped);
 }
 
-/// RocksDB would flush a memtable that slows reads only at the next write.
+/// Left to itself, RocksDB waits for the next write before it flushes a memtable that slows reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_in_writing_is_used_to_flush() {
     let member = new_member().await;
@@ -206,7 +206,7 @@ async fn the_drive_loop_applies_only_the_writes_of_a_single_client() {
     let threads: Vec<_> = commits[from..].iter().map(|each| &each.thread).collect();
     assert_eq!(threads[..10], ["stele-drive"; 10]);
     assert_eq!(threads[10..12], ["stele-apply"; 2]);
-    // The two threads apply in order.
+    // The commits are in revision order, although two threads made them.
     assert!(commits.is_sorted_by_key(|commit| commit.revision));
     assert_eq!(commits.last().unwrap().revision, member.store.revision());
     assert_eq!(member.values("many/").len(), 500);
@@ -300,7 +300,7 @@ async fn after_a_failure_no_write_is_accepted() {
         let member = new_member().await;
         let consensus = member.consensus.clone();
         member.propose(put("k/before", "v")).await.unwrap();
-        // Failpoints are global, so only this member's threads may fail.
+        // Failpoints are global, so the callback must spare the threads of other tests.
         let drive = member.threads().drive.as_ref().unwrap().thread().id();
         let apply = member.threads().apply.as_ref().unwrap().thread().id();
         let fails = move || {
@@ -362,7 +362,7 @@ impl SteppedFollower {
         }
     }
 
-    /// Receives an entry, with a commit index that covers the previous one.
+    /// Receives the entry at `index`, in a message that commits the entry before it.
     fn follow(&mut self, index: u64, data: Bytes) {
         let mut append = message(MessageType::MsgAppend, 2, MEMBER, index - 1);
         append.commit = index - 1;
@@ -417,7 +417,7 @@ fn the_apply_queue_is_bounded_in_bytes() {
         follower.follow(*index, data.clone());
         follower.persist()
     });
-    // The last one is not committed yet.
+    // One more entry is persisted than is queued, because the last one is not committed yet.
     assert_eq!(persisted.count(), ENTRIES + 1);
     follower.stepped.apply();
     follower.stepped.drive();

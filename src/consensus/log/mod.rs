@@ -1,9 +1,9 @@
-//! Opens the raft log at a start, and makes it agree with the store.
+//! Opens the raft log at startup, and makes it consistent with the store.
 //!
-//! The two become durable independently. Usually the log is ahead, and raft applies the
-//! difference again. The store is ahead after a crash while a snapshot was installed,
-//! and can be in a copy of a live directory. The store contains only committed entries,
-//! so the log then restarts after it.
+//! The log and the store become durable independently. Usually the log is ahead, and the entries
+//! that the store lacks are applied again. The store can be ahead after a crash during a snapshot
+//! install, or in a copy of a live directory. The store contains only committed entries, so the log
+//! is then emptied and continues from the store's applied index.
 
 mod raft_engine;
 #[cfg(test)]
@@ -37,7 +37,8 @@ pub(super) fn open(
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
-    // No entry adds the founding members, so a member that joins must get a snapshot.
+    // The log has no entries that add the founding members. Trim its first entry, so that a joining
+    // member always gets a snapshot, which lists them.
     log.trim(FIRST_APPLIED.0.min(applied.0));
     Ok(log)
 }
@@ -47,8 +48,8 @@ fn create(settings: &WalSettings, owner: Metadata, applied: (u64, u64)) -> Resul
     if index > FIRST_APPLIED.0 {
         return Err(WalError::NoLog(settings.dir.path().to_owned()));
     }
-    // A founding member starts in term 1, so that its first election makes term 2, as in
-    // etcd (GEN-6). A member that joins has no term.
+    // A founding member starts in term 1, so that its first election results in term 2, as in etcd
+    // (GEN-6). A member that joins has no term.
     let hard_state = HardState {
         term,
         commit: index,
@@ -86,7 +87,8 @@ fn restart_after(log: &Wal, applied: (u64, u64)) -> Result<(), ConsensusStartErr
 /// The state with which raft starts.
 pub(super) fn recovered(log: &Wal, applied_index: u64) -> Recovered {
     let mut hard_state = log.hard_state();
-    // A commit index is written only with later entries, so the store may know a newer one.
+    // A new commit index is usually persisted only with the next write to the log, so the store's
+    // applied index may be higher.
     hard_state.commit = hard_state.commit.max(applied_index);
     Recovered {
         hard_state,

@@ -16,7 +16,7 @@
 //! | any | the number of items, then the items |
 //! | 4 | CRC32 of the items XOR the file's number, little-endian |
 //!
-//! A recycled file ends in stale batches, which carry the file's former number.
+//! A recycled file ends in stale batches, whose checksums were made with the file's former number.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ const APPENDED: &str = ".raftlog";
 const REWRITTEN: &str = ".rewrite";
 const RESERVED: &str = ".raftlog.reserved";
 
-/// A magic string, a version and an alignment. The checksums cover everything that matters.
+/// The file header holds a magic string, a version and an alignment. It is not validated, because
+/// the batches have checksums.
 const FILE_HEADER_BYTES: usize = 69;
 const BATCH_HEADER_BYTES: usize = 16;
 
@@ -55,7 +56,7 @@ impl<'a> OldFiles<'a> {
         Ok(OldFiles { dir, names })
     }
 
-    /// Rewrites the log in the current format. Returns `None` if it was never written to.
+    /// Rewrites the log in the current format. Returns `None` if the old log is empty.
     pub(super) fn convert(
         &self,
         settings: &WalSettings,
@@ -95,7 +96,7 @@ impl<'a> OldFiles<'a> {
     }
 
     pub(super) fn remove(self) -> Result<(), WalError> {
-        // `LOCK` goes first: it is recognised only beside the other files.
+        // Remove `LOCK` first, because `find` ignores it once the log files are gone.
         self.names.iter().rev().try_for_each(|name| {
             let removed = self.dir.remove(name);
             removed.map_err(WalError::io("purge", self.dir.path().join(name)))
@@ -134,8 +135,8 @@ impl<'a> OldFiles<'a> {
             let Some(last_used) = rest.iter().rposition(|byte| *byte != 0) else {
                 continue;
             };
-            // Appended batches were synced one by one, so a later one proves damage. It
-            // may begin at any byte, because the damage may be in a length.
+            // Appended batches were synced one by one, so a valid batch after an unreadable one
+            // proves damage. Search at every offset, because a length field may be damaged.
             let has_later_batch = suffix == APPENDED
                 && (1..last_used).any(|start| file_number(&rest[start..]) == Some(number));
             if has_later_batch || position + 1 < files.len() {
@@ -183,7 +184,7 @@ struct OldLog {
 
 impl OldLog {
     fn apply(&mut self, items: Vec<BatchItem>) {
-        // A crash may have interrupted a copy, so it does not replace later entries.
+        // A crash may have left a copy incomplete, so copied entries must not truncate the log.
         let is_copy = items
             .iter()
             .any(|item| matches!(item, BatchItem::PartialCopy));
@@ -206,7 +207,8 @@ impl OldLog {
     }
 }
 
-/// The offset of the items and the length, if `bytes` begin like a batch below 4 GB.
+/// Returns the offset of a batch's items and the batch's length, if `bytes` starts with a plausible
+/// header of a batch under 4 GB.
 fn batch_header(bytes: &[u8]) -> Option<(usize, usize)> {
     let [0, 0, 0, a, b, c, d, 0, 0, 0, 0, 0, e, f, g, h, ..] = *bytes else {
         return None;
@@ -217,7 +219,7 @@ fn batch_header(bytes: &[u8]) -> Option<(usize, usize)> {
         .then_some((items, length))
 }
 
-/// The number of the file that a batch was written to. It is random if the batch is damaged.
+/// Recovers the file number from a batch's checksum. A damaged batch yields an arbitrary number.
 fn file_number(bytes: &[u8]) -> Option<u32> {
     let (items, length) = batch_header(bytes)?;
     checksum_difference(&bytes[items..length])
@@ -228,7 +230,7 @@ fn checksum_difference(block: &[u8]) -> Option<u32> {
     Some(crc32fast::hash(content) ^ u32::from_le_bytes(*checksum))
 }
 
-/// The items and the length of the batch that `bytes` begin with.
+/// Parses the batch at the start of `bytes`, and returns its items and its length.
 fn read_batch(bytes: &Bytes, number: u32) -> Option<(Vec<BatchItem>, usize)> {
     let (items, length) = batch_header(bytes)?;
     let entries = bytes.slice(BATCH_HEADER_BYTES..items);
@@ -273,7 +275,7 @@ fn read_items(input: &mut &[u8], entries: &Bytes) -> Option<Vec<BatchItem>> {
                     BatchItem::Base((base.index, base.term))
                 }
                 (b"__\x01", _) => BatchItem::PartialCopy,
-                // `installing`: the store shows whether a snapshot was installed.
+                // Skip the `installing` key: the store shows whether a snapshot was installed.
                 _ => continue,
             }),
             _ => return None,

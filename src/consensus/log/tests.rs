@@ -1,4 +1,5 @@
-//! Logs and stores that disagree, raft's view of a real log, and logs of raft-engine.
+//! Tests a log that disagrees with the store, raft's view of a real log, and the conversion of
+//! raft-engine logs.
 
 use std::fs;
 use std::ops::Range;
@@ -98,7 +99,7 @@ fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
 /// recycled last file.
 const OLD_BASE: (u64, u64) = (300, 3);
 
-/// Copies that log, and returns the paths of its `.raftlog` files in order.
+/// Copies the log in `tests/data/raft-engine`. Returns the paths of its `.raftlog` files in order.
 fn copy_old_log(to: &TempDir) -> Vec<PathBuf> {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/raft-engine");
     let mut paths = Vec::new();
@@ -133,10 +134,10 @@ fn an_interrupted_conversion_is_repeated_or_finished() {
 #[test]
 fn a_damaged_old_log_is_refused_and_kept() {
     let dir = tempfile::tempdir().unwrap();
-    // The files before these wait to be recycled.
+    // Only the last three files are in use. The earlier ones are waiting to be recycled.
     for file in copy_old_log(&dir).into_iter().rev().take(3) {
         let content = fs::read(&file).unwrap();
-        // The header, the entries and the items of the first batch.
+        // Damage each byte of the first batch in turn: its header, entries and items.
         for byte in 69..125 {
             let mut damaged = content.clone();
             damaged[byte] ^= 0x10;

@@ -1,8 +1,8 @@
-//! Many calls of one task, handed to consensus together.
+//! Batches the proposals and read barriers of one task, and hands them to consensus together.
 //!
 //! A connection polls its calls inside [`ProposalBatch::collect`]. Their proposals and read
-//! barriers stay on the thread until [`ProposalBatch::flush`] queues them all and wakes the drive
-//! loop once. The barriers share one round, which begins after all of their requests have
+//! barriers are buffered until [`ProposalBatch::flush`] queues them all and wakes the drive loop
+//! once. The barriers share one read index round, which begins after all of their requests have
 //! arrived, so the reads stay linearizable. Timeouts use the connection's timer.
 //!
 //! Outside a batch, a caller is queued at once and has its own timer.
@@ -24,7 +24,7 @@ thread_local! {
 /// Collects proposals and read barriers for one [`Consensus`].
 pub struct ProposalBatch {
     consensus: Consensus,
-    /// Moves to the thread during [`ProposalBatch::collect`].
+    /// Moved into the thread-local `CURRENT` during [`ProposalBatch::collect`].
     collected: Option<Box<Collected>>,
 }
 
@@ -50,8 +50,8 @@ impl ProposalBatch {
         }
     }
 
-    /// Runs `poll`, which polls one call and uses no other [`Consensus`]. Returns the time
-    /// at which that call must be polled again, because it will time out.
+    /// Runs `poll`, which must poll one call and must not use another [`Consensus`]. Returns the
+    /// call's earliest timeout, if any. The call must be polled again at that time.
     #[must_use]
     pub fn collect(&mut self, now: Instant, poll: impl FnOnce()) -> Option<Instant> {
         let new = || {
@@ -77,7 +77,7 @@ impl ProposalBatch {
     }
 }
 
-/// Ends the collection, even after a panic: the thread goes on to run other tasks.
+/// Takes the batch back out of `CURRENT`, even after a panic, so that other tasks do not see it.
 struct TakeBack<'a>(&'a mut Option<Box<Collected>>);
 
 impl Drop for TakeBack<'_> {
@@ -86,7 +86,8 @@ impl Drop for TakeBack<'_> {
     }
 }
 
-/// As Tokio's `timeout_at`, but registers no timer inside a [`ProposalBatch`]. `None`: timed out.
+/// Like Tokio's `timeout_at`, but registers no timer inside a [`ProposalBatch`]. Returns `None` on
+/// a timeout.
 pub fn timeout_at<F: Future>(
     deadline: Instant,
     mut work: Pin<&mut F>,
@@ -110,7 +111,7 @@ pub fn timeout_at<F: Future>(
     })
 }
 
-/// Reads the clock only outside a batch.
+/// The current time. Inside a batch this is the batch's cached time, which saves a clock read.
 pub(super) fn now() -> Instant {
     CURRENT.with_borrow(|current| {
         current
@@ -119,7 +120,7 @@ pub(super) fn now() -> Instant {
     })
 }
 
-/// Adds a caller to the current batch. Without one, queues it at once.
+/// Adds a caller to the current batch. Outside a batch, queues the caller at once.
 pub(super) fn add(consensus: &Consensus, push: impl FnOnce(&mut Callers)) {
     CURRENT.with_borrow_mut(|current| match current {
         Some(batch) => push(&mut batch.callers),

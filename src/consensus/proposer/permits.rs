@@ -1,9 +1,9 @@
 //! Limits the commands in flight, and the callers that wait to propose one.
 //!
-//! A command takes permits by its size, which bounds both count and bytes. When no permits are
-//! left, callers wait in order. They hold their decoded requests, so they have a similar limit,
-//! large enough for any backlog that a member can clear within the request timeout. Beyond
-//! that, clients get "too many requests", as in etcd (LIM-7).
+//! A command takes permits in proportion to its size, and at least one. This bounds both count and
+//! bytes. When no permits are left, callers wait in order. Waiting callers keep their requests in
+//! memory, so they are limited too. That limit covers any backlog that a member can clear within
+//! the request timeout. Beyond it, clients get "too many requests", as in etcd (LIM-7).
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use crate::consensus::error::ProposeError;
 
-/// 8192 commands, 64 MB.
+/// Allows up to 8192 commands or 64 MB in flight.
 pub(super) const PERMITS: u32 = 8192;
 
-/// 65,536 commands, 512 MB.
+/// Allows up to 65,536 commands or 512 MB to wait for permits.
 const WAITING_PERMITS: u32 = 8 * PERMITS;
 
 const BYTES_PER_PERMIT: usize = 8 << 10;

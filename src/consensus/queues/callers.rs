@@ -1,7 +1,7 @@
 //! Proposals and readers that the drive loop has not taken yet.
 //!
-//! Only the first item in a queue wakes the loop. During a sync the loop mutes the queue of
-//! proposals, and checks it when the sync is done.
+//! Only the first item in a queue wakes the loop. While the log is being synced, the proposal queue
+//! is *muted*: it does not wake the loop, which checks it after the sync.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -33,8 +33,8 @@ impl CallerQueues {
         self.readers.close();
     }
 
-    /// Check this after sending an event. If it is false, the event will be handled or
-    /// dropped.
+    /// Senders check this after sending an event. If it returns false, the drive loop will still
+    /// handle or drop the event, so the sender cannot wait forever.
     pub(in crate::consensus) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
@@ -46,7 +46,7 @@ pub(in crate::consensus) struct CallerQueue<T> {
 }
 
 struct QueueState<T> {
-    /// At most `capacity`; none once closed.
+    /// Holds at most `capacity` items, and is empty once the queue is closed.
     items: Vec<T>,
     is_muted: bool,
     is_closed: bool,
@@ -71,7 +71,7 @@ impl<T> CallerQueue<T> {
         }
     }
 
-    /// Takes all `items` or none. Returns whether the drive loop must be woken.
+    /// Queues either all `items` or none. Returns whether the drive loop must be woken.
     pub(in crate::consensus) fn add_all(&self, items: &mut Vec<T>) -> Result<bool, Refused> {
         if items.is_empty() {
             return Ok(false);
@@ -108,7 +108,7 @@ impl<T> CallerQueue<T> {
         state.is_closed = true;
         let items = std::mem::take(&mut state.items);
         drop(state);
-        // Outside the lock, because dropping an item wakes its caller.
+        // Drop the items outside the lock, because dropping one wakes its caller.
         drop(items);
     }
 }

@@ -33,7 +33,7 @@ struct Queue<T> {
 }
 
 struct ChannelState<T> {
-    /// At most `capacity`, apart from forced ones; none once the receiver is gone.
+    /// Only `force_send` can grow this beyond `capacity`. Empty once the receiver is dropped.
     items: VecDeque<T>,
     senders: usize,
     has_receiver: bool,
@@ -43,7 +43,7 @@ struct ChannelState<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::consensus) struct Disconnected;
 
-/// Returns the item to the sender.
+/// Why `try_send` failed. Contains the item that was not sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::consensus) enum TrySendError<T> {
     Full(T),
@@ -65,7 +65,7 @@ pub(in crate::consensus) enum RecvTimeoutError {
 pub(in crate::consensus) struct Sender<T>(Arc<Queue<T>>);
 
 impl<T> Sender<T> {
-    /// Waits for room.
+    /// Sends an item, blocking while the queue is full.
     pub(in crate::consensus) fn send(&self, item: T) -> Result<(), Disconnected> {
         let queue = &*self.0;
         let mut state = queue.state.lock();
@@ -108,7 +108,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// The number of free slots. A sole sender can rely on it.
+    /// The number of free slots. If there is only one sender, they stay free until it sends.
     pub(in crate::consensus) fn room(&self) -> usize {
         self.0
             .capacity
@@ -201,7 +201,7 @@ impl<T> Drop for Receiver<T> {
         let items = std::mem::take(&mut state.items);
         drop(state);
         self.0.has_room.notify_all();
-        // Outside the lock, because an item may hold a sender of this queue.
+        // Drop the items outside the lock: one may hold a sender, whose `Drop` takes the lock.
         drop(items);
     }
 }

@@ -13,15 +13,15 @@ use super::channel::{Receiver, Sender, bounded};
 use crate::consensus::replica::Progress;
 use crate::machine::Conf;
 
-/// Queued messages of peers. Raft keeps some tens of appends in flight per peer, plus
+/// Limit on queued messages from peers. Raft keeps some tens of appends in flight per peer, plus
 /// heartbeats and responses.
 pub(in crate::consensus) const MAX_MESSAGES: usize = 4096;
 
-/// The total size of their entries: a few dozen full appends. A longer queue would not help
-/// a drive loop that is this far behind.
+/// Limit on the total size of the entries in queued messages: a few dozen full appends. A longer
+/// queue would not help a drive loop that is this far behind.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
-/// The messages of peers, and events from the other threads. Those wait if it is full.
+/// Room for peers' messages plus events from local threads. Local threads block if it is full.
 pub(in crate::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
 
 /// Everything that the drive loop reacts to, besides the clock.
@@ -62,7 +62,7 @@ pub(in crate::consensus) enum DriveEvent {
 /// A log write is durable, and so are all earlier ones.
 pub(in crate::consensus) struct Persisted {
     pub(in crate::consensus) number: u64,
-    /// The messages that waited for it.
+    /// The messages that could not be sent until the write was durable.
     pub(in crate::consensus) messages: Vec<Message>,
 }
 
@@ -83,8 +83,8 @@ pub fn inbox() -> (PeerInbox, Events) {
 #[error("too many messages of peers wait")]
 pub struct Full;
 
-/// Takes the messages of peers. It exists before [`start`](crate::consensus::start), so
-/// that the transport can hold it.
+/// Accepts messages from peers. It is created before [`start`](crate::consensus::start) is called,
+/// because the transport needs it.
 #[derive(Clone)]
 pub struct PeerInbox {
     events: Sender<DriveEvent>,
@@ -99,11 +99,11 @@ struct InboxUsage {
 }
 
 impl InboxUsage {
-    /// Counts a message, unless it exceeds a limit.
+    /// Adds a message to the usage. Returns false, and adds nothing, if a limit would be exceeded.
     fn reserve(&self, bytes: usize) -> bool {
         let messages = self.messages.fetch_add(1, Ordering::Relaxed);
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // A message that is larger than the limit gets through alone.
+        // A message that exceeds the byte limit by itself is accepted if no other data is queued.
         let has_room =
             messages < MAX_MESSAGES && (before == 0 || before + bytes <= MAX_MESSAGE_BYTES);
         if !has_room {
@@ -161,18 +161,19 @@ impl PeerInbox {
 
     /// The last message to this peer could not be sent.
     pub fn unreachable(&self, id: u64) {
-        // Raft finds out anyway, a heartbeat later.
+        // Losing this report is harmless: raft notices the missing message at the next heartbeat.
         let _ = self.send(DriveEvent::Unreachable(id));
     }
 
     /// Reports whether a snapshot has reached a peer. After a `MsgSnapshot`, raft sends
     /// that peer no entries until this is called.
     pub fn snapshot_sent(&self, id: u64, ok: bool) {
-        // There is one report per snapshot. It fails only when the loop has ended.
+        // Bypassing the capacity is safe, because there is only one report per snapshot. Sending
+        // fails only when the loop has ended.
         let _ = self.events.force_send(DriveEvent::SnapshotSent { id, ok });
     }
 
-    /// The others say that this member has been removed.
+    /// Reports that, according to a peer, this member has been removed.
     pub fn removed(&self) {
         // If this is lost, the peer repeats it after our next message.
         let _ = self.send(DriveEvent::Removed);

@@ -20,7 +20,7 @@ pub trait StoredLog {
     fn term(&self, index: u64) -> Result<u64, raft::Error>;
 }
 
-/// The log's state at a start.
+/// The log's state at startup.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub struct Recovered {
     pub hard_state: HardState,
@@ -75,7 +75,7 @@ impl<L: StoredLog> LogView<L> {
         self.truncated.0
     }
 
-    /// Never decreases: during an install, an older index may still be reported.
+    /// Raises the applied index. Ignores a lower one, which can arrive during a snapshot install.
     pub(in crate::consensus) fn set_applied(&mut self, index: u64) {
         self.applied.0 = self.applied.0.max(index);
     }
@@ -216,7 +216,7 @@ impl<L: StoredLog> Storage for LogView<L> {
     }
 }
 
-/// An upper bound of the encoded size, which is cheaper to compute than the size.
+/// An upper bound on the entry's encoded size. It is cheaper to compute than the exact size.
 fn entry_bytes(entry: &Entry) -> u64 {
     const MAX_OTHER_FIELDS_BYTES: usize = 32;
     (entry.data.len() + entry.context.len() + MAX_OTHER_FIELDS_BYTES) as u64

@@ -9,7 +9,7 @@ use crate::machine::Conf;
 /// A committed membership change that raft has not applied yet.
 pub(super) struct PendingConf {
     pub(super) index: u64,
-    /// The write that persists a commit index which covers the change.
+    /// The number of the log write that persists a commit index of at least `index`.
     pub(super) write: u64,
     /// The resulting members, once the machine has applied the change.
     pub(super) decided: Option<Conf>,
@@ -25,8 +25,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.apply_confs();
     }
 
-    /// Starts a transfer, which ends within an election timeout. Returns false unless this
-    /// member leads and `to` is another voter.
+    /// Starts a leadership transfer, which ends within an election timeout. Returns false unless
+    /// this member leads and `to` is another voter.
     pub fn transfer_leadership(&mut self, to: u64) -> bool {
         let is_voter = self.node.raft.prs().conf().voters().contains(to);
         if !self.is_leader() || !is_voter || to == self.id {
@@ -61,7 +61,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Updates raft's members to the machine's. They differ by one change at most.
+    /// Updates raft's member list to match the machine's. The two differ by at most one change.
     pub(super) fn set_members(&mut self, conf: &Conf) {
         let raft = &self.node.raft;
         let now = raft.prs().conf().to_conf_state();
@@ -110,10 +110,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.is_installing() && (is_log_durable || !self.is_sole_voter())
     }
 
-    /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, by its rank among
-    /// the voters. Raft would wait for up to two. That matters after a split vote, and when
-    /// the only electable member asked before the others' leader lease ran out. It needs
-    /// pre-vote, because a rising term would reset the others' timers.
+    /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
+    /// id. Raft would wait for up to two timeouts. The early retry helps after a split vote, and
+    /// when the only electable member asked for votes before the others' leader lease expired. This
+    /// requires pre-vote: otherwise each retry would raise the term and reset the other voters'
+    /// election timers.
     pub(super) fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
         let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
@@ -150,7 +151,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Becomes a follower, but still sends the leader's queued messages at once.
+    /// Becomes a follower. Messages that were queued as the leader are still sent at once.
     fn step_down(&mut self) {
         self.urgent.append(&mut self.node.raft.msgs);
         let term = self.node.raft.term;
@@ -166,7 +167,7 @@ pub fn conf_state(conf: &Conf) -> ConfState {
     }
 }
 
-/// The first change that leads from raft's members to `conf`.
+/// The first change needed to turn raft's member list into `conf`, or `None` if they are equal.
 fn difference(now: &ConfState, conf: &Conf) -> Option<ConfChange> {
     let added =
         |wanted: &[u64], present: &[u64]| wanted.iter().copied().find(|id| !present.contains(id));

@@ -6,12 +6,12 @@
 //!
 //! The group's safety depends on these rules for the caller:
 //!
-//! - The `messages` of an [`ReadyOutput`] may be sent at once. Those in a [`LogWrite`] may be
-//!   sent only when it is durable.
+//! - The `messages` of a [`ReadyOutput`] may be sent at once. Those in a [`LogWrite`] may be sent
+//!   only when it is durable.
 //! - Writes become durable in order, and are reported with [`Replica::persisted`].
 //! - `apply` goes to the machine in order. [`Replica::tick`] reports the applied index, and
 //!   [`Replica::conf_applied`] the result of a membership change.
-//! - `run` differs after each restart.
+//! - `ReplicaStart::run` must have a new value after each restart.
 //!
 //! This module adds the following to raft 0.7:
 //!
@@ -20,10 +20,10 @@
 //! - Messages that raft would drop only because of their timing are held for a while:
 //!   proposals during a leadership transfer, reads before the leader's first commit, and a
 //!   second membership change.
-//! - A failed candidate retries within one election timeout. Its delay differs from its peers'.
+//! - A failed candidate retries within one election timeout. Voters use different delays.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
-//! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it
-//!   could lead the same term again after a crash, and replace entries that they have.
+//! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
+//!   the same term again after a crash, and replace entries that the learners already have.
 
 mod log_view;
 mod members;
@@ -56,7 +56,7 @@ use transfers::Transfers;
 pub use writes::LogWrite;
 use writes::WriteNumbers;
 
-/// How often in a row trimming is postponed for a lagging peer. A trim is due every 32 MB
+/// How many times in a row trimming may be postponed for a lagging peer. A trim is due every 32 MB
 /// or 32,768 entries.
 const MAX_POSTPONED_TRIMS: u32 = 16;
 
@@ -76,14 +76,14 @@ pub struct ReplicaStart<L> {
     pub conf: Conf,
     pub source: Box<dyn SnapshotSource>,
     pub logger: slog::Logger,
-    /// Never the same for two runs of this member.
+    /// Identifies this run of the member. It must be different after each restart.
     pub run: u64,
     /// Ticks after which a read index request is repeated.
     pub read_retry_ticks: u64,
     /// Shortens the wait for the first election.
     pub advance_election: bool,
-    /// Applied entries that the log keeps for lagging peers. `None` keeps those since the
-    /// previous flush.
+    /// The number of applied entries that the log keeps for lagging peers. With `None`, it keeps
+    /// all entries since the previous flush.
     pub catch_up_entries: Option<u64>,
 }
 
@@ -112,11 +112,11 @@ pub enum Payload {
 pub struct Progress {
     /// The member's log matches the leader's up to this index.
     pub matched: u64,
-    /// It has answered within the last election timeout.
+    /// Whether the member has responded within the last election timeout.
     pub is_recent_active: bool,
 }
 
-/// See the [module](self).
+/// One member's raft node, and the rules described in the [module documentation](self).
 pub struct Replica<L: StoredLog, W, R> {
     node: RawNode<LogView<L>>,
     id: u64,
@@ -124,14 +124,14 @@ pub struct Replica<L: StoredLog, W, R> {
     has_pre_vote: bool,
     read_retry_ticks: u64,
     tick: u64,
-    /// Commands not yet given to raft: it drops them while it has no leader.
+    /// Commands not yet given to raft, which would drop them while there is no leader.
     queued: Vec<Entry>,
-    /// Membership changes. The leader takes one at a time.
+    /// Membership changes not yet given to raft. The leader accepts only one at a time.
     queued_confs: VecDeque<Entry>,
-    /// The term and the caller of each proposal, by its id. On a leader, a caller that has
-    /// given up keeps its permit until the command is applied or may be lost.
+    /// Maps a proposal's id to its term and its caller. On a leader, a caller that has given up
+    /// stays here and holds its permit until the command is applied or the leadership ends.
     waiters: FxHashMap<u64, (u64, W)>,
-    /// The contexts of entries are slices of this, which saves an allocation each.
+    /// Entry contexts are split off this buffer, which saves one allocation per entry.
     contexts: BytesMut,
     reads: ReadRounds<R>,
     /// Messages that raft cannot take yet, each with the tick of its arrival.
@@ -140,18 +140,18 @@ pub struct Replica<L: StoredLog, W, R> {
     /// The tick of each peer's last message.
     heard: FxHashMap<u64, u64>,
     pending_confs: VecDeque<PendingConf>,
-    /// The index of the last entry in an output's `apply`.
+    /// The index of the last entry that was handed out to be applied.
     last_sent_to_apply: u64,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
-    /// A hard state that can wait for the next write.
+    /// A changed hard state that needs no sync of its own. It is persisted with a later write.
     unwritten_hard_state: Option<HardState>,
     writes: WriteNumbers,
     /// The current term and vote.
     vote: (u64, u64),
-    /// While writes are pending, the tick of their last progress.
+    /// The tick at which the pending writes last made progress. `None` if no write is pending.
     waiting_since: Option<u64>,
-    /// While a snapshot is installed, the number of its write.
+    /// The number of the log write that belongs to the snapshot being installed, if any.
     installing: Option<u64>,
     last_role: Role,
     postponed_trims: u32,
@@ -171,7 +171,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let view = LogView::new(start.log, start.recovered, applied, start.source);
         let mut node = RawNode::new(&config, view, &start.logger)?;
         if start.advance_election && config.pre_vote {
-            // Like etcd's `advanceTicks`. The pre-vote protects an existing leader.
+            // Start the first election early, like etcd's `advanceTicks`. Pre-vote keeps this from
+            // disrupting an existing leader.
             node.raft.election_elapsed = config.election_tick.saturating_sub(2);
         }
         let last_role = Role {
@@ -210,7 +211,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         })
     }
 
-    /// A sole voter need not wait for an election timeout. Call this first.
+    /// Starts an election at once if this is the only voter. Call this before any other method.
     pub fn campaign_if_alone(&mut self) -> Result<(), raft::Error> {
         if self.is_sole_voter() {
             self.node.campaign()?;
@@ -272,8 +273,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Advances the clock, and reports the applied index. Returns whether readers have
-    /// waited for another retry interval.
+    /// Advances the clock by one tick, and tells raft the applied index. Returns true once per
+    /// retry interval while readers are still waiting for a read index.
     pub fn tick(&mut self, applied: u64) -> bool {
         self.tick += 1;
         self.applied(applied);
@@ -285,8 +286,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if let Some(context) = context {
             self.node.read_index(context);
         }
-        // Raft must not read the log during an install, and a sole voter must not win
-        // before its log is durable.
+        // Skip raft's tick if an election would be unsafe. Raft must not read the log during a
+        // snapshot install, and a sole voter must not win before its log is durable.
         if self.may_campaign() || self.is_leader() {
             self.node.tick();
             self.hurry_candidate();
@@ -299,10 +300,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         is_read_slow
     }
 
-    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns
-    /// the index and term of the last trimmed entry, or `None` if peers need them all.
+    /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the index
+    /// and term of the last trimmed entry, or `None` if nothing can be trimmed yet.
     pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
-        // Before an election raft reads the entries after its own applied index.
+        // Never trim past raft's own applied index: it reads the later entries before an election.
         self.applied(applied);
         let applied = applied.min(self.node.raft.raft_log.applied);
         let mut index = applied;
@@ -386,7 +387,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         heard.count() > ids.len() / 2
     }
 
-    /// The index up to which all responsive peers have the log or are receiving a snapshot.
+    /// The highest index that every responsive peer has, or will have from a snapshot in transit.
     fn needed_by_peers(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
@@ -398,7 +399,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         needed.min().unwrap_or(u64::MAX)
     }
 
-    /// The index after which the receivers of snapshots need the log.
+    /// Entries after the returned index must be kept for the peers that are receiving a snapshot.
     fn needed_by_receivers(&mut self) -> u64 {
         self.note_transfers();
         let progress = self.node.raft.prs();

@@ -13,9 +13,9 @@ pub struct ReadyOutput<W, R> {
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
     pub apply: ApplyWork<W, R>,
-    /// Readers whose round ended with a change of the leader.
+    /// Readers that must fail because the leader changed during their round.
     pub failed_reads: Vec<R>,
-    /// Leader, role and term, if one has changed.
+    /// The new leader, role and term, if any of them has changed.
     pub role: Option<Role>,
     /// The commit index, if the hard state has changed.
     pub committed: Option<u64>,
@@ -38,12 +38,12 @@ impl<W, R> ReadyOutput<W, R> {
     }
 }
 
-/// Work for the machine, in this order.
+/// Work for the machine. The fields are processed in declaration order.
 pub struct ApplyWork<W, R> {
     pub snapshot: Option<Snapshot>,
-    /// Committed entries, each with its caller if that is on this member.
+    /// Committed entries. An entry that was proposed on this member comes with its waiting caller.
     pub entries: Vec<(Entry, Option<W>)>,
-    /// Readers, and the index that each group waits for.
+    /// Groups of readers, each with the index that must be applied before they continue.
     pub reads: Vec<(u64, Vec<R>)>,
 }
 
@@ -60,7 +60,7 @@ impl<W, R> ApplyWork<W, R> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Role {
-    /// 0 while none is known.
+    /// The leader's member id, or 0 while no leader is known.
     pub leader: u64,
     pub term: u64,
     pub role: StateRole,
@@ -85,9 +85,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.urgent.is_empty() || (!self.is_installing() && self.node.has_ready())
     }
 
-    /// Sends the latest heartbeat response during an install, while raft's other output waits.
-    /// The leader may need this member for its quorum, and the response promises nothing about
-    /// the disk. Only one is sent per tick, because each makes the leader repeat an append.
+    /// Sends the latest heartbeat response during a snapshot install, while raft's other output
+    /// waits. The leader may need this member for its quorum, and the response promises nothing
+    /// about the disk. Only one is sent per tick, because each makes the leader repeat an append.
     pub(super) fn answer_last_heartbeat(&mut self) {
         let responses = self.node.raft.msgs.extract_if(.., |message| {
             message.get_msg_type() == MessageType::MsgHeartbeatResponse
@@ -102,7 +102,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.node.on_persist_ready(self.writes.durable_ready());
         self.apply_confs();
         if self.installing.take_if(|write| *write <= number).is_some() {
-            // Raft would otherwise read entries that the snapshot has replaced.
+            // Advance raft's applied index, or it would read entries that the snapshot replaced.
             self.applied(self.node.store().applied_index());
         }
     }
@@ -132,7 +132,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             hard_state: None,
             messages: ready.take_persisted_messages(),
         };
-        // Raft lets a leader send at once, as if its vote were durable.
+        // Raft assumes that a leader's vote is durable, and lets it send at once. A sole voter's
+        // vote may not be durable yet, so its messages then wait for the write.
         match self.writes.is_vote_persisted() {
             true => output.messages.append(&mut ready.take_messages()),
             false => write.messages.append(&mut ready.take_messages()),
@@ -149,7 +150,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if must_sync {
             write.hard_state = self.unwritten_hard_state.take();
         }
-        // Messages must also wait for earlier writes. An empty write queues them behind those.
+        // The messages must also wait for earlier writes. If any are pending, issue an empty write
+        // to carry the messages.
         if must_sync || (!write.messages.is_empty() && !self.is_persisted()) {
             self.waiting_since.get_or_insert(self.tick);
             self.writes.issued = write.number;
@@ -165,12 +167,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         output
     }
 
-    /// Returns the snapshot's index and term.
+    /// Marks a snapshot as being installed, and returns its index and term.
     fn begin_install(&mut self, snapshot: &Snapshot) -> (u64, u64) {
         let metadata = snapshot.get_metadata();
         self.node.mut_store().restore(metadata);
         self.installing = Some(self.writes.ready);
-        // The snapshot includes all earlier changes.
+        // The snapshot includes all earlier membership changes.
         self.pending_confs.clear();
         self.last_sent_to_apply = metadata.index;
         (metadata.index, metadata.term)

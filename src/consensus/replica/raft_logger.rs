@@ -19,7 +19,7 @@ impl Drain for ToTracing {
 
     fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), slog::Never> {
         let mut text = record.msg().to_string();
-        // Writing to a string cannot fail, and a log line may be incomplete.
+        // Ignore errors: writing to a string cannot fail, and an incomplete line is harmless.
         let _ = record.kv().serialize(record, &mut Appended(&mut text));
         match record.level() {
             Level::Critical | Level::Error => tracing::error!(target: "stele::raft", "{text}"),

@@ -4,28 +4,28 @@
 //! The readers continue when that index is applied here. Readers that arrive during a round
 //! wait for the next one (GEN-14).
 //!
-//! Each request has a unique context, also across retries and restarts. Raft would take the
-//! confirmation of an earlier request for that of a later one (etcd-io/raft #397).
+//! Each request has a unique context, even across retries and restarts. Otherwise raft could
+//! mistake the confirmation of an earlier request for that of a later one (etcd-io/raft #397).
 
 /// The readers of one member.
 pub(super) struct ReadRounds<R> {
     member_id: u64,
-    /// Differs for each start of this member.
+    /// Identifies this run of the member. It is different after each restart.
     run: u64,
-    /// The number in the last context.
+    /// The sequence number of the last read index request.
     last_request: u64,
     /// The readers for the next round.
     waiting: Vec<R>,
     round: Option<Round<R>>,
-    /// For how long readers have had no leader to ask.
+    /// The number of ticks that readers have waited for a round to begin.
     stalled_ticks: u64,
 }
 
 /// Readers whose request has been sent.
 struct Round<R> {
     readers: Vec<R>,
-    /// The response to this or any later request is valid: all were sent after the readers
-    /// arrived.
+    /// The number of the round's first request. A response to this or any later request ends the
+    /// round, because all of them were sent after the readers arrived.
     first_request: u64,
     asked_at_tick: u64,
     /// The leader and term at the first request.

@@ -10,10 +10,10 @@ use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::machine::command::Command;
 use crate::machine::version;
 
-/// The size of the commands in one message to the leader, the same as in an append.
+/// Size limit for the commands forwarded to the leader in one message. Appends use the same value.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
 
-/// The limits of held messages: a few full batches per peer. Further ones are dropped.
+/// Limits on held messages: a few full batches per peer. Messages beyond them are dropped.
 const MAX_HELD_MESSAGES: usize = 256;
 const MAX_HELD_BYTES: usize = 16 << 20;
 
@@ -72,7 +72,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Keeps a stale rejection from lowering a follower's progress (raft-rs #557). Raft
+    /// Keeps a stale rejection from lowering a follower's progress (raft-rs #557). Otherwise raft
     /// would probe earlier entries, which may be trimmed.
     fn step_rejection(&mut self, mut message: Message) {
         let raft = &self.node.raft;
@@ -127,7 +127,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgPropose => raft.leader_id == 0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
             MessageType::MsgTimeoutNow => {
-                // Newly committed entries may contain a membership change.
+                // Delay the election: newly committed entries may contain a membership change.
                 let has_news = raft.raft_log.committed > self.last_sent_to_apply;
                 has_news || !self.may_campaign() || !self.pending_confs.is_empty()
             }
@@ -141,7 +141,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         self.held_bytes = 0;
         for (came_at, message) in std::mem::take(&mut self.held) {
-            // After this long the caller has given up, or the sender knows a newer leader.
+            // Drop older messages: the caller has given up, or the sender knows a newer leader.
             if self.tick <= came_at + 2 * self.election_ticks {
                 self.step_or_hold(came_at, message);
             }
@@ -188,7 +188,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         message.from = self.id;
         message.set_entries(entries.into());
         if let Err(error) = self.node.raft.step(message) {
-            // Their callers give up after the request timeout.
+            // The callers of the dropped proposals will time out.
             tracing::warn!(%error, "raft has dropped proposals");
         }
     }

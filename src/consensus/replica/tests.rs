@@ -427,8 +427,7 @@ fn a_read_waits_only_for_the_first_commit_of_the_term() {
     group.at(2).replica.step(request);
     group.settle();
     assert_eq!(group.at(2).reads, []);
-    // After a heartbeat the entry is sent again. Once it commits, the reads need no further
-    // tick.
+    // After a heartbeat the entry is sent again. Once it commits, the reads finish at once.
     group.tick(2);
     let opened = group.at(2).applied;
     assert_eq!(group.at(2).reads, [(opened, Name(1))]);
@@ -519,7 +518,7 @@ fn a_refused_membership_change_does_not_block_the_next() {
         group.at(id).is_conf_decided = false;
     }
     group.at(1).propose_conf(7, AddNode, 4);
-    // Raft would refuse both at this point. One comes from another member.
+    // Raft would refuse these two while the first change is pending. Member 2 forwards the last.
     group.at(1).propose_conf(8, RemoveNode, 3);
     group.at(2).propose_conf(9, AddLearnerNode, 5);
     group.settle();
@@ -570,7 +569,7 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
     assert_eq!(kinds, [MsgAppend, MsgTimeoutNow]);
     assert_eq!(last[0].commit, index);
-    // Both arrive at the same time.
+    // Both messages arrive at the same time.
     group.cut = vec![1];
     for message in last {
         group.at(2).replica.step(message);
@@ -733,7 +732,7 @@ fn the_last_voter_left_does_not_win_before_its_log_is_durable() {
     assert_eq!(group.at(2).answered(), [8]);
 }
 
-/// Otherwise it could lead the same term again after a crash, with different entries.
+/// A voter that sent earlier could lead the same term again after a crash, with different entries.
 #[test]
 fn a_sole_voter_tells_its_learner_nothing_before_its_vote_is_durable() {
     let all = conf(&[1], &[2]);
@@ -789,7 +788,7 @@ fn the_log_is_kept_for_a_lagging_peer() {
     assert_eq!(index, third);
 }
 
-/// The limit for lagging peers does not apply, or the receiver would need another snapshot.
+/// `MAX_POSTPONED_TRIMS` must not apply here, or the receiver would need another snapshot.
 #[test]
 fn the_log_is_kept_for_a_snapshot_in_transit() {
     let mut group = Group::led(3);

@@ -25,7 +25,8 @@ struct TransferProgress {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransferStage {
-    /// No snapshot is ready. Raft asks after each heartbeat response, last at tick `since`.
+    /// No snapshot is ready. Raft asks again after each heartbeat response. `since` is the tick of
+    /// its last request.
     Wanted {
         since: u64,
     },
@@ -37,8 +38,8 @@ enum TransferStage {
 }
 
 impl Transfers {
-    /// Records a request of raft. Either a snapshot with the index `offered` is being sent,
-    /// or one will be made at `applied` or later.
+    /// Records that raft asked for a snapshot. `offered` is the index of the snapshot being sent.
+    /// If it is `None`, a snapshot will be made later, with an index of at least `applied`.
     pub(super) fn asked(&mut self, receiver: u64, offered: Option<u64>, applied: u64, tick: u64) {
         let stage = match offered {
             Some(_) => TransferStage::Sending,
@@ -55,7 +56,7 @@ impl Transfers {
         if let Some(transfer) = self.by_receiver.get_mut(&receiver) {
             transfer.stage = match is_ok {
                 true => TransferStage::Installing { since: tick },
-                // Raft asks again.
+                // Raft will ask for a snapshot again.
                 false => TransferStage::Wanted { since: tick },
             };
         }

@@ -2,21 +2,21 @@
 
 use raft::eraftpb::{Entry, HardState, Message};
 
-/// What raft needs persisted, atomically.
+/// The data that raft needs to persist in one atomic write.
 pub struct LogWrite {
-    /// The number of the `Ready` that it comes from.
+    /// The number of the `Ready` that produced this write.
     pub number: u64,
     /// The index and term of a snapshot that replaces all earlier entries. The snapshot
     /// must be installed before this write begins.
     pub snapshot: Option<(u64, u64)>,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
-    /// To send once this write is durable.
+    /// Messages to send once this write is durable.
     pub messages: Vec<Message>,
 }
 
 impl LogWrite {
-    /// One write with the effect of both.
+    /// Combines this write and the following one into a single write with the same effect.
     pub fn merge(mut self, mut next: LogWrite) -> LogWrite {
         if next.snapshot.is_some() {
             self.snapshot = next.snapshot;

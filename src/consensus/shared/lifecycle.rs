@@ -20,8 +20,8 @@ pub(in crate::consensus) struct Lifecycle {
     stage: watch::Sender<Stage>,
     /// Whether `stage` is past `Running`. Cheap enough for every request.
     is_stopped: AtomicBool,
-    /// An entry of the current term is applied, so all writes from before the start are
-    /// visible.
+    /// True once an entry of the current term is applied, which makes all writes from before the
+    /// restart visible. A member that has peers starts with true.
     has_caught_up: AtomicBool,
     catching_up: watch::Sender<bool>,
 }
@@ -48,7 +48,7 @@ impl Lifecycle {
             return;
         }
         let mut receiver = self.catching_up.subscribe();
-        // The sender lives as long as `self`.
+        // Waiting cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|catching_up| !catching_up).await;
     }
 
@@ -92,7 +92,7 @@ impl Lifecycle {
 
     async fn reached(&self, stage: Stage) {
         let mut receiver = self.stage.subscribe();
-        // The sender lives as long as `self`.
+        // Waiting cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|current| *current >= stage).await;
     }
 }

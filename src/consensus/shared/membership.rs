@@ -1,6 +1,6 @@
 //! Whether this member is alone, a learner, or removed.
 //!
-//! The apply thread updates it before raft or any caller learns of a change.
+//! The apply thread updates this state before raft or any caller learns of a change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -28,7 +28,7 @@ impl Membership {
             removed: watch::Sender::new(false),
         };
         membership.set(conf, 0);
-        // A member that joins knows no voters yet.
+        // An empty voter list means that this member is joining, not that it was removed.
         if !conf.voters.is_empty() && !conf.voters.contains(&member_id) && !membership.is_learner()
         {
             membership.set_removed();
@@ -77,7 +77,7 @@ impl Membership {
     /// Resolves if this member is removed.
     pub(in crate::consensus) async fn removed(&self) {
         let mut receiver = self.removed.subscribe();
-        // The sender lives as long as `self`.
+        // Waiting cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|is_removed| *is_removed).await;
     }
 }

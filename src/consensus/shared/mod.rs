@@ -27,8 +27,8 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
-    /// Only a single member must apply its log before it takes proposals. Others learn from
-    /// the leader what is committed.
+    /// A member without peers must apply its log before it accepts proposals. A member with peers
+    /// does not wait, because it learns from the leader what is committed.
     pub(super) fn new(
         member_id: u64,
         term: u64,
@@ -53,10 +53,10 @@ impl SharedState {
     /// Whether a read may skip the read index: this is the only member, it leads, and it
     /// has applied its whole log.
     ///
-    /// `alone_term` is set once the first entry of that term is applied, and is cleared
-    /// before raft learns of a second member. If this member still leads that term at the
-    /// second load, it also led it at the first. So no other member can have committed
-    /// anything.
+    /// `alone_term` is set once the first entry of that term is applied, and is cleared before raft
+    /// learns of a second member. If this member still leads that term when `leading_term` is read,
+    /// it was both alone and the leader when `alone_term` was read. So no other member can have
+    /// committed anything before this call.
     pub(super) fn may_read_alone(&self) -> bool {
         let term = self.membership.alone_term();
         term != 0 && term == self.raft.leading_term()

@@ -1,8 +1,7 @@
 //! The leader, the term, and the committed and applied indexes.
 //!
-//! The drive and apply threads write them, and any thread reads them without a lock. The
-//! values of one read may be from different moments. The term and the indexes never
-//! decrease.
+//! The drive and apply threads write them, and any thread reads them without a lock. Reading all of
+//! them is not atomic. The term and the indexes never decrease.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -34,7 +33,7 @@ pub(in crate::consensus) struct RaftStatus {
     leader_signal: watch::Sender<u64>,
     committed_index: AtomicU64,
     applied_index: AtomicU64,
-    /// The next two fields count milliseconds from here; 0 means never.
+    /// The next two fields are in milliseconds since this instant. In both, 0 means never.
     began: Instant,
     leader_since_millis: AtomicU64,
     out_of_contact_millis: AtomicU64,
@@ -58,7 +57,7 @@ impl RaftStatus {
 
     pub(super) fn status(&self, is_learner: bool) -> GroupStatus {
         let (leader, term, is_leader) = self.role();
-        // Loaded first, so that it never exceeds the committed index.
+        // Load the applied index first, so that it never exceeds the committed index.
         let applied_index = self.applied_index.load(Ordering::Acquire);
         GroupStatus {
             leader,
@@ -74,7 +73,7 @@ impl RaftStatus {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// LIM-7: entries committed and not applied yet.
+    /// The number of entries that are committed but not applied yet (LIM-7).
     pub(in crate::consensus) fn apply_backlog(&self) -> u64 {
         let applied = self.applied_index();
         let committed = self.committed_index.load(Ordering::Acquire);
@@ -91,8 +90,8 @@ impl RaftStatus {
         metrics::SERVER_PROPOSALS_APPLIED_TOTAL.set(index as i64);
     }
 
-    /// Must be called before any message of the new role is sent: a vote can elect another
-    /// leader.
+    /// Must be called before any message is sent in the new role. Otherwise this member's vote
+    /// could elect another leader while callers still see this member as the leader.
     pub(in crate::consensus) fn set_role(&self, leader: u64, term: u64, is_leader: bool) {
         let leading_term = if is_leader { term } else { 0 };
         // The version is odd during an update. There is only one writer.
@@ -113,7 +112,7 @@ impl RaftStatus {
         }
     }
 
-    /// Leader, term and whether this member leads, as of one moment.
+    /// Atomically reads the leader, the term and whether this member leads.
     fn role(&self) -> (u64, u64, bool) {
         loop {
             let version = self.role_version.load(Ordering::SeqCst);
@@ -143,7 +142,7 @@ impl RaftStatus {
     /// Resolves when `is_wanted` accepts the leader's id, which is 0 without a leader.
     pub(in crate::consensus) async fn wait_for_leader(&self, is_wanted: impl Fn(u64) -> bool) {
         let mut receiver = self.leader_signal.subscribe();
-        // The sender lives as long as `self`.
+        // Waiting cannot fail, because `self` owns the sender.
         let _ = receiver.wait_for(|current| is_wanted(*current)).await;
     }
 
@@ -168,8 +167,8 @@ impl RaftStatus {
         start < elected && start + before_millis > elected
     }
 
-    /// Whether the leader, or a majority, was out of reach after `start`,
-    /// though a leader is known.
+    /// Whether contact with the leader or a majority was lost after `start`. Always false while no
+    /// leader is known.
     pub(in crate::consensus) fn lost_contact_since(&self, start: Instant) -> bool {
         let lost = self.out_of_contact_millis.load(Ordering::Acquire);
         self.leader() != 0 && lost >= self.millis(start)

@@ -243,7 +243,7 @@ impl Drop for Member {
 }
 
 impl Links {
-    /// For a member whose peers, if any, are played by the test.
+    /// Links that drop all messages. The test simulates any peers itself.
     pub(crate) fn none() -> Links {
         Links {
             transport: Box::new(Nowhere),

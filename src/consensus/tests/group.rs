@@ -25,7 +25,7 @@ struct Network {
     ports: Mutex<HashMap<u64, (PeerInbox, Arc<Engine>)>>,
     /// Members that can neither send nor receive.
     cut: Mutex<HashSet<u64>>,
-    /// The checkpoints in transit. Raft's message carries the index.
+    /// The checkpoints in transit. Raft's message carries a position in this list.
     snapshots: Mutex<Vec<TempDir>>,
     installs: AtomicUsize,
 }
@@ -50,7 +50,7 @@ impl Network {
         !self.is_cut(&message) && port.is_some_and(|(inbox, _)| inbox.step(message).is_ok())
     }
 
-    /// Like a real transfer: first the snapshot, then raft's message.
+    /// Delivers the snapshot's data and then raft's message, as a real transfer does.
     fn deliver_snapshot(&self, mut message: Message) {
         let Some((sender, engine)) = self.ports.lock().get(&message.from).cloned() else {
             return;
@@ -150,7 +150,7 @@ impl Cluster {
         self.members.insert(id, member);
     }
 
-    /// `end` is [`Member::stop`] or [`Member::crash`].
+    /// Takes a member down by calling `end`, which is [`Member::stop`] or [`Member::crash`].
     fn remove(&mut self, id: u64, end: fn(Member) -> Arc<TempDir>) -> Arc<TempDir> {
         self.load.clients.lock().remove(&id);
         let dir = end(self.members.remove(&id).unwrap());
@@ -178,7 +178,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until all members but `except` agree on a leader.
+    /// Waits until all members that are not listed in `except` agree on a leader.
     async fn leader(&self, except: &[u64]) -> u64 {
         let agreed = || {
             let members = self.members.iter().filter(|(id, _)| !except.contains(id));
@@ -405,7 +405,7 @@ async fn one_member_grows_to_three_and_shrinks_to_a_different_one() {
     cluster.start_load();
     cluster.progress(20).await;
     for id in [2, 3] {
-        // The new member must start soon, because a quorum of two needs both.
+        // Start the new member first: a group of two cannot commit without both members.
         cluster.start(id, bootstrap(id, id, Start::Joining).into());
         cluster.change(1, Add, id).await.unwrap();
         cluster.progress(20).await;
@@ -433,7 +433,7 @@ async fn one_member_grows_to_three_and_shrinks_to_a_different_one() {
     cluster[last].expect("k", "v").await;
     cluster.check_load().await;
 
-    // It restarts as a single member.
+    // The remaining member restarts as a cluster of one.
     let dir = cluster.crash(last).await;
     cluster.start(last, dir);
     cluster[last].expect("k", "v").await;

@@ -1,9 +1,9 @@
 //! Applies committed entries to the machine.
 //!
-//! All entries committed so far, up to a few megabytes of changes, become one write to the
-//! store. Then watchers and the lessor are told, and then the replies are sent. So a client
-//! that has its reply sees the change everywhere (invariants 1 and 2). Readers are released
-//! once their index is applied. Between batches, the machine does its background work in
+//! All entries committed so far, up to a few megabytes of changes, become one write to the store.
+//! Then watchers and the lessor are told, and then the replies are sent. So a client that has its
+//! reply finds the change reflected in reads, watches and leases (invariants 1 and 2). Readers are
+//! released once their index is applied. Between batches, the machine does its background work in
 //! short steps. `apply_queue` decides which thread runs this code.
 //!
 //! The machine accepts or refuses membership changes, and the drive loop is told after the
@@ -37,16 +37,16 @@ use crate::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::metrics;
 use crate::storage::StorageError;
 
-/// Changes that become one write of the store. Larger writes gain nothing and
-/// make the first reply of the batch wait longer.
+/// Staged changes are written to the store when they reach this size. Larger writes gain nothing
+/// and make the first reply of the batch wait longer.
 const MAX_STAGED_BYTES: usize = 4 << 20;
 
-/// The most bytes between two flushes of the store. After a crash they are applied again,
-/// at about 100 MB/s.
+/// The store is flushed after this many bytes of entries. After a crash, up to this much is applied
+/// again, at about 100 MB/s.
 const BYTES_PER_FLUSH: usize = 32 << 20;
 
-/// Background work also runs under load, so that a compaction ends even if the queue is
-/// never empty.
+/// Under load, one step of background work runs after this many batches. This lets a compaction
+/// finish even if the queue is never empty.
 const BATCHES_PER_BACKGROUND_STEP: u32 = 4;
 
 pub(super) type ApplyBatch = ApplyWork<Waiter, Reader>;
@@ -90,14 +90,14 @@ pub(super) struct Applier {
     entries_per_flush: u64,
     /// Outcomes that wait for the commit.
     replies: Vec<(oneshot::Sender<Outcome>, Outcome)>,
-    /// Their permits. Releasing them together locks the semaphore once.
+    /// The merged permits of the callers in `replies`. Releasing them locks the semaphore once.
     permits: Option<OwnedSemaphorePermit>,
-    /// The runtime of the callers. A simulation has none.
+    /// The Tokio runtime on which the callers run. `None` in a simulation.
     pub(super) runtime: Option<Handle>,
     /// Readers, and the index each waits for.
     readers: Vec<(u64, Vec<Reader>)>,
-    /// The last term whose first entry is applied, and whether that happened since the last
-    /// commit.
+    /// The last term whose first entry is applied. `has_opened_term` is true if that entry was
+    /// applied since the last commit.
     opened_term: u64,
     has_opened_term: bool,
     /// The index and the result of each membership change since the last commit.
@@ -120,8 +120,8 @@ impl Applier {
         flusher: Sender<u64>,
         shared: Arc<SharedState>,
     ) -> Applier {
-        // A new member flushes after its first entry. Until then, a start could not tell a
-        // lost log from one that was never created.
+        // A new member flushes after its first entry. Without that flush, a restart could not
+        // distinguish a lost log from one that was never created.
         let is_new = machine.applied() == FIRST_APPLIED;
         Applier {
             machine,
@@ -190,7 +190,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Runs one short step.
+    /// Runs one short step of the machine's background work.
     pub(super) fn work_in_background(&mut self) -> Result<(), ApplyFailure> {
         let began = Instant::now();
         self.has_background_work = self.machine.background_step()?;
@@ -199,7 +199,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns whether there is something to commit.
+    /// Applies one batch. Returns whether there is something to commit.
     fn apply_batch(&mut self, batch: ApplyBatch) -> Result<bool, ApplyFailure> {
         let has_changes = !batch.entries.is_empty() || batch.snapshot.is_some();
         if let Some(snapshot) = &batch.snapshot {
@@ -320,7 +320,8 @@ impl Applier {
         (self.on_effects)(&effects);
         let applied = self.machine.applied();
         if self.has_opened_term || !self.confs.is_empty() {
-            // Before raft or a caller learns of a second member.
+            // This must happen before raft or a caller learns of a second member, because reads
+            // skip the read index while this member counts as alone.
             self.shared
                 .membership
                 .set(&self.machine.conf(), self.opened_term);
@@ -347,8 +348,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Several replies go to a serving thread together. If this thread sent them, the first
-    /// would wake its connection, and each would get its own write to the socket.
+    /// Sends the replies. If there are several, one task on the callers' runtime sends them all.
+    /// Sent from this thread, each would wake its connection and cause a separate socket write.
     fn send_replies(&mut self) {
         let count = self.replies.len();
         let replies = std::mem::replace(&mut self.replies, Vec::with_capacity(count));
@@ -390,7 +391,7 @@ impl Applier {
                 self.entries_since_flush = 0;
                 self.bytes_since_flush = 0;
             }
-            // The trimmer is busy, so the next commit asks again; or it has failed.
+            // If the trimmer is busy, the next commit asks again. If it failed, the member stops.
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }
     }

@@ -1,7 +1,7 @@
 //! The queue of committed entries, and the choice of the thread that applies them.
 //!
-//! Usually the apply thread does, while the next group is being synced. With a single
-//! client there is no next group, and waking a thread takes as long as applying a command.
+//! Usually the apply thread applies them, while the next group of entries is being synced. With a
+//! single client there is no next group, and waking a thread takes as long as applying a command.
 //! So the drive loop applies such a command itself if the apply thread is idle.
 
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use super::apply::{Applier, ApplyBatch, ApplyFailure};
 use crate::consensus::queues::channel::{Receiver, Sender, TryRecvError, bounded};
 use crate::machine::Machine;
 
-/// Batches waiting for the apply thread.
+/// Limit on the batches that wait for the apply thread.
 const CAPACITY: usize = 256;
 
-/// The size of the queued entries at which the queue is full: a follower can receive faster
-/// than it applies. A full queue delays heartbeats, so this exceeds the 64 MB that a
+/// Limit on the total size of the queued entries. It is needed because a follower can receive
+/// faster than it applies. A full queue delays heartbeats, so the limit is above the 64 MB that a
 /// member's own clients can have in flight.
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
-/// The two ends of a queue that leads to `applier`.
+/// Creates the queue that feeds `applier`, and returns its two ends.
 pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
     let (sender, receiver) = bounded(CAPACITY);
     let shared = Arc::new(SharedApplier {
@@ -48,7 +48,7 @@ struct SharedApplier {
     in_flight_bytes: AtomicUsize,
 }
 
-/// The drive loop's end.
+/// The sending end of the queue, used by the drive loop.
 pub(super) struct ApplyQueue {
     batches: Sender<ApplyBatch>,
     shared: Arc<SharedApplier>,
@@ -67,12 +67,12 @@ impl ApplyQueue {
         self.shared
             .in_flight_bytes
             .fetch_add(bytes, Ordering::Relaxed);
-        // The apply thread ends only after a failure, which ends the drive loop too.
+        // Sending fails only after the apply thread has failed, which ends the drive loop too.
         let _ = self.batches.send(batch);
     }
 
-    /// Applies a batch in this thread if the apply thread is idle. There is one sender, so
-    /// no other batch can overtake it.
+    /// Applies a batch on the calling thread if the apply thread is idle, and otherwise queues it.
+    /// Only the drive loop sends batches, so they stay in order.
     pub(super) fn apply_or_send(&self, batch: ApplyBatch) {
         if self.shared.in_flight.load(Ordering::Acquire) == 0
             && let Some(mut applier) = self.shared.applier.try_lock()
@@ -87,7 +87,7 @@ impl ApplyQueue {
     }
 }
 
-/// The apply thread's end.
+/// The receiving end of the queue, used by the apply thread.
 pub(in crate::consensus) struct ApplyLoop {
     batches: Receiver<ApplyBatch>,
     shared: Arc<SharedApplier>,

@@ -28,14 +28,14 @@ impl ApplyTimes {
         self.lap_began = Instant::now();
     }
 
-    /// The time since the previous command, at the cost of one clock read.
+    /// Returns the time since the previous command and restarts the clock, with one clock read.
     pub(super) fn lap(&mut self) -> Duration {
         let began = self.lap_began;
         self.restart_clock();
         self.lap_began - began
     }
 
-    /// Adds the commands since the last call to the shared histograms.
+    /// Adds the durations recorded since the last call to the shared histograms.
     pub(super) fn publish(&self) {
         let histograms = self.kinds.iter().flat_map(|(_, histograms)| histograms);
         histograms.for_each(LocalHistogram::flush);
@@ -61,7 +61,7 @@ impl ApplyTimes {
 
     /// Records one step of a compaction.
     pub(super) fn removed(&mut self, spent: Duration, has_more: bool) {
-        // A compaction from before the start is not measured.
+        // A compaction that was resumed after a restart is not measured.
         let Some(since) = self.compacting_since else {
             return;
         };

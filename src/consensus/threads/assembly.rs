@@ -1,4 +1,5 @@
-//! Builds a member's loops and connects them. Threads run them, or a simulation does.
+//! Builds a member's loops and connects them. In production the loops run on threads; the simulator
+//! drives them directly.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::machine::{Conf, Effects, Machine};
 use crate::storage::Engine;
 use crate::wal::{Metadata, Wal, WalSettings};
 
-/// Writes that wait for the log writer. It merges the whole queue into one.
+/// Limit on queued log writes. The log writer merges all queued writes into one.
 const LOG_QUEUE: usize = 256;
 
 /// How consensus reaches the other members.
@@ -39,7 +40,7 @@ pub struct MemberParts {
     pub events: Events,
     pub links: Links,
     pub on_effects: Box<dyn FnMut(&Effects) + Send>,
-    /// The ids of proposals and read requests count up from here. They must not meet those
+    /// The ids of proposals and read requests count up from here. They must not collide with those
     /// of another member, or of an earlier run of this one.
     pub first_id: u64,
 }
@@ -52,7 +53,7 @@ pub(in crate::consensus) struct Assembled {
     pub(in crate::consensus) log_writer: LogWriter,
     pub(in crate::consensus) drive_inbox: Sender<DriveEvent>,
     pub(in crate::consensus) writes: Receiver<LogWrite>,
-    /// The applied index at each request to flush the store.
+    /// Requests to flush the store. Each contains the applied index at the time of the request.
     pub(in crate::consensus) flushes: Receiver<u64>,
     pub(in crate::consensus) shared: Arc<SharedState>,
 }
@@ -176,8 +177,8 @@ fn initial_conf(
     }
     let mut conf = machine.conf();
     if conf.voters.is_empty() && log.last_index() > 0 {
-        // The earliest single members added themselves through the log. A member that
-        // joins has no entries before its first snapshot.
+        // In the earliest data directories, a single member added itself through a log entry. This
+        // cannot be a joining member, which has no entries before its first snapshot.
         conf.voters.push(settings.member_id);
     }
     Ok(conf)

@@ -8,12 +8,12 @@
 //!                  └──(committed entries, waiters)──> apply ──> replies
 //! ```
 //!
-//! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single
-//! member sends no heartbeats. Its drive thread writes the log itself, which saves two
-//! thread switches per group, and it also applies a single client's command.
+//! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single member
+//! sends no heartbeats. Its drive thread writes the log itself, which saves two thread switches per
+//! group commit, and it also applies a single client's command.
 //!
-//! During a leader's sync, new proposals stay queued and wake no thread. They become the
-//! next group.
+//! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
+//! group commit.
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting
 //! for it. While one of their queues is full, it takes no output from raft. Proposals then
@@ -36,14 +36,13 @@ use crate::machine::Published;
 use crate::metrics;
 use crate::wal::Wal;
 
-/// The most events that are handled before raft's output is taken. It exceeds the inbox's
-/// capacity.
+/// Limit on the events handled before raft's output is taken. It exceeds the inbox's capacity.
 const EVENTS_PER_ROUND: usize = 8192;
 
-/// The interval between checks of a full queue.
+/// How often the loop checks whether a full log queue or apply queue has room again.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
 
-/// How long a stop waits for the work in flight.
+/// How long shutdown waits for the work in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A peer that is silent for this many heartbeats counts as unreachable.
@@ -57,7 +56,7 @@ pub(super) struct Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        // First, because a sender checks this after sending.
+        // Close before draining. Senders check for the close after sending, so none waits forever.
         self.shared.waiting.close();
         while self.events.try_recv().is_ok() {}
     }
@@ -67,7 +66,7 @@ pub(super) struct DriveParts {
     pub(super) replica: Replica<Arc<Wal>, Waiter, Reader>,
     pub(super) inbox: Inbox,
     pub(super) log_writer: LogWriter,
-    /// Leads to the log writer's thread.
+    /// Sends writes to the log writer's thread.
     pub(super) log_queue: Sender<LogWrite>,
     pub(super) apply: ApplyQueue,
     pub(super) transport: Box<dyn Transport>,
@@ -78,7 +77,7 @@ pub(super) struct DriveParts {
 
 pub(in crate::consensus) struct Drive {
     parts: DriveParts,
-    /// The loop has its own thread. In a simulation it must not block.
+    /// True if the loop runs on its own thread. False in a simulation, where it must not block.
     may_block: bool,
     /// The write that waits for [`DriveEvent::SnapshotInstalled`].
     snapshot_write: Option<LogWrite>,
@@ -167,8 +166,8 @@ impl Drive {
             }
             DriveEvent::Persisted(persisted) => {
                 self.persisted(persisted);
-                // Even if another sync is running: forwarded proposals bypass this queue,
-                // and could keep the log busy forever.
+                // Take local proposals even if another sync is running. Forwarded proposals bypass
+                // the queue, so they could keep the log busy forever and starve local ones.
                 self.take_proposals();
             }
             DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
@@ -183,7 +182,7 @@ impl Drive {
                 }
             }
             DriveEvent::TransferLeadership(to) => {
-                // The caller watches for the new leader.
+                // No reply is needed, because the caller watches for the new leader.
                 replica.transfer_leadership(to);
             }
             DriveEvent::AskProgress { member_id, reply } => {
@@ -232,7 +231,7 @@ impl Drive {
     fn advance(&mut self) -> bool {
         while self.parts.log_queue.room() > 0 && !self.parts.apply.is_full() {
             let replica = &mut self.parts.replica;
-            // Writes become durable in order, so the log writer must be idle.
+            // Write on this thread only if the log writer is idle, to keep the writes in order.
             let is_inline = self.may_block && replica.is_alone() && replica.is_persisted();
             replica.feed_raft();
             match replica.take_output() {
@@ -243,7 +242,8 @@ impl Drive {
         false
     }
 
-    /// With `is_inline`, this thread may write and apply instead of waking another one.
+    /// Passes raft's output on. If `is_inline` is true, this thread may write the log and apply
+    /// entries itself instead of waking another thread.
     fn dispatch(&mut self, output: ReadyOutput<Waiter, Reader>, is_inline: bool) {
         let shared = &self.parts.shared;
         if let Some(role) = output.role {
@@ -271,7 +271,7 @@ impl Drive {
                 self.apply(output.apply, false);
             }
             Some(write) if is_inline => {
-                // First, so that the apply thread works during the sync.
+                // Hand over the entries first, so that the apply thread works during the sync.
                 self.apply(output.apply, false);
                 self.parts.shared.waiting.proposals.mute();
                 if let Some(persisted) = self.parts.log_writer.write(write) {
@@ -300,7 +300,7 @@ impl Drive {
 
     fn apply(&self, mut batch: ApplyBatch, is_inline: bool) {
         let DriveParts { apply, shared, .. } = &self.parts;
-        // Readers whose index is applied need not wake the apply thread.
+        // Answer readers here if their index is already applied, to avoid waking the apply thread.
         let is_applied = |(index, _): &mut (u64, _)| *index <= shared.raft.applied_index();
         for (_, readers) in batch.reads.extract_if(.., is_applied) {
             readers.into_iter().for_each(Reader::answer);
@@ -349,7 +349,7 @@ impl Drive {
             return false;
         };
         let replica = &self.parts.replica;
-        // Without a leader, no caller would get a reply.
+        // Without a leader the callers cannot get a reply, so do not wait for them.
         let is_answered = !replica.has_waiters() || replica.role().leader == 0;
         let is_done = is_answered && replica.is_persisted() && !replica.has_output();
         is_done || Instant::now() >= deadline

@@ -77,8 +77,8 @@ impl LogWriter {
         Some(Persisted { number, messages })
     }
 
-    /// In etcd a slow disk also delays applying and heartbeats, and operators watch for
-    /// those symptoms. Here neither waits for a sync, so the sync is reported.
+    /// Reports a slow sync. In etcd, operators notice a slow disk through slow applies and late
+    /// heartbeats. In stele neither waits for a sync, so the sync itself must raise the warning.
     fn report_if_slow(&self, took: Duration) {
         if took > self.slow_apply {
             metrics::SERVER_SLOW_APPLY_TOTAL.inc();

@@ -48,14 +48,14 @@ pub struct Threads {
     shared: Arc<SharedState>,
 }
 
-/// Its result is `None` when the thread has panicked.
+/// A thread's handle. Joining it yields `None` if the thread has panicked.
 pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
 /// Opens the log and starts the threads. It returns before the existing log is applied;
 /// proposals and read barriers wait for that.
 ///
-/// The applying thread calls `on_effects` after each commit and before the replies. It must
-/// not block.
+/// The applying thread calls `on_effects` after each commit and before the replies. The callback
+/// must not block.
 pub fn start(
     settings: ConsensusSettings,
     machine: Machine,
@@ -76,7 +76,8 @@ pub fn start(
         events,
         links,
         on_effects,
-        // Random, because clocks can go back and member ids can be similar.
+        // The first id is random. One based on the clock or the member id could collide, because
+        // clocks can go back and member ids can be close together.
         first_id: rand::random(),
     };
     let assembled = assemble(&settings, config, parts)?;
@@ -95,8 +96,8 @@ pub fn start(
 }
 
 impl Threads {
-    /// A thread that cannot start drops its end of the queues, so that the ones
-    /// before it end when `self` is dropped.
+    /// Starts the threads. If one cannot start, its ends of the queues are dropped, so the threads
+    /// that are already running can exit when `self` is dropped.
     fn spawn(mut self, assembled: Assembled) -> Result<Threads, ConsensusStartError> {
         let Assembled {
             drive,
@@ -134,7 +135,7 @@ impl Threads {
         self.shared.lifecycle.begin_stop();
         // Fails when the drive loop has ended by itself.
         let _ = self.drive_inbox.send(DriveEvent::Stop);
-        // Each thread ends when the one before it is gone.
+        // Each thread exits once the thread that feeds its queue has exited.
         join(self.drive.take());
         let applied = join(self.apply.take());
         join(self.trim.take());
@@ -143,15 +144,15 @@ impl Threads {
             && !self.shared.lifecycle.has_failed()
             && let Err(failure) = self.flush(applied)
         {
-            // The log still has everything: the next start applies it again.
+            // Nothing is lost: the next startup applies the entries from the log again.
             tracing::warn!(%failure, "the store was not flushed at the end");
         }
     }
 
-    /// Leaves nothing for the next start to apply again.
+    /// Flushes the store, so that the next startup has no entries to apply again.
     fn flush(&self, applied: u64) -> Result<(), Box<dyn std::error::Error>> {
         self.engine.flush()?;
-        // Peers may need the last entries.
+        // Keep the log if there are peers, because they may need its last entries.
         if self.shared.membership.is_alone() {
             self.log.trim(applied);
         }
@@ -187,6 +188,6 @@ fn spawn<T: Send + 'static>(
 }
 
 fn join<T>(thread: Option<Thread<T>>) -> Option<T> {
-    // Panics are caught inside, so joining succeeds.
+    // `spawn` catches panics inside the thread, so joining cannot fail.
     thread?.join().ok().flatten()
 }

@@ -20,12 +20,12 @@ use crate::wal::{Wal, WalError};
 /// The interval between checks while no flush is requested.
 const IDLE_CHECK: Duration = Duration::from_millis(500);
 
-/// Files that a compaction has made obsolete wait for at most this many checks.
+/// Files that a compaction has made obsolete are deleted within this many idle checks.
 const CHECKS_PER_FILE_DROP: u32 = 4;
 
-/// A pause in writing causes a flush when the unflushed bytes, times the checks that the
-/// pause has lasted, reach this value. So a full memtable is flushed soon and a smaller one
-/// later. Less than a quarter of this slows no read, and would only make small files.
+/// When writes pause, the store is flushed once `unflushed bytes * idle checks` reaches this value.
+/// So a full memtable is flushed soon and a smaller one later. A memtable below a quarter of this
+/// size is not flushed: it does not slow reads, and would only make a small file.
 const WORTH_A_FLUSH_BYTES: u64 = 4 << 20;
 const LONGEST_PAUSE: u64 = 4;
 
@@ -109,7 +109,7 @@ impl Trimmer {
     fn flush(&self, applied: u64) -> Result<(), TrimFailure> {
         self.engine.flush()?;
         tracing::debug!(index = applied, "flushed the store");
-        // Fails when the drive loop has ended. The stop or the next start trims the log.
+        // Fails when the drive loop has ended. Shutdown or the next startup then trims the log.
         let _ = self.drive.send(DriveEvent::Flushed(applied));
         Ok(())
     }

@@ -32,12 +32,12 @@ pub(super) struct StateCheckpoint {
     pub(super) files: Vec<SnapshotFile>,
     description: Description,
     dir: PathBuf,
-    /// Includes this checkpoint in the count of checkpoints on disk.
+    /// A clone of the `Arc` whose reference count tracks the number of checkpoints on disk.
     _count: Arc<()>,
 }
 
 impl StateCheckpoint {
-    /// Blocks the calling thread for a flush.
+    /// Creates a checkpoint. Blocks the calling thread while the store is flushed.
     pub(super) fn make(
         engine: &Engine,
         parent: &Path,

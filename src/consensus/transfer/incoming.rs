@@ -53,7 +53,7 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 pub struct IncomingSnapshots {
     dir: PathBuf,
     inbox: PeerInbox,
-    /// Transfers run here, not on the runtime that accepts the calls and carries raft's messages.
+    /// Transfers run on this runtime, so they do not slow the one that carries raft's messages.
     runtime: Handle,
     latest: Arc<Mutex<Option<AdmittedCall>>>,
 }
@@ -146,8 +146,8 @@ impl IncomingSnapshots {
         self.tell_raft(message).await
     }
 
-    /// Admits a call if no other is running, or aborts the running one if its term is lower. With
-    /// equal terms the new call is refused, or two calls could keep aborting each other.
+    /// Admits a call if no other is running. A call with a higher term aborts the running call and
+    /// replaces it. An equal term is refused, because two calls could keep aborting each other.
     fn admit(&self, term: u64) -> Result<CancellationToken, ReceiveError> {
         let mut latest = self.latest.lock();
         if let Some(other) = &*latest {
@@ -184,7 +184,7 @@ impl SnapshotReceiver for IncomingSnapshots {
 
 impl SnapshotInstaller for IncomingSnapshots {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        // `receive_files` has stored the path here. No other snapshot can reach raft.
+        // Every snapshot reaches raft through `receive_files`, which stores its path in `data`.
         let dir = Path::new(OsStr::from_bytes(&snapshot.data));
         assert_eq!(dir.parent(), Some(&*self.dir));
         let metadata = snapshot.get_metadata();

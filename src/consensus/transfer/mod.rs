@@ -93,7 +93,7 @@ type Calling = Pin<Box<dyn Future<Output = Result<SnapshotReplies, Status>> + Se
 
 /// Opens `Snapshot` calls. Tests implement it without a network.
 trait SnapshotCalls: Send + Sync + 'static {
-    /// Calls `Snapshot` on the member `to`. A slow connection applies backpressure to `parts`.
+    /// Calls `Snapshot` on the given member. A slow connection applies backpressure to `parts`.
     fn snapshot(&self, to: u64, parts: mpsc::Receiver<SnapshotPart>) -> Calling;
 }
 

@@ -64,7 +64,7 @@ struct OutgoingInner {
     engine: Arc<Engine>,
     inbox: PeerInbox,
     runtime: Handle,
-    /// Each checkpoint on disk holds a clone, so the reference count counts them.
+    /// Each checkpoint on disk holds a clone, so the reference count shows how many there are.
     checkpoints: Arc<()>,
     state: Mutex<OutgoingState>,
     calls: OnceLock<Box<dyn SnapshotCalls>>,
@@ -77,7 +77,7 @@ struct OutgoingState {
     latest: Option<Arc<StateCheckpoint>>,
     asked_at: Option<Instant>,
     failed_at: Option<Instant>,
-    /// The number of the latest running transfer to each receiver.
+    /// Maps each receiver to the id of its latest running transfer.
     sending: HashMap<u64, u64>,
     last_number: u64,
 }
@@ -146,7 +146,7 @@ impl OutgoingSnapshots {
     }
 
     pub(super) fn call_by(&self, calls: Box<dyn SnapshotCalls>) {
-        // Later calls are ignored.
+        // If the connections are already set, keep them.
         let _ = self.inner.calls.set(calls);
     }
 
@@ -321,7 +321,7 @@ impl SnapshotSource for OutgoingSnapshots {
     }
 }
 
-/// One receiver's transfer.
+/// The transfer of one checkpoint to one receiver.
 struct Transfer<'a> {
     checkpoint: Arc<StateCheckpoint>,
     engine: &'a Engine,
@@ -347,7 +347,7 @@ impl Transfer<'_> {
             return Err(SendError::Ended);
         };
         let last = tokio::select! {
-            // Check the reply first: if the receiver aborts, it contains the reason.
+            // Check the reply first: if the receiver aborts, its reply contains the reason.
             biased;
             reply = replies.next() => unpack(reply)?,
             sent = self.send_chunks(sender) => {

@@ -91,7 +91,7 @@ impl PartialSnapshot {
     /// Makes a complete snapshot durable.
     pub(super) fn finish(self) -> io::Result<ReceivedDir> {
         let began = Instant::now();
-        // The directory, then its parent.
+        // Sync the directory, then its parent.
         for dir in self.dir.path.ancestors().take(2) {
             sync_dir(dir)?;
         }
@@ -127,7 +127,7 @@ impl AsRef<[u8]> for ReceivedDir {
 impl Drop for ReceivedDir {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
-        // This may be the drive thread, which must not wait for the disk.
+        // Remove the files in the background: this may be the drive thread, which must not block.
         self.runtime.spawn_blocking(move || {
             if let Err(error) = remove_dir(&path) {
                 let path = path.display();

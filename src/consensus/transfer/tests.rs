@@ -127,7 +127,7 @@ impl Member {
         fs::read_dir(self.dir.path().join("incoming")).map_or(0, Iterator::count)
     }
 
-    /// Waits for that number, because snapshots are removed in the background.
+    /// Waits until `count` snapshots are on disk. They are removed in the background.
     async fn keeps(&self, count: usize) {
         until("a removal", || self.on_disk() == count).await;
     }
@@ -224,7 +224,7 @@ async fn call(receiver: &Member, from: u64, header: SnapshotHeader) -> Result<()
     reply.map(drop).map_err(|status| status.code())
 }
 
-/// The new member would ignore such a snapshot, and be sent the same one again and again.
+/// Raft ignores a snapshot that does not list the receiver, so the leader would keep resending it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_is_not_offered_a_snapshot_from_before_it_joined() {
     let mut sender = Member::new(SENDER, Start::NewCluster);

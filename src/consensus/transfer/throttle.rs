@@ -16,8 +16,8 @@ pub(super) struct TransferThrottle {
 }
 
 impl TransferThrottle {
-    /// How long to pause after a chunk that took `worked`. A change of `unflushed_bytes` shows that
-    /// the store is being written to.
+    /// How long to pause after a chunk. `worked` is the time that the chunk took. A change of
+    /// `unflushed_bytes` shows that the store is being written to.
     pub(super) fn pause(&mut self, worked: Duration, unflushed_bytes: u64) -> Duration {
         let seen_bytes = std::mem::replace(&mut self.seen_bytes, unflushed_bytes);
         match seen_bytes == unflushed_bytes {
@@ -39,7 +39,7 @@ mod tests {
         assert_eq!(throttle.pause(worked, 10), worked);
         assert_eq!(throttle.pause(10 * MAX_PAUSE, 20), MAX_PAUSE);
         assert_eq!(throttle.pause(worked, 20), Duration::ZERO);
-        // Flushed, and written to since.
+        // A lower byte count also means activity: the store was flushed and then written to.
         assert_eq!(throttle.pause(worked, 5), worked);
     }
 }

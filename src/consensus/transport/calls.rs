@@ -33,7 +33,7 @@ const JOIN_LIMIT: Duration = Duration::from_secs(5);
 /// lease for a client.
 const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
-/// The other members. Cheap to clone.
+/// A handle for calling the other members. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
     pub(super) group: Arc<PeerGroup>,
@@ -94,7 +94,7 @@ impl Peers {
         self.group.local.removed.cancelled().await;
     }
 
-    /// Closes all connections and the peers' open calls, which would delay the listener's shutdown.
+    /// Closes all connections and ends the peers' calls. Open calls would delay shutdown.
     pub fn close(&self) {
         self.group.local.closing.cancel();
     }

@@ -1,7 +1,7 @@
 //! Checks a peer's raft messages and delivers them to the inbox.
 //!
-//! A message must be addressed to this member. It must come from that peer or be of a type that
-//! peers forward. These rules apply regardless of which side opened the call. Delivery never
+//! A message must be addressed to this member. It must come from the connected peer or be of a type
+//! that peers forward. These rules apply regardless of which side opened the call. Delivery never
 //! blocks: if the inbox is full, the message is dropped.
 
 use std::sync::Weak;
@@ -20,7 +20,8 @@ use crate::metrics;
 use crate::proto::peer::{RaftFrame, RaftMessage};
 
 /// Message types whose `from` may differ from the sending peer. Forwarded proposals and read index
-/// requests keep their origin there. In a leader transfer request, `from` is the transferee.
+/// requests keep their original sender in `from`. In a leader transfer request, `from` is the
+/// transferee.
 const FORWARDED: [MessageType; 3] = [
     MessageType::MsgPropose,
     MessageType::MsgReadIndex,

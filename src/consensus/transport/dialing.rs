@@ -37,7 +37,7 @@ const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
 /// Why a connection failed or ended.
 pub(super) enum Disconnect {
-    /// Contains the reason for the log.
+    /// Contains the reason to log.
     Failed(String),
     /// The peer says that this member has been removed.
     Removed,
@@ -70,7 +70,7 @@ pub(super) struct Dialing {
     urls: watch::Receiver<Vec<Url>>,
     /// The delay before the next round of dialing.
     delay: Duration,
-    /// The upper bound for the following delay.
+    /// The current backoff. The next `delay` is a random value between half of it and all of it.
     pause: Duration,
     /// The last logged error. Repeats are not logged.
     last_error: String,

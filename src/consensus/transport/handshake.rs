@@ -89,7 +89,7 @@ fn is_refusal(status: &Status, kind: &str) -> bool {
     refusal.is_some_and(|value| value.as_bytes() == kind.as_bytes())
 }
 
-/// The headers for every call to the member `to`.
+/// The headers for every call to the member with id `to`.
 pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let urls = settings.peer_urls.join(",");

@@ -31,7 +31,8 @@ const FRAME_BYTES: usize = 1 << 20;
 /// A larger message is split into pieces, one per frame.
 const WHOLE_BYTES: usize = 2 << 20;
 
-/// The receiver's limit: an almost full frame, one more unsplit message, and encoding overhead.
+/// The largest frame that a receiver accepts. It allows for an almost full frame, one more unsplit
+/// message, and encoding overhead.
 pub(super) const MAX_FRAME_BYTES: usize = FRAME_BYTES + WHOLE_BYTES + (1 << 20);
 
 /// Limit on a reassembled message. An entry must fit in one message, so this is also the largest

@@ -131,7 +131,7 @@ impl PeerTransport {
             local_address: settings.local_address,
             connect_limit: settings.election_timeout,
             ping_interval: settings.election_timeout / 2,
-            // Both ends of a connection wait equally long.
+            // Use the listener's ping timeout, so that both ends of a connection wait equally long.
             ping_timeout: listener::PortSettings::for_peers(settings.election_timeout).ping_timeout,
         });
         let local = LocalMember {
@@ -168,7 +168,7 @@ impl Transport for PeerTransport {
             }
             match self.group.remotes.read().known.get(&to) {
                 Some(remote) => remote.send(message),
-                // Removed a moment ago, or not known yet.
+                // The peer was just removed, or is not known yet.
                 None => debug!(to, "a message to nobody"),
             }
         }

@@ -15,7 +15,7 @@ pub struct Peer {
     pub urls: Vec<String>,
 }
 
-/// All members but `id`.
+/// All members except the one with this `id`.
 pub(in crate::consensus) fn peers_of(published: &Published, id: u64) -> Vec<Peer> {
     let members = published.members();
     let others = members.iter().filter(|member| member.id != id);

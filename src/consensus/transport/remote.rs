@@ -25,7 +25,7 @@ pub type PeerLink = Link<Body>;
 /// pauses appends until it hears from the peer.
 const REPORT_PERIOD: Duration = Duration::from_millis(100);
 
-/// Shared by the task, the drive loop and the handles.
+/// The state of one peer, shared by its sending task, the drive loop and the `Peers` handles.
 pub(super) struct Remote {
     pub(super) id: u64,
     inbox: PeerInbox,
@@ -42,7 +42,7 @@ pub(super) struct Remote {
 
 /// A working route to the peer.
 struct PeerRoute {
-    /// `None` while we use the peer's own calls, which can carry only raft's messages.
+    /// `None` while we send over calls that the peer opened. Those carry only raft's messages.
     link: Option<PeerLink>,
     since: Instant,
 }
@@ -106,7 +106,7 @@ impl Remote {
         });
     }
 
-    /// Ends the connection, and the task.
+    /// Closes the connection and stops the sending task.
     pub(super) fn close(&self) {
         self.closing.cancel();
         self.metrics.known.set(0);
@@ -143,7 +143,7 @@ impl Remote {
         Ok(PeerClient::new(link))
     }
 
-    /// Marks the peer as reachable: over `link` or, with `None`, over the peer's own calls.
+    /// Marks the peer as reachable. If `link` is `None`, we send over calls that the peer opened.
     pub(super) fn set_live(&self, link: Option<PeerLink>) {
         let mut live = self.live.write();
         let since = match &*live {

@@ -71,7 +71,7 @@ async fn keep_sending(
     }
 }
 
-/// Sends over the peer's own calls whenever they are open.
+/// Sends messages over the calls that the peer has opened, whenever there are such calls.
 async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible {
     let mut ways = remote.reverse_streams.subscribe();
     loop {

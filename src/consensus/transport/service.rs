@@ -95,8 +95,8 @@ impl PeerService {
 
     /// Checks the handshake and returns the caller's id.
     ///
-    /// An unknown caller is admitted, because we may be behind and it may be a leader that joined
-    /// since. The handshake contains its URLs, so we can respond.
+    /// An unknown caller is admitted, because it may be a new leader that is missing from our
+    /// outdated member list. The handshake contains its URLs, so we can respond.
     fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
         let caller = handshake::check(&self.group.local.settings, metadata);
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
@@ -120,7 +120,7 @@ impl PeerService {
                 refused.clear();
             }
             match refusal {
-                // Scripts wait for this log line of etcd's.
+                // Use etcd's wording, because scripts wait for this log line.
                 HandshakeRefusal::Receiver { .. } => {
                     warn!(%refusal, "ignored streaming request; ID mismatch");
                 }

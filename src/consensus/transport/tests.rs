@@ -197,7 +197,7 @@ impl Endpoint {
         .await
     }
 
-    /// Checks that the next message that `other` receives is one that is sent now.
+    /// Sends a message to `other`, and checks that no other message arrives before it.
     async fn assert_reaches(&mut self, other: &Endpoint) {
         let sent = append(self.peer().id, other.peer().id, 77, 10);
         self.send(sent.clone());
@@ -305,7 +305,7 @@ async fn a_forwarded_proposal_or_read_keeps_its_original_sender() {
     one.told_unreachable(2).await;
 }
 
-/// This happens if the peer refuses our address, or if we have the wrong URL for it.
+/// Dialing fails if the peer refuses our address, or if we have the wrong URL for it.
 #[tokio::test]
 async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     let (mut one, mut two) = (start(1), start(2));
@@ -344,7 +344,7 @@ async fn a_restarted_member_is_dialed_again() {
 
     let two = Endpoint::start(settings(2), &old.url, None);
     one.connected(2).await;
-    // The dropped message reaches neither process.
+    // The dropped message reaches neither the old endpoint nor the restarted one.
     one.assert_reaches(&two).await;
     let mut events = old.events.receiver.try_iter();
     assert!(events.all(|event| !matches!(event, DriveEvent::Received(_))));
@@ -369,7 +369,7 @@ async fn another_cluster_and_another_member_are_refused() {
     assert!(two.events.receiver.is_empty());
 }
 
-/// Calls the member `to` on a new connection and returns the refusal.
+/// Calls the member with id `to` on a new connection and returns the refusal.
 async fn refusal(from: &Endpoint, to: u64) -> Status {
     let mut client = from.transport.peers().snapshot_client(to).await.unwrap();
     let frames = tokio_stream::iter([RaftFrame::default()]);

@@ -1,7 +1,7 @@
 //! Converts between raft's message types and the prost types, which have the same encoding.
 //!
 //! prost decodes a peer's messages with limits on size and depth. [`from_wire`] then rejects those
-//! that would make raft panic, as far as a single message can show that.
+//! that would make raft panic, where this can be seen from the message alone.
 
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
@@ -24,7 +24,7 @@ pub enum InvalidMessage {
     NoEntry,
 }
 
-/// Moves the payloads without copying them.
+/// Converts a message to its prost type without copying the payloads.
 pub fn to_wire(mut message: Message) -> RaftMessage {
     RaftMessage {
         msg_type: message.msg_type.value(),
