@@ -14,16 +14,17 @@ use rustix::io::{Errno, retry_on_intr};
 
 use crate::storage::data_dir::{create_dir_durably, sync_dir};
 
-/// The directory of a log. Changes to its names are durable after [`Directory::sync`].
+/// The directory of a log. Creating, renaming or removing a file is durable after
+/// [`Directory::sync`].
 pub trait Directory: Send + Sync {
-    /// For messages.
+    /// The directory's path, for use in error and log messages.
     fn path(&self) -> &Path;
-    /// Empty if the directory does not exist.
+    /// Lists the file names. The list is empty if the directory does not exist.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Opens a file for reading.
     fn open(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
-    /// Opens a file for reading and writing. Fails with `WouldBlock` if another process
-    /// has done so.
+    /// Opens a file for reading and writing, and locks it. Fails with `WouldBlock` if another
+    /// process holds the lock.
     fn lock(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
     /// Creates or empties a file, and locks it. Creates the directory if necessary.
     fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
@@ -48,9 +49,8 @@ pub trait SegmentFile: Send + Sync {
 pub struct DiskDirectory(pub PathBuf);
 
 impl DiskDirectory {
-    /// Takes a POSIX lock, which conflicts with etcd's locks where `flock` would not.
-    /// Closing any descriptor of the file releases it, so the caller must not open the
-    /// file a second time.
+    /// Opens a file with a POSIX lock, because `flock` would not exclude etcd. Closing any
+    /// descriptor of the file releases the lock, so the caller must not open the file again.
     fn open_locked(&self, name: &str, options: &mut OpenOptions) -> io::Result<File> {
         let file = options.read(true).write(true).open(self.0.join(name))?;
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {

@@ -8,7 +8,7 @@ use thiserror::Error;
 const WAY_OUT: &str =
     "remove this member and add it again with empty directories, or restore a snapshot";
 
-/// A member cannot continue after any of these.
+/// An error of the raft log. Every one of them is fatal for the member.
 #[derive(Debug, Error)]
 pub enum WalError {
     #[error("cannot {action} the raft log at {path}: {source}")]
@@ -38,13 +38,13 @@ pub enum WalError {
          --wal-dir"
     )]
     WrittenByEtcd(PathBuf),
-    /// The caller that got the first error has reported it.
+    /// The original error was returned to an earlier caller, which has reported it.
     #[error("an earlier write of the raft log has failed")]
     FailedBefore,
 }
 
 impl WalError {
-    /// For `map_err`.
+    /// Returns a closure for `map_err` that adds the action and the path to an I/O error.
     pub(crate) fn io(
         action: &'static str,
         path: impl Into<PathBuf>,

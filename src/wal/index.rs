@@ -1,8 +1,8 @@
-//! Where each entry is on disk. It takes 32 bytes of memory per entry.
+//! An index of each entry's location on disk. It takes 32 bytes of memory per entry.
 
 use std::collections::VecDeque;
 
-/// Where a record is, and what is needed to verify it alone.
+/// A record's position. With `previous_crc` it can be verified without reading earlier records.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Location {
     pub(super) sequence: u64,

@@ -1,6 +1,6 @@
-//! The open log.
+//! An open raft log: writing, reading, trimming and purging.
 //!
-//! One thread may write while others read, trim and purge. Those never wait for a sync.
+//! One thread may write while others read, trim and purge. Only the writer waits for a sync.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::scan::CRC_MISMATCH;
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 
-/// [`Wal::create`] on a real disk, for a log that is opened later.
+/// Calls [`Wal::create`] on a real disk, and closes the new log.
 pub fn create(
     dir: &Path,
     metadata: Metadata,
@@ -38,7 +38,7 @@ pub fn create(
 /// A raft log that this process has locked.
 pub struct Wal {
     dir: Arc<dyn Directory>,
-    /// `None` after a failure: a sync that succeeds after a failed one proves nothing.
+    /// `None` after a failure. A failed sync may have lost data even if a later sync succeeds.
     writer: Mutex<Option<SegmentWriter>>,
     /// Never locked during I/O.
     durable: Mutex<Durable>,
@@ -50,7 +50,8 @@ struct Durable {
     hard_state: HardState,
     /// Oldest first.
     ids: Vec<SegmentId>,
-    /// Reads share the writer's descriptor, because closing another would release the lock.
+    /// The last segment. Readers share the writer's file descriptor, because closing a second
+    /// descriptor would release the file lock.
     last: Arc<Segment>,
 }
 
@@ -81,8 +82,8 @@ impl Wal {
 
     /// Opens the log of a member; `None` if the directory has none.
     ///
-    /// The log must begin at or before entry `applied`. If it has them, it also offers
-    /// up to `history_entries` applied entries, for peers that lag behind.
+    /// The log must begin at or before the index `applied`. Up to `history_entries` entries before
+    /// that index stay readable for lagging peers, if they are still on disk.
     pub fn open(
         settings: &WalSettings,
         member_id: u64,
@@ -232,7 +233,7 @@ impl Wal {
         Ok(locations)
     }
 
-    /// Opens an older segment anew for each read, so a long log needs no more descriptors.
+    /// Returns a segment. Older ones are reopened for each read, to keep few descriptors open.
     fn segment(&self, sequence: u64) -> Result<Arc<Segment>, WalError> {
         let durable = self.durable.lock();
         if durable.last.id.sequence == sequence {

@@ -13,7 +13,7 @@ use super::segment::{self, Segment, SegmentId};
 
 /// The owner of the log in `dir`; `None` if there is no log.
 ///
-/// Do not call this while this process has the log open: it would release the lock.
+/// Do not call this while this process has the log open: closing the file would release its lock.
 pub fn metadata(dir: &Path) -> Result<Option<Metadata>, WalError> {
     let dir = DiskDirectory(dir.to_owned());
     let last = segment::list(&dir)?.pop();
@@ -21,8 +21,8 @@ pub fn metadata(dir: &Path) -> Result<Option<Metadata>, WalError> {
         .transpose()
 }
 
-/// The index in the name of the oldest segment after which none is missing. A store that
-/// has applied less cannot start with this log. `None` if there is no log.
+/// The first index of the log, taken from a segment's file name. Segments before a gap are ignored.
+/// A store with a lower applied index cannot start with this log. `None` if there is no log.
 pub fn first_index(dir: &Path) -> Result<Option<u64>, WalError> {
     let ids = segment::list(&DiskDirectory(dir.to_owned()))?;
     Ok(ids
@@ -30,14 +30,14 @@ pub fn first_index(dir: &Path) -> Result<Option<u64>, WalError> {
         .map(|id| id.first_index))
 }
 
-/// Holds etcd's lock on a log until it is dropped.
+/// A reader of an etcd log. It holds the same file lock as etcd until it is dropped.
 pub struct Reader {
     dir: DiskDirectory,
     ids: Vec<SegmentId>,
     last: Segment,
 }
 
-/// The records of a log, from some segment on.
+/// The records that were read from a log. The oldest segments may have been skipped.
 #[derive(Debug, Default)]
 pub struct LogContents {
     pub hard_state: HardState,
@@ -57,13 +57,13 @@ impl Reader {
         Ok(Reader { dir, ids, last })
     }
 
-    /// Reads the entries from index `from` on. Skips a torn last write with a warning.
+    /// Reads the entries starting at index `from`. Skips a torn last write with a warning.
     pub fn read(&self, from: u64) -> Result<LogContents, WalError> {
         self.read_with(from, |_| true)
     }
 
-    /// Like [`Reader::read`], but to save memory an entry keeps its data only if
-    /// `keep_data` says so.
+    /// Like [`Reader::read`], but saves memory by dropping the data of each entry for which
+    /// `keep_data` returns false.
     pub fn read_with(
         &self,
         from: u64,
@@ -81,7 +81,7 @@ impl Reader {
         let owner = scan::metadata(&self.last)?;
         let scanned = scan::scan(&self.dir, earlier, &self.last, owner, |mut record, _, _| {
             if let Record::Entry(entry) = &mut record {
-                // A slice would keep the whole read buffer alive.
+                // Copy the data, because a slice would keep the whole read buffer alive.
                 entry.data = match entry.index >= from && keep_data(entry) {
                     true => Bytes::copy_from_slice(&entry.data),
                     false => Bytes::new(),

@@ -1,4 +1,4 @@
-//! The bytes of a record.
+//! The encoding of a record on disk.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | `n` | protobuf: type = 1, crc = 2, data = 3 |
 //! | `p` | zeros up to a multiple of 8, so that a length never spans two sectors |
 //!
-//! The three together are a frame. The crc is the previous record's CRC-32C, continued
-//! over this record's data. It covers neither the length nor the type.
+//! These three parts form a *frame*. The crc is the previous record's CRC-32C, continued over this
+//! record's data. It covers neither the length nor the type.
 
 use bytes::Bytes;
 use crc32c::crc32c_append;
@@ -26,7 +26,7 @@ const SNAPSHOT: u64 = 5;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Record {
-    /// The first record of a segment. It repeats the last checksum of the previous one.
+    /// The first record of a segment. It repeats the last checksum of the previous segment.
     Crc,
     /// The second record of a segment.
     Metadata(Metadata),
@@ -43,7 +43,7 @@ pub struct Metadata {
     pub member_id: u64,
     #[prost(uint64, required, tag = "2")]
     pub cluster_id: u64,
-    /// The entries contain stele's commands. Some of them differ from etcd's.
+    /// True if the entries contain stele's commands, some of which differ from etcd's.
     #[prost(bool, tag = "100")]
     pub is_stele: bool,
 }
@@ -69,12 +69,12 @@ struct StoredEntry {
     index: u64,
     #[prost(bytes = "bytes", tag = "4")]
     data: Bytes,
-    /// The proposal's id. The member that proposed the entry finds its caller by it.
+    /// The proposal's id. The proposing member uses it to find the waiting caller.
     #[prost(bytes = "bytes", tag = "6")]
     context: Bytes,
 }
 
-/// `required` writes zeros too, which etcd's tools expect.
+/// The fields are `required` so that zero values are encoded too, as etcd's tools expect.
 #[derive(Message)]
 struct StoredState {
     #[prost(uint64, required, tag = "1")]
@@ -93,7 +93,7 @@ struct StoredSnapshot {
     term: u64,
 }
 
-/// The sizes of the record and of the frame that `bytes` begin with.
+/// Decodes the length field at the start of `bytes`. Returns the record's and the frame's size.
 pub(super) fn frame_sizes(bytes: &[u8]) -> Option<(usize, usize)> {
     let field = u64::from_le_bytes(*bytes.first_chunk()?);
     let record = usize::try_from(field & (u64::MAX >> 8)).ok()?;
@@ -128,7 +128,7 @@ impl Envelope {
         crc32c_append(previous_crc, &self.data) == self.crc
     }
 
-    /// An entry shares its data with the buffer that it was parsed from.
+    /// Decodes the record. An entry's data is a slice of the parsed buffer, not a copy.
     pub(super) fn into_record(self) -> Option<Record> {
         Some(match self.kind {
             CRC => Record::Crc,
@@ -139,7 +139,7 @@ impl Envelope {
                     entry_type: match stored.kind {
                         0 => EntryType::EntryNormal,
                         1 => EntryType::EntryConfChange,
-                        // Neither etcd nor stele writes joint changes.
+                        // Neither etcd nor stele writes joint consensus changes.
                         _ => return None,
                     },
                     term: stored.term,
@@ -181,8 +181,8 @@ impl Encoder {
         self.message(METADATA, metadata);
     }
 
-    /// Writes the fields of [`StoredEntry`] without building one, which would cost two
-    /// reference counts per entry.
+    /// Encodes the fields of [`StoredEntry`] directly. Building the struct would clone two `Bytes`
+    /// per entry.
     pub(super) fn entry(&mut self, entry: &Entry) {
         // etcd 3.7 omits a type of 0, but `etcd-dump-logs` needs it.
         let numbers = [
@@ -236,7 +236,8 @@ impl Encoder {
             self.crc = crc32c_append(self.crc, &buffer[buffer.len() - data_bytes..]);
         }
 
-        // The checksum precedes the data. One in 16 is shorter than the space left for it.
+        // The checksum is a varint that precedes the data, so its maximum size was reserved. One
+        // checksum in 16 is shorter, and the unused bytes must then be removed.
         let mut space = &mut buffer[crc_end - MAX_CRC_BYTES..crc_end];
         encode_varint(self.crc.into(), &mut space);
         let unused = space.len();

@@ -1,6 +1,6 @@
 //! Opens an existing log: rebuilds the index, and removes a torn last write.
 //!
-//! A log that is refused stays unchanged.
+//! If the log fails validation, its files are left unchanged.
 
 use std::io;
 
@@ -14,11 +14,11 @@ use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 
-/// A start reads at most this many segments (32 MB) that only lagging peers may need.
+/// Limit on the extra segments (32 MB) that are read at startup only to serve lagging peers.
 const MAX_HISTORY_SEGMENTS: usize = 4;
 
-/// Recovers the log that consists of `ids`, at least one. It must reach back to entry
-/// `applied`, and is indexed back to entry `oldest` if possible.
+/// Recovers the log from the segments in `ids`, which must not be empty. The log must reach back to
+/// the index `applied`. If possible, earlier entries are indexed too, back to the index `oldest`.
 pub(super) fn recover(
     settings: &WalSettings,
     ids: &[SegmentId],
@@ -113,10 +113,10 @@ struct Replay {
     hard_state: HardState,
     /// The segment of the previous record.
     sequence: Option<u64>,
-    /// The location and checksum of the last state record, unless it is part of a
-    /// segment's header and so ends no write.
+    /// The location and checksum of the last state record. `None` if that record is part of a
+    /// segment's header, because such a record does not mark the end of a write.
     last_state: Option<(Location, u32)>,
-    /// The index, term and location of the entries after that record.
+    /// The index, term and location of each entry after the last state record.
     pending: Vec<((u64, u64), Location)>,
 }
 
@@ -127,8 +127,8 @@ impl Replay {
             Record::Entry(entry) => self.pending.push(((entry.index, entry.term), location)),
             Record::Snapshot(base) => self.index = Some(Index::after(base)),
             Record::State(state) => {
-                // No checksum covers the type, and one flipped bit turns an entry into a
-                // state. Its term is then the entry's type, 0 or 1.
+                // No checksum covers the record type, so one flipped bit can turn an entry into a
+                // state. The entry's type, 0 or 1, is then read as the term, which appears to drop.
                 if state.term < self.hard_state.term {
                     return Err(MALFORMED);
                 }

@@ -1,12 +1,12 @@
-//! Reads segments in order, verifies every record, and tells a torn write from damage.
+//! Reads segments in order, verifies every record, and distinguishes a torn write from damage.
 //!
-//! A power loss during a write leaves some of its sectors zero, or the file too short.
-//! So etcd takes an unreadable record in the last segment for torn if it reaches beyond
-//! the file or has a sector of zeros. Any other unreadable record is damage.
+//! A power loss during a write leaves some of its sectors zero, or the file too short. So etcd
+//! treats an unreadable record in the last segment as torn if it extends past the end of the file
+//! or has a sector of zeros. Any other unreadable record is damage.
 //!
-//! That rule also accepts a zeroed page or a wrong length in the middle of a segment.
-//! For our own logs we are stricter: a write is synced before the next one begins, so
-//! a later write proves that the unreadable record was complete once.
+//! That rule would mistake a zeroed page or a wrong length in the middle of a segment for a torn
+//! write. For our own logs we are stricter: a write is synced before the next one begins, so a
+//! later write proves that the unreadable record was written completely and damaged afterwards.
 
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
@@ -20,10 +20,10 @@ use super::segment::{Segment, SegmentId};
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-/// Read at a time. It fits the processor's cache.
+/// The number of bytes read at a time. A chunk of this size fits in the CPU cache.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The size of a state record with three ten-byte numbers.
+/// The maximum size of a state record, when its three varints take ten bytes each.
 const MAX_STATE_BYTES: usize = 43;
 
 pub(super) const CRC_MISMATCH: &str = "crc mismatch";
@@ -45,9 +45,9 @@ pub(super) struct Scanned {
     pub(super) remainder: Remainder,
 }
 
-/// Passes the entries, states and snapshots of consecutive segments to `visit`, each with
-/// its location and checksum. `visit` may refuse a record by naming the problem.
-/// `metadata` is that of `last`, and every segment must have the same.
+/// Passes the entries, states and snapshots of consecutive segments to `visit`, each with its
+/// location and checksum. `visit` may refuse a record by returning a description of the problem.
+/// Every segment must have the given `metadata`, which comes from the last segment.
 pub(super) fn scan(
     dir: &dyn Directory,
     earlier: &[SegmentId],
@@ -84,7 +84,7 @@ pub(super) fn scan(
     scan_one(last)
 }
 
-/// Reads only the beginning of a segment.
+/// Reads the metadata from a segment's header, without scanning the rest.
 pub(super) fn metadata(segment: &Segment) -> Result<Metadata, WalError> {
     Cursor::new(segment, None)?.header()
 }
@@ -93,7 +93,7 @@ struct Cursor<'a> {
     segment: &'a Segment,
     size: u64,
     offset: u64,
-    /// Some of the file's bytes from `offset` on.
+    /// Buffered bytes of the file, starting at `offset`.
     buffer: Bytes,
     /// The checksum of the previous record; `None` at the start of a scan.
     crc: Option<u32>,
@@ -110,7 +110,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A segment gets its name after its header is durable, so a header is never torn.
+    /// Reads the header. It is never torn: a segment is synced before it gets its final name.
     fn header(&mut self) -> Result<Metadata, WalError> {
         if let Some((Record::Crc, ..)) = self.next()?
             && let Some((Record::Metadata(metadata), ..)) = self.next()?
@@ -124,7 +124,7 @@ impl<'a> Cursor<'a> {
         Err(self.segment.damaged(self.offset, problem))
     }
 
-    /// `None` at the first frame that is unreadable.
+    /// Returns the next record with its location and checksum, or `None` if it is unreadable.
     fn next(&mut self) -> Result<Option<(Record, Location, u32)>, WalError> {
         self.fill(LENGTH_BYTES)?;
         if let Some((_, frame_bytes)) = frame_sizes(&self.buffer) {
@@ -183,8 +183,8 @@ impl<'a> Cursor<'a> {
         Ok(Remainder::TornWrite)
     }
 
-    /// Whether `rest` begins with an intact state record under a wrong length. Taking that
-    /// for torn would drop the complete write that it ends.
+    /// Whether `rest` begins with an intact state record whose length field is wrong. Treating the
+    /// record as torn would discard a write that was complete.
     fn has_wrong_length(&self, rest: &[u8]) -> bool {
         let is_intact = |length: &usize| {
             let record = rest.get(LENGTH_BYTES..LENGTH_BYTES + length);
@@ -193,7 +193,8 @@ impl<'a> Cursor<'a> {
                 .zip(self.crc)
                 .is_some_and(|(envelope, crc)| envelope.is_state() && envelope.follows(crc))
         };
-        // A length at the end of a sector can be lost without its record.
+        // A zeroed length field at the end of a sector is not damage: a torn write can lose that
+        // sector and keep the record in the next one.
         !is_zero(split_at_sector(rest, self.offset).0)
             && (1..=MAX_STATE_BYTES).find(is_intact).is_some_and(|length| {
                 frame_sizes(rest)
@@ -201,7 +202,7 @@ impl<'a> Cursor<'a> {
             })
     }
 
-    /// In chunks, because etcd preallocates 64 MB.
+    /// Whether the rest of the file is all zeros. Reads in chunks, because etcd preallocates 64 MB.
     fn is_rest_zero(&self) -> Result<bool, WalError> {
         for start in (self.offset..self.size).step_by(CHUNK_BYTES) {
             let end = self.size.min(start + CHUNK_BYTES as u64);
@@ -233,16 +234,16 @@ fn has_later_write(rest: &Bytes) -> bool {
     })
 }
 
-/// A program that copies a live log can read the zeros after the last write, and then
-/// later writes further on. Those zeros begin at a frame, inside a sector. A disk loses
-/// whole sectors.
+/// Whether the zeros at `offset` result from copying a live log. The copier can read the zeros
+/// after the last write, be overtaken by the writer, and then read newer writes. Such zeros begin
+/// at a frame boundary inside a sector, whereas a failing disk loses whole sectors.
 fn is_overtaken_copy(rest: &[u8], offset: u64) -> bool {
     let (sector, _) = split_at_sector(rest, offset);
-    // One flipped bit can clear a length, so that alone is not enough.
+    // Require more zeros than the length field, which a single flipped bit could have cleared.
     !offset.is_multiple_of(SECTOR_BYTES) && sector.len() > LENGTH_BYTES && is_zero(sector)
 }
 
-/// Splits bytes from a file's `offset` where the next sector begins.
+/// Splits `bytes` at the next sector boundary. `offset` is their position in the file.
 fn split_at_sector(bytes: &[u8], offset: u64) -> (&[u8], &[u8]) {
     bytes.split_at(
         bytes
@@ -251,7 +252,7 @@ fn split_at_sector(bytes: &[u8], offset: u64) -> (&[u8], &[u8]) {
     )
 }
 
-/// Compares slices, which is many times faster than testing each byte.
+/// Whether all bytes are zero. Comparing slices is many times faster than testing each byte.
 fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: &[u8] = &[0; SECTOR_BYTES as usize];
     bytes

@@ -1,4 +1,4 @@
-//! The files of a log: their names, and which of them contain an entry.
+//! The segment files of a log: their names, and how to find the one that contains an entry.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::error::WalError;
 /// The two numbers in a segment's file name.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentId {
-    /// Counts the segments of a log, without gaps.
+    /// The segments of a log are numbered consecutively.
     pub(super) sequence: u64,
     /// Earlier segments have no valid entry with this or a higher index.
     pub(super) first_index: u64,
@@ -53,7 +53,7 @@ pub(super) fn first_needed(ids: &[SegmentId], index: u64) -> Option<usize> {
     ids.iter().rposition(|id| id.first_index <= index)
 }
 
-/// The position from which on no segment is missing.
+/// The position in `ids` just after the last gap in the sequence numbers, or 0 if there is no gap.
 pub(super) fn after_last_gap(ids: &[SegmentId]) -> usize {
     let gap = ids
         .windows(2)
@@ -75,7 +75,7 @@ impl Segment {
         Ok(Segment { id, path, file })
     }
 
-    /// etcd and stele both keep the last segment locked while they use a log.
+    /// Opens and locks a segment. etcd and stele both lock the last segment of a log in use.
     pub(super) fn lock(dir: &dyn Directory, id: SegmentId) -> Result<Segment, WalError> {
         let path = id.path(dir);
         match dir.lock(&id.name()) {

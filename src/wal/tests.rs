@@ -1,4 +1,4 @@
-//! The log on a real disk: its format, its operations, and damaged files. Power loss and
+//! Tests the log on a real disk: its format, its operations, and damaged files. Power loss and
 //! failing disks are tested in `tests/sim/log.rs`.
 
 use std::fs;
@@ -37,7 +37,7 @@ pub(crate) fn state(term: u64, vote: u64, commit: u64) -> HardState {
     }
 }
 
-/// A directory with segments of about 50 writes.
+/// A log directory in which each segment holds about 50 writes.
 struct Fixture {
     settings: WalSettings,
     _root: TempDir,
@@ -46,7 +46,7 @@ struct Fixture {
 impl Fixture {
     /// A log with the entries 1 to `last` of term 2, each in a write of its own.
     fn with_entries(last: u64) -> (Fixture, Wal) {
-        // Some tests sync thousands of times.
+        // Prefer a file system in memory, because some tests sync thousands of times.
         let root = tempfile::tempdir_in("/dev/shm")
             .or_else(|_| tempfile::tempdir())
             .unwrap();
@@ -80,7 +80,7 @@ impl Fixture {
             .collect()
     }
 
-    /// Replaces a segment's content, and returns the offset in the resulting refusal.
+    /// Replaces a segment's content, and returns the offset at which `open` then reports damage.
     #[track_caller]
     fn refusal(&self, segment: &Path, content: &[u8]) -> usize {
         fs::write(segment, content).unwrap();
@@ -168,7 +168,7 @@ fn trimmed_entries_stay_on_disk_until_a_purge() {
     wal.trim(300);
     assert_eq!((wal.term(299), wal.term(300)), (None, Some(2)));
     drop(wal);
-    // A copy of a live directory can have an older store.
+    // Trimmed entries stay on disk. A copy of a live directory may need them for an older store.
     assert_eq!(read_all(&fixture.open(250).unwrap()), entries(251..301, 2));
     let wal = Wal::open(&fixture.settings, 1, 300, 60).unwrap().unwrap();
     assert_eq!(wal.base(), (240, 2));

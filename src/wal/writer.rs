@@ -1,11 +1,11 @@
 //! Appends to the last segment, and starts the next one.
 //!
-//! A sync is cheapest when the write has only replaced bytes on the disk. If it has grown
-//! the file or used a block for the first time, the file system must sync its own records
-//! too. So space is allocated ahead, and ahead of small writes it is also filled with zeros.
+//! A sync is cheapest when the write has only replaced bytes on the disk. If it has grown the file
+//! or used a block for the first time, the file system must sync its metadata too. So space is
+//! preallocated. While writes are small, that space is also filled with zeros in advance.
 //!
-//! The last segment always ends in zeros, and the others are truncated to their records.
-//! So a start notices when the last segment was cut short or deleted.
+//! The last segment always ends in zeros, and the others are truncated to their records. If the log
+//! does not end in zeros at startup, its last segment may have been cut short or deleted.
 
 use std::io;
 use std::path::Path;
@@ -22,17 +22,17 @@ use super::record::{Encoder, Metadata};
 use super::segment::{Segment, SegmentId};
 use crate::metrics;
 
-/// Only whole segments are read at a start or deleted, so they are smaller than etcd's
-/// 64 MB. Starting one costs one extra sync.
+/// Segments are smaller than etcd's 64 MB, because startup reads whole segments and a purge deletes
+/// only whole segments. Starting a new segment costs one extra sync.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// A segment grows in steps of 2 MB, so a new member stays small.
+/// A segment grows in steps of 2 MB, so a new member uses little disk space.
 const ALLOCATIONS_PER_SEGMENT: u64 = 4;
 
-/// Filled with zeros at a time.
+/// The number of bytes that are filled with zeros at a time.
 const ZEROED_BYTES: u64 = 256 << 10;
 
-/// Ahead of larger writes, the zeros cost more than they save.
+/// Space is zeroed in advance only for small writes. Above this size it costs more than it saves.
 const SMALL_WRITE_BYTES: u64 = 32 << 10;
 
 /// Zeros are written page by page. Linux would cache a larger write as one unit, and every
@@ -49,7 +49,7 @@ const TEMPORARY: &str = "0.tmp";
 #[derive(Clone)]
 pub struct WalSettings {
     pub dir: Arc<dyn Directory>,
-    /// A segment of this size takes no further write.
+    /// Once a segment reaches this size, the next write starts a new segment.
     pub segment_bytes: u64,
     /// Appends return before they are durable.
     pub unsafe_no_fsync: bool,
@@ -70,10 +70,10 @@ pub(super) struct SegmentWriter {
     settings: WalSettings,
     metadata: Metadata,
     pub(super) segment: Arc<Segment>,
-    /// Where the encoder's buffer belongs in the file.
+    /// The file offset at which the encoder's buffer will be written.
     offset: u64,
     file_size: u64,
-    /// Where the zeros that were written ahead end.
+    /// The file offset up to which zeros have been written in advance.
     zeroed: u64,
     is_temporary: bool,
     encoder: Encoder,
@@ -138,7 +138,7 @@ impl SegmentWriter {
         self.offset >= self.settings.segment_bytes
     }
 
-    /// For records that precede the entries of the next write.
+    /// Lets the caller add records that precede the entries of the next write.
     pub(super) fn encoder(&mut self) -> &mut Encoder {
         &mut self.encoder
     }
