@@ -1,7 +1,7 @@
 //! The open calls of a connection: which one runs next, their memory and their timers.
 //!
-//! Calls with news run first. Responses that did not fit then take turns, so a small
-//! response never waits for all of a large one.
+//! Ready calls run first. A call is ready if it has new data, was woken, or has a due timer. Then
+//! partly sent responses take turns, so a small response never waits for all of a large one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use super::service::{End, Service};
 use super::stream::{ResponsePhase, Stream, StreamState};
 use super::wakes::{CallWaker, WakeList};
 
-/// Frames may still be on their way to a stream that the server has reset. They are
-/// ignored for this many streams.
+/// How many reset streams are remembered. Frames may still be in flight when the server resets a
+/// stream, and they are ignored if the stream is remembered.
 const REMEMBERED_RESETS: usize = 128;
 
 pub(super) struct Calls<S: Service> {
@@ -30,7 +30,7 @@ pub(super) struct Calls<S: Service> {
     pub(super) output: Output,
     open: HashMap<u32, Box<OpenCall<S::Call>>>,
     stream_window_bytes: usize,
-    /// The sum over all open calls.
+    /// The total memory use of all open calls.
     memory: MemoryUse,
     /// The earliest timer of each call that has one.
     timers: BTreeSet<(Instant, u32)>,
@@ -55,10 +55,10 @@ struct OpenCall<C> {
     awaits_grant: bool,
 }
 
-/// Bytes, by the limit that they count against.
+/// Memory use in bytes. Each field counts against a different limit.
 #[derive(Default)]
 struct MemoryUse {
-    /// Without the received data in a call's own figure, with it in the sum.
+    /// For one call, this excludes the received data. The connection's total includes that data.
     request: usize,
     granted: usize,
     backlog: usize,
@@ -132,7 +132,7 @@ impl<S: Service> Calls<S> {
         Ok(())
     }
 
-    /// Adds data to a request. `padded_len` is the part of the window that it used.
+    /// Adds data to a request. `padded_len` includes padding, and counts against the window.
     pub(super) fn receive(
         &mut self,
         id: u32,
@@ -146,7 +146,7 @@ impl<S: Service> Calls<S> {
             && open.stream.is_untouched()
             && open.memory.granted == 0
         {
-            // gRPC clients repeat a refused call.
+            // Refusing is safe: the call has had no effect, and gRPC clients retry it.
             return Err(ErrorCode::RefusedStream);
         }
         if request_bytes > MAX_REQUEST_BYTES + REQUEST_RESERVE_BYTES {
@@ -171,7 +171,7 @@ impl<S: Service> Calls<S> {
             .map_err(|code| code.because("a stream window exceeds 2^31 - 1"))
     }
 
-    /// Whether the last pass left calls with news unpolled.
+    /// Whether any calls are ready but have not been polled yet.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -199,7 +199,7 @@ impl<S: Service> Calls<S> {
 
     /// Runs calls until none is left, the output fills up or the time slice ends.
     pub(super) fn run_pass(&mut self, clock: impl Fn() -> Instant) {
-        // Calls go on while the socket is blocked: their responses are queued.
+        // If the output is already full, calls still run, and their responses are queued.
         let was_full = self.output.is_full();
         let mut now = clock();
         let until = now + TIME_SLICE;
@@ -210,7 +210,7 @@ impl<S: Service> Calls<S> {
                 break;
             }
         }
-        // Even a call that uses up every time slice cannot starve the waiting responses.
+        // Always give one waiting response a turn, so that a busy call cannot starve them all.
         if let Some(id) = self.next_turn() {
             self.run(id, now);
         }
@@ -240,7 +240,7 @@ impl<S: Service> Calls<S> {
             &mut self.awaiting_grant,
             &mut self.postponed,
         ] {
-            // A blocked queue would otherwise collect closed streams without end.
+            // Remove closed streams, or a queue that is not being drained would grow forever.
             if queue.len() > 2 * self.open.len() {
                 queue.retain(|id| self.open.contains_key(id));
             }
@@ -416,7 +416,8 @@ impl<C> OpenCall<C> {
         }
     }
 
-    /// Moves the call's timer only to an earlier time. One that fires too early is set again.
+    /// Updates the call's timer. A timer is only ever moved earlier. If it then fires before
+    /// anything is due, it is set again.
     fn set_timer(
         &mut self,
         is_writable: bool,

@@ -15,15 +15,16 @@ use super::limits::{Limits, STALL_LIMIT, TIME_SLICE};
 use super::service::Service;
 use super::session::Session;
 
-/// The input buffer grows in these steps, up to the maximum, while the socket has more.
+/// While the socket has more data, the input buffer grows by at least this much, up to
+/// `MAX_INPUT_BYTES`.
 const MIN_READ_BYTES: usize = 1 << 10;
 const MAX_INPUT_BYTES: usize = 128 << 10;
 
 /// A connection that was idle for this long frees its buffers.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a client may take to confirm GOAWAY, and to close its side. grpc-go waits as
-/// long for the latter.
+/// How long a client may take to confirm GOAWAY, and to close its side. grpc-go waits equally long
+/// for the close.
 const PARTING_LIMIT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended early.
@@ -41,8 +42,8 @@ pub enum ConnectionError {
     DrainTimeout,
 }
 
-/// Serves a connection until the client closes it, or until `stop` and the drain after it.
-/// The client's bytes begin with `already_read`.
+/// Serves a connection until the client closes it, or until `stop` resolves and the open calls have
+/// finished. `already_read` holds the bytes that the caller has already read from the socket.
 ///
 /// # Errors
 /// If the connection ended in any other way.
@@ -76,7 +77,7 @@ pub async fn serve<S: Service>(
             }
             task.poll_slice(cx)
         });
-        // Tokio's budget of 128 operations would be shared by all calls of the connection.
+        // Turn off Tokio's cooperative budget: all calls would have to share its 128 operations.
         match tokio::task::unconstrained(slice).await {
             Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
             Ok(SliceEnd::Closed) => break Ok(()),
@@ -97,15 +98,16 @@ pub async fn serve<S: Service>(
     result
 }
 
-/// Closes this side and waits for the client's. Closing a socket with unread input resets
-/// the connection, and the client would lose responses that it has not read yet.
+/// Shuts down our side and waits until the client closes too. Closing a socket with unread input
+/// resets the connection, and the client would lose responses that it has not read yet.
 async fn part(mut socket: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) -> io::Result<()> {
     socket.write_all(last).await?;
     socket.shutdown().await?;
     let limit = MAX_INPUT_BYTES as u64;
     let mut rest = socket.take(limit);
     if tokio::io::copy(&mut rest, &mut tokio::io::sink()).await? == limit {
-        // A client that keeps sending gets the time to read, but no more processor time.
+        // The client keeps sending. Stop reading to save CPU time, but keep the socket open until
+        // `PARTING_LIMIT`, so that the client can still read its responses.
         std::future::pending::<()>().await;
     }
     Ok(())
@@ -120,7 +122,7 @@ struct ConnectionTask<T, S: Service> {
     needs_flush: bool,
     timer: Pin<Box<Sleep>>,
     last_read: Instant,
-    /// `None` once the buffers are freed.
+    /// The time of the last read or write. `None` once the idle buffers are freed.
     last_traffic: Option<Instant>,
     ping_sent: Option<Instant>,
     blocked_since: Option<Instant>,
@@ -239,7 +241,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         Ok(())
     }
 
-    /// Moves a running timer only to an earlier time, so that most passes leave it alone.
+    /// Polls the timer. A running timer is only ever moved earlier, so most passes do not reset it.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
         let timers = self.timers().into_iter().flatten().map(|timer| timer.0);
         let Some(next) = timers.chain(self.session.next_timer()).min() else {

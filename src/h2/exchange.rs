@@ -23,8 +23,8 @@ use super::stream::Stream;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A request to a tower service, and its response. The response's body and extensions live
-/// until the call is closed, so memory that they reserve covers the queued data too.
+/// A request to a tower service, and its response. The response's body and extensions are kept
+/// until the call is closed, so their memory reservations last while data is still queued.
 pub struct Exchange {
     pipe: Arc<Mutex<BodyPipe>>,
     stage: ExchangeStage,
@@ -38,7 +38,7 @@ enum ExchangeStage {
     },
 }
 
-/// An extension of a response that limits how long the client may take to read it.
+/// A response extension that limits how long the client may take to read the response.
 #[derive(Debug, Clone, Copy)]
 pub struct ResponseTimers {
     pub stall_limit: Duration,
@@ -126,15 +126,15 @@ fn send_body(body: &mut BoxBody, stream: &mut Stream<'_>, cx: &mut Context<'_>) 
     }
 }
 
-/// Hands request data to a body that another task may read. It holds one piece, so a slow
-/// reader closes the client's window.
+/// Hands request data to a body that another task may read. The pipe holds only one chunk, so a
+/// slow reader applies backpressure to the client.
 #[derive(Default)]
 struct BodyPipe {
     piece: Option<Bytes>,
     is_complete: bool,
     is_closed: bool,
     reader: Option<Waker>,
-    /// Set while the stream has more data than the pipe holds.
+    /// The call's waker. It is set while the stream has more data than the pipe can hold.
     call: Option<Waker>,
 }
 

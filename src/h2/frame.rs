@@ -4,7 +4,7 @@
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(super) const HEADER_BYTES: usize = 9;
-/// The protocol's default, which this server uses in both directions.
+/// The protocol's default maximum frame size, which this server uses in both directions.
 pub(super) const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 pub(super) const DEFAULT_WINDOW: i64 = 65_535;
 pub(super) const MAX_WINDOW: i64 = i32::MAX as i64;
@@ -58,7 +58,7 @@ impl ErrorCode {
     }
 }
 
-/// A client's error that ends the connection. GOAWAY tells it the code and the reason.
+/// A protocol error that ends the connection. GOAWAY tells the client the code and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Violation {
@@ -66,7 +66,7 @@ pub struct Violation {
     pub reason: &'static str,
 }
 
-/// A received frame, in place in the input buffer.
+/// A received frame. Its payload is borrowed from the input buffer.
 #[derive(Clone, Copy)]
 pub(super) struct Frame<'a> {
     pub(super) kind: u8,
@@ -76,7 +76,8 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The first frame of `input`, if it is complete. Its length and stream id fit its type.
+    /// Parses the first frame of `input`, or returns `None` if it is incomplete. Fails if the
+    /// length or the stream id is invalid for the frame's type.
     pub(super) fn read(input: &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
         let Some((header, rest)) = input.split_at_checked(HEADER_BYTES) else {
             return Ok(None);

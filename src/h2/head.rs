@@ -8,7 +8,7 @@ use http::{Request, Uri, Version, header};
 
 use super::limits::MAX_HEADER_BYTES;
 
-/// Every field counts this much beyond its name and value (RFC 7541, 4.1).
+/// A field's size is the length of its name and value plus this overhead (RFC 7541, 4.1).
 pub(super) const FIELD_OVERHEAD_BYTES: usize = 32;
 
 /// The header fields of one request. A connection reuses the buffers for the next request.
@@ -51,7 +51,7 @@ impl Head {
         self.pseudo_value(3)
     }
 
-    /// Names and values of the other fields, in the client's order. Names are lowercase.
+    /// Names and values of all fields except pseudo-headers, in order. Names are lowercase.
     pub fn fields(&self) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
         let field = |at: &FieldSpan| self.bytes[at.name..at.end].split_at(at.value - at.name);
         self.regular.iter().map(field)

@@ -10,7 +10,7 @@ use super::limits::MAX_BLOCK_BYTES;
 /// The default size of a dynamic table, which this server never raises.
 const TABLE_BYTES: usize = 4096;
 
-// The first bits of an instruction. Its integer fills the bits below.
+// The high bits of an instruction's first byte give its type. The low bits begin an integer.
 const INDEXED: u8 = 0x80;
 const INSERT: u8 = 0x40;
 const RESIZE: u8 = 0x20;
@@ -56,7 +56,7 @@ impl TableEntry {
     }
 }
 
-/// Decodes the header blocks of one connection, which must all be given in order.
+/// Decodes the header blocks of one connection. It must be given every block, in order.
 pub struct HeaderDecoder {
     /// Newest first.
     table: VecDeque<TableEntry>,
@@ -84,7 +84,8 @@ impl HeaderDecoder {
     /// If the block is invalid or far too large. The decoder is then unusable.
     pub fn decode(&mut self, mut block: &[u8], head: &mut Head) -> Result<(), Violation> {
         head.clear();
-        // A block may begin with two resizes (4.2). Any other is refused below.
+        // A block may begin with up to two table size updates (RFC 7541, 4.2). `decode_field`
+        // rejects any further update.
         for _ in 0..2 {
             if matches!(block, [RESIZE..INSERT, ..]) {
                 let size = read_integer(&mut block, 5).filter(|size| *size <= TABLE_BYTES);
@@ -163,7 +164,7 @@ fn read_integer(block: &mut &[u8], prefix_bits: u8) -> Option<usize> {
     if integer < mask {
         return Some(integer);
     }
-    // 28 bits hold every length within the limits.
+    // Read at most 28 more bits, which is enough for any length that the limits allow.
     for shift in [0, 7, 14, 21] {
         let byte = *block.split_off_first()?;
         integer += usize::from(byte & 0x7f) << shift;
@@ -185,11 +186,11 @@ fn read_string(block: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Encodes responses. They repeat a few short fields, so it remembers only the newest
-/// entries of the client's table, and uses no Huffman code.
+/// Encodes response headers. Responses repeat a few short fields, so the encoder tracks only the
+/// newest entries of the client's table, and does not use Huffman coding.
 #[derive(Default)]
 pub(super) struct HeaderEncoder {
-    /// Newest first. They always fit into a table of the default size.
+    /// Recently inserted fields, newest first. They always fit into a table of the default size.
     recent: VecDeque<(Vec<u8>, Vec<u8>)>,
     is_table_off: bool,
     must_announce_resize: bool,

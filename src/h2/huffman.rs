@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-/// The length in bits for each byte value, then for the end mark.
+/// The code length in bits for each byte value, and last for the end-of-string symbol (EOS).
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
@@ -22,7 +22,7 @@ const LENGTHS: [u8; 257] = [
 
 #[derive(Clone, Copy)]
 struct Code {
-    /// Aligned to the top bit.
+    /// The code's bits, left-aligned.
     bits: u32,
     len: u8,
     symbol: u16,
@@ -30,7 +30,7 @@ struct Code {
 
 struct CodeTable {
     ascending: Vec<Code>,
-    /// A shortcut for codes of up to eight bits, which include all letters and digits.
+    /// A lookup table for codes of up to eight bits, which include all letters and digits.
     by_first_byte: [Code; 256],
 }
 
@@ -54,10 +54,10 @@ fn search(ascending: &[Code], bits: u32) -> Code {
     ascending[ascending.partition_point(|code| code.bits <= bits) - 1]
 }
 
-/// Appends the decoded string. Fails on the end mark and on invalid padding.
+/// Appends the decoded string. Fails on the EOS symbol and on invalid padding.
 pub(super) fn decode(mut input: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let table = &*TABLE;
-    // The undecoded bits, aligned to the top, and their number.
+    // `bits` holds the undecoded bits, left-aligned. `count` says how many there are.
     let (mut bits, mut count) = (0_u64, 0_u8);
     loop {
         while count <= 56
@@ -71,7 +71,7 @@ pub(super) fn decode(mut input: &[u8], out: &mut Vec<u8>) -> Option<()> {
             code = search(&table.ascending, (bits >> 32) as u32);
         }
         if code.len > count {
-            // Padding is up to seven ones.
+            // The rest must be padding: at most seven bits, all set to 1.
             return (count < 8 && bits.leading_ones() == u32::from(count)).then_some(());
         }
         out.push(u8::try_from(code.symbol).ok()?);

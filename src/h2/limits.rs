@@ -17,37 +17,41 @@ use tokio::time::Instant;
 
 use super::frame::{ErrorCode, Violation};
 
-/// The decoded header fields of one request. This is the limit of Go's HTTP/1. Go's gRPC
-/// takes 16 MB, but a call keeps its metadata until it ends, and clients send far less.
+/// Limit on the decoded header fields of one request, as in Go's HTTP/1 server. grpc-go allows 16
+/// MB, but metadata stays in memory for the whole call, and real clients send far less.
 pub const MAX_HEADER_BYTES: usize = 1 << 20;
 
-/// An encoded header block with its frame headers. It is twice the limit above, so that a
-/// request that is a little too large fails alone and the connection survives.
+/// Limit on an encoded header block, including its frame headers. Exceeding it ends the connection.
+/// It is twice `MAX_HEADER_BYTES`, so a slightly oversized request fails only its own stream.
 pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 
-/// The memory of all open requests: header fields, unread data, and [`STREAM_BYTES`] each.
+/// Limit on the memory of all open requests: header fields, unread data, and [`STREAM_BYTES`] each.
 /// Enough for 150,000 watch streams, or for 1,500 large puts at once.
 pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 pub(super) const STREAM_BYTES: usize = 1 << 10;
-/// Calls that a client cannot safely repeat may use this much more.
+/// Extra memory beyond `MAX_REQUEST_BYTES` for calls that a client cannot safely retry.
 pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 
-/// Messages larger than the stream window that may arrive at once. The others wait.
+/// A message larger than the stream window needs a grant of memory before it can be received. Once
+/// the grants add up to this size, further large messages wait.
 pub(super) const MAX_GRANTED_BYTES: usize = 32 << 20;
 
-/// The connection's window is refilled on receipt, so that no stream can block another.
+/// The connection's receive window. It is refilled as data arrives, even if no call has read the
+/// data yet, so that no stream can block another.
 pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
-/// New calls are postponed while finished responses of this size wait for the client.
+/// New calls are postponed while this many bytes of finished responses wait for the client.
 pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;
-/// Calls that had started before go on. Their responses are dropped beyond this size.
+/// Calls that are already running can grow the backlog further. Once it reaches this size, a call
+/// whose finished response would have to wait is reset.
 pub(super) const HARD_BACKLOG_BYTES: usize = 256 << 20;
-/// One response counts at most this much, so that a huge one does not postpone all calls.
+/// One response adds at most this much to the backlog, so a huge one cannot postpone all calls.
 pub(super) const MAX_BACKLOG_SHARE_BYTES: usize = 1 << 20;
 
-/// DATA frames fill the output up to this size, which stays in the processor's cache.
+/// DATA frames fill the output buffer only up to this size, so that it fits in the CPU cache.
 pub(super) const OUTPUT_BYTES: usize = 256 << 10;
-/// Other frames cannot wait. Beyond this size the server stops reading what causes them.
+/// Frames other than DATA are always added to the output. When the output reaches this size, the
+/// server stops reading from the client, whose input would cause more of them.
 pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 /// A response sends this much, then the other responses of the connection have their turn.
@@ -87,18 +91,20 @@ impl Default for Limits {
     }
 }
 
-/// Limits the rate of frames that serve no call. Ordinary clients send bursts of them too,
-/// for example when they cancel all calls, so the server slows down and does not disconnect.
+/// Limits the rate of frames that do no useful work for a call. Ordinary clients send bursts of
+/// them too, for example when they cancel all calls, so the server slows down and does not
+/// disconnect.
 ///
-/// Each frame is charged some time. Reading pauses while the debt exceeds [`Self::BURST`].
+/// Each such frame adds to a debt, measured in time, which shrinks as real time passes. Reading
+/// pauses while the debt exceeds [`Self::BURST`].
 pub(super) struct Throttle {
     paid_at: Instant,
 }
 
 impl Throttle {
-    /// A frame that is read and dropped: 100,000 a second.
+    /// The cost of a frame that is read and dropped. It allows 100,000 such frames a second.
     pub(super) const CHEAP: Duration = Duration::from_micros(10);
-    /// A frame that needs a reply or wastes a stream: 10,000 a second.
+    /// The cost of a frame that needs a reply or wastes a stream. It allows 10,000 a second.
     pub(super) const COSTLY: Duration = Duration::from_micros(100);
     const BURST: Duration = Duration::from_secs(1);
 
@@ -124,7 +130,7 @@ pub(super) struct PingPolicy {
 }
 
 impl PingPolicy {
-    /// The least interval while no call is open.
+    /// The minimum interval between pings while no call is open.
     pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 
     pub(super) fn check(
@@ -140,7 +146,7 @@ impl PingPolicy {
             self.strikes += 1;
         }
         if self.strikes > 2 {
-            // Client libraries look for this text and lower their rate.
+            // Client libraries look for this text and lower their ping rate.
             return Err(ErrorCode::EnhanceYourCalm.because("too_many_pings"));
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! An HTTP/2 server for many small calls (RFC 9113). It knows neither gRPC nor etcd.
 //!
-//! A connection is one task, and its calls are values inside that task. The task works in
-//! *passes*: it reads the socket, handles all complete frames, polls every call that has
-//! news, and writes all responses at once.
+//! A connection is one task, and its calls are values inside that task. The task works in *passes*:
+//! it reads the socket, handles all complete frames, polls every call that is ready, and writes all
+//! responses at once.
 //!
 //! ```text
 //! connection   the task: socket, timer, stop

@@ -1,4 +1,4 @@
-//! The frames that wait for the socket, in one buffer, and the client's connection window.
+//! Buffers outgoing frames until the socket accepts them, and tracks the connection's send window.
 
 use super::frame::{self, ErrorCode, HEADER_BYTES, MAX_PAYLOAD_BYTES};
 use super::hpack::HeaderEncoder;
@@ -6,7 +6,7 @@ use super::limits::OUTPUT_BYTES;
 
 pub(super) struct Output {
     buffer: Vec<u8>,
-    /// The socket has taken this much of `buffer`.
+    /// The number of bytes of `buffer` that have been written to the socket.
     written: usize,
     /// Stream and offset of the last frame, if it is DATA that can still grow.
     last_data: Option<(u32, usize)>,
@@ -78,7 +78,7 @@ impl Output {
         self.frame(frame::GOAWAY, 0, 0, &payload);
     }
 
-    /// Appends data that fits the windows. Consecutive pieces of a stream share a frame.
+    /// Appends data, which must fit the send windows. Consecutive pieces of a stream share a frame.
     pub(super) fn data(&mut self, id: u32, mut data: &[u8]) {
         self.window -= data.len() as i64;
         while !data.is_empty() {

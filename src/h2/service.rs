@@ -23,7 +23,7 @@ pub trait Service {
     /// Runs once for every call, at its end.
     fn close(&mut self, _call: Self::Call, _end: End) {}
 
-    /// Runs after the polls of a pass. Their requests all arrived before the first poll.
+    /// Runs at the end of a pass. All requests polled in the pass arrived before its first poll.
     fn end_pass(&mut self) {}
 }
 
@@ -34,9 +34,9 @@ pub enum End {
     Finished,
     /// The client reset the stream, or broke a rule on it.
     Cancelled,
-    /// The time of [`Stream::set_deadline`] passed.
+    /// The deadline from [`Stream::set_deadline`] has passed.
     Deadline,
-    /// The client stopped reading the response, or stopped in the middle of a message.
+    /// The client stopped reading the response, or stopped sending in the middle of a message.
     Stalled,
     Disconnected,
 }

@@ -1,6 +1,7 @@
 //! The protocol of one connection without I/O: what each frame of the client means.
 //!
-//! Bytes and the time come in, bytes go out. Tests and the fuzzer drive it directly.
+//! A session takes input bytes and the current time, and produces output bytes. Tests and the
+//! fuzzer drive it directly.
 
 use std::time::Duration;
 
@@ -17,11 +18,11 @@ use super::limits::{
 use super::service::{End, Service};
 use super::stream::ResponsePhase;
 
-/// A pass accepts new requests of this total size: about 400 ordinary calls. A few bytes
-/// can decode to a large header block, so the size of the input is no bound.
+/// Limit on the total size of the new requests in one pass: about 400 ordinary calls. Limiting the
+/// input is not enough, because a few bytes can decode to a large header block.
 const PASS_HEAD_BYTES: usize = 512 << 10;
 
-/// Larger header blocks are charged to the throttle, for each KiB.
+/// A header block above this size is charged to the throttle, as one costly frame per KiB.
 const FREE_BLOCK_BYTES: usize = 64 << 10;
 
 /// The payload of the ping that follows the first GOAWAY.
@@ -37,12 +38,12 @@ pub struct Session<S: Service> {
     pass_head_bytes: usize,
     last_id: u32,
     initial_send_window: i64,
-    /// Received since the connection's window was last refilled.
+    /// Bytes received since the connection's window was last refilled.
     used_window_bytes: usize,
     throttle: Throttle,
     pings: PingPolicy,
     drain: Drain,
-    /// The start of this pass.
+    /// The time at which the current pass began.
     now: Instant,
 }
 
@@ -54,13 +55,13 @@ enum Expected {
     Continuation(BlockStart, Vec<u8>),
 }
 
-/// The facts of a HEADERS frame that matter once its block is complete.
+/// The details of a HEADERS frame that are needed once its header block is complete.
 #[derive(Clone, Copy)]
 struct BlockStart {
     id: u32,
     ends_stream: bool,
     depends_on_itself: bool,
-    /// Of all frames of the block so far.
+    /// The total size of the block's frames so far.
     wire_bytes: usize,
 }
 
@@ -87,7 +88,7 @@ impl<S: Service> Session<S> {
             ),
             (frame::MAX_HEADER_LIST_SIZE, MAX_HEADER_BYTES as u32),
         ] {
-            // No limit is the default.
+            // `u32::MAX` means no limit. That is the protocol's default, so it is not sent.
             if value != u32::MAX {
                 settings.extend(name.to_be_bytes());
                 settings.extend(value.to_be_bytes());
@@ -120,7 +121,8 @@ impl<S: Service> Session<S> {
     pub fn pass(&mut self, input: &[u8], clock: impl Fn() -> Instant) -> Result<usize, Violation> {
         self.now = clock();
         let takes_input = self.takes_input(self.now);
-        // News waits for the calls that the last pass left, or it could keep input out forever.
+        // Schedule newly woken calls only after those left from the last pass have run. Input is
+        // read only while no call is ready, so constant wakes could otherwise block it forever.
         if !self.calls.has_ready() {
             self.calls.collect_news(self.now);
         }
@@ -142,7 +144,7 @@ impl<S: Service> Session<S> {
         self.calls.has_work() || (has_frame && self.takes_input(self.now))
     }
 
-    /// When a pass is due even if nothing happens.
+    /// The time at which the next pass must run, even without input or a wake.
     pub fn next_timer(&self) -> Option<Instant> {
         let resume = self.throttle.paused_until(self.now);
         resume.into_iter().chain(self.calls.next_timer()).min()
@@ -197,7 +199,7 @@ impl<S: Service> Session<S> {
     }
 
     fn go_away(&mut self, code: ErrorCode, reason: &str) {
-        // A later GOAWAY must not name a higher stream.
+        // A second GOAWAY must not carry a higher last stream id than the first.
         let last_id = match self.drain {
             Drain::After { last_id } => last_id,
             _ => self.last_id,
@@ -251,7 +253,7 @@ impl<S: Service> Session<S> {
             frame::RST_STREAM => self.on_reset(frame.id),
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
             frame::PING => self.on_ping(frame)?,
-            // Includes GOAWAY: the client closes the connection when its calls have ended.
+            // GOAWAY is ignored too: the client closes the connection when its calls have ended.
             _ => self.charge(Throttle::CHEAP),
         }
         Ok(())
@@ -298,7 +300,7 @@ impl<S: Service> Session<S> {
     }
 
     fn on_block(&mut self, start: BlockStart, block: &[u8]) -> Result<(), Violation> {
-        // Even a block that is refused changes the decoder's table.
+        // Decode first, because even a refused block must update the decoder's table.
         self.decoder.decode(block, &mut self.head)?;
         let size_bytes = self.head.size_bytes.max(start.wire_bytes);
         self.pass_head_bytes += size_bytes + STREAM_BYTES;
@@ -417,7 +419,8 @@ impl<S: Service> Session<S> {
             }
         }
         if self.initial_send_window != old_window {
-            // This visits every stream, so it is charged by their number and ends the input of the pass.
+            // Changing the window visits every stream. So charge the throttle in proportion to the
+            // number of streams, and handle no more input in this pass.
             self.charge(Throttle::CHEAP * (self.calls.count() / 4) as u32);
             self.pass_head_bytes = PASS_HEAD_BYTES;
             self.calls
@@ -438,7 +441,7 @@ impl<S: Service> Session<S> {
         self.calls
             .output
             .frame(frame::PING, frame::ACK, 0, frame.payload);
-        // gRPC clients ping after responses to estimate the bandwidth. Those pings are free.
+        // gRPC clients ping after responses to estimate the bandwidth. Do not throttle that.
         let has_responded = std::mem::take(&mut self.calls.output.has_responded);
         if !has_responded {
             self.charge(Throttle::COSTLY);
@@ -450,7 +453,7 @@ impl<S: Service> Session<S> {
         self.pings.check(self.now, min_interval, has_responded)
     }
 
-    /// Ends one stream for an error of the client. The connection goes on.
+    /// Resets the stream if `result` is an error. The connection stays open.
     fn reset_on_error(&mut self, id: u32, result: Result<(), ErrorCode>) {
         if let Err(code) = result {
             self.charge(Throttle::COSTLY);

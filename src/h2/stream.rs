@@ -13,12 +13,12 @@ use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
 use super::limits::{STALL_LIMIT, TURN_BYTES};
 use super::output::Output;
 
-/// A stream during one turn of its call.
+/// A service's handle to a stream, valid for one turn (one poll) of its call.
 pub struct Stream<'a> {
     state: &'a mut StreamState,
     output: &'a mut Output,
     now: Instant,
-    /// The data that this turn may still send.
+    /// The number of bytes that may still be sent in this turn.
     turn_bytes: usize,
 }
 
@@ -36,18 +36,18 @@ pub(super) struct StreamState {
     pub(super) is_request_complete: bool,
 
     pub(super) phase: ResponsePhase,
-    /// Negative after the client has lowered its initial window.
+    /// Can become negative if the client lowers its initial window size.
     pub(super) send_window: i64,
     /// Unsent data.
     queue: VecDeque<Bytes>,
     pub(super) queued_bytes: usize,
-    /// Whether the stream is in line for the connection's window or output.
+    /// Whether the stream is queued for room in the connection's window or output buffer.
     pub(super) awaits_turn: bool,
 
     pub(super) deadline: Option<Instant>,
     pub(super) wake_at: Option<Instant>,
     pub(super) stall_limit: Option<Duration>,
-    /// When the stream is reset unless the client reads or sends.
+    /// The time at which the stream will be reset, unless the client reads or sends before then.
     pub(super) stalls_at: Option<Instant>,
 }
 
@@ -97,8 +97,8 @@ impl<'a> Stream<'a> {
         self.state.received.split_to(len).freeze()
     }
 
-    /// Announces that nothing is taken until `len` bytes are there. The window opens far
-    /// enough, and a client that stops half way is reset. The caller must limit `len`.
+    /// Declares that the service needs `len` bytes before it takes any. The window is widened to
+    /// fit them, and the stream is reset if the client stalls partway. The caller must limit `len`.
     pub fn want(&mut self, len: usize) {
         self.state.wanted_bytes = len;
     }
@@ -115,7 +115,7 @@ impl<'a> Stream<'a> {
         )
     }
 
-    /// Begins the response, unless it has begun. Names must be lowercase.
+    /// Sends the response headers, unless they were already sent. Names must be lowercase.
     pub fn send_headers(
         &mut self,
         status: u16,
@@ -139,12 +139,12 @@ impl<'a> Stream<'a> {
         self.state.phase = ResponsePhase::Sent;
     }
 
-    /// Whether more data would leave at once. If not, the call is polled when it would.
+    /// Whether more data can be sent without queueing. If not, the call is polled once it can.
     pub fn is_writable(&self) -> bool {
         self.state.queued_bytes == 0 && self.room() > 0
     }
 
-    /// Sends data, and keeps the part that has to wait without copying it.
+    /// Sends as much of the data as fits, and queues the rest without copying it.
     pub fn send_bytes(&mut self, mut data: Bytes) {
         debug_assert!(self.has_sent_headers(), "headers come before data");
         if self.is_finished() {
@@ -192,7 +192,8 @@ impl<'a> Stream<'a> {
         self.state.deadline = Some(deadline);
     }
 
-    /// Polls the call at the earliest time asked for, once. Cheaper than a Tokio timer.
+    /// Schedules one poll of the call at `time`. If called repeatedly, the earliest time wins. This
+    /// is cheaper than a Tokio timer.
     pub fn wake_at(&mut self, time: Instant) {
         self.state.wake_at = Some(self.state.wake_at.map_or(time, |other| other.min(time)));
     }

@@ -1,4 +1,4 @@
-//! Wakers of calls. However many calls are woken, their connection's task is woken once.
+//! The wakers of calls. Waking any number of calls wakes their connection's task only once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl WakeList {
         ready.extend(woken.ids.drain(..));
     }
 
-    /// Whether no call was woken. The next one then wakes `task`.
+    /// Returns true if no call has been woken. Waking any call later will then wake `task`.
     pub(super) fn may_sleep(&self, task: &Waker) -> bool {
         let mut woken = self.0.lock();
         woken.task = woken.ids.is_empty().then(|| task.clone());
@@ -44,19 +44,20 @@ impl WakeList {
 
 pub(super) struct CallWaker {
     id: u32,
-    /// Keeps a call from being listed twice.
+    /// Keeps a call from being queued twice.
     is_scheduled: AtomicBool,
     list: WakeList,
 }
 
 impl CallWaker {
-    /// Marks the call as scheduled. Returns whether the caller must list it.
+    /// Marks the call as scheduled. Returns whether the caller must queue it.
     pub(super) fn schedule(&self) -> bool {
         !self.is_scheduled.swap(true, Ordering::AcqRel)
     }
 
     pub(super) fn unschedule(&self) {
-        // A swap, so that the poll sees the writes of every wake that found the mark set.
+        // Use a swap, not a store. Its acquire ordering lets the next poll see the writes of every
+        // waker that found the flag already set.
         self.is_scheduled.swap(false, Ordering::AcqRel);
     }
 }
