@@ -10,8 +10,8 @@
 //! oldest watcher, so neither kind starves the other.
 //!
 //! A watcher becomes synced under the hub's lock, once it has every published revision. With a busy
-//! writer it would never get there, so the last few revisions are read from the ring under that
-//! same lock.
+//! writer a watcher might never reach that point, so the last few revisions are read from the ring
+//! under that same lock.
 
 use bytes::Bytes;
 
@@ -40,11 +40,11 @@ const TURN_WATCHERS: usize = 8192;
 const RESPONSE_REVISIONS: usize = 1000;
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// The events of smaller responses are copied out of their page. Otherwise one queued event could
-/// keep a whole page in memory.
+/// The events of a response below this size are copied out of their page. Otherwise one queued
+/// event could keep a whole page in memory.
 const COPIED_BELOW_BYTES: usize = PAGE_BYTES / 4;
 
-/// Revisions and events that may be routed under the hub's lock, about 0.1 ms.
+/// Limits on the revisions and events that are routed under the hub's lock, in about 0.1 ms.
 const JOIN_REVISIONS: i64 = 32;
 const JOIN_EVENTS: usize = 512;
 
@@ -62,8 +62,8 @@ pub struct CatchUpScheduler {
     turns: u64,
     /// The revision at which the sweep continues.
     position: i64,
-    /// At this revision the sweep returns to the oldest watcher. It is fixed for each pass, or slow
-    /// readers that trail the writer would keep the pass from ending.
+    /// At this revision the sweep returns to the oldest watcher. It is fixed when a sweep begins.
+    /// Otherwise slow readers that trail the writer could keep the sweep from ending.
     end: i64,
 }
 
@@ -77,7 +77,7 @@ impl CatchUpScheduler {
         true
     }
 
-    /// Moves the sweep past the next queued watcher and returns that one's revision.
+    /// Moves the sweep past the next queued watcher, and returns that watcher's next revision.
     fn advance(&mut self, state: &HubState) -> Option<i64> {
         let mut from = state.queued_from(self.position)?;
         if !(self.position..self.end).contains(&from) {
@@ -125,7 +125,7 @@ struct CatchUpGroup {
     reached: i64,
     /// Whether any watcher in the group wants previous values.
     needs_prev: bool,
-    /// The members that got an event of the current revision. Reused to avoid allocations.
+    /// Indexes of the watchers that got an event of the current revision. The buffer is reused.
     touched: Vec<u32>,
 }
 
@@ -222,8 +222,8 @@ impl CatchUpGroup {
                     is_wanted
                 },
             })?;
-            // The store may be ahead of the published revision. Stop at the latter, because
-            // progress reports it and must not follow events of a later revision.
+            // The store may be ahead of the hub. Stop at the published revision, because a progress
+            // response reports that revision and must not follow newer events.
             let known = page.revisions.iter();
             for revision in known.take_while(|revision| revision.revision <= published) {
                 bytes += self.route_and_flush(shared, revision, compacted);
@@ -257,10 +257,10 @@ impl CatchUpGroup {
             .sum()
     }
 
-    /// Adds each event of a revision to the responses of the matching members, and lists those
-    /// members in `touched`.
+    /// Adds each event of a revision to the responses of the matching watchers, and lists those
+    /// watchers in `touched`.
     fn route(&mut self, revision: &RevisionEvents, compacted: i64) {
-        // The previous values of the compacted revision are compacted (WAT-19, WAT-30).
+        // Events at the compacted revision have lost their previous values (WAT-19, WAT-30).
         let has_prev = revision.revision > compacted;
         self.touched.clear();
         for event in &revision.events {
@@ -369,8 +369,8 @@ impl ClaimedWatcher {
         }
     }
 
-    /// Queues the collected events as one response. If the queue is full, drops them and parks the
-    /// watcher; they are read again later.
+    /// Queues the collected events as one response. If the queue is full, parks the watcher and
+    /// drops the events, which are read again later.
     fn flush(&mut self, state: &mut HubState, current: i64) {
         let response = std::mem::take(&mut self.response);
         let count = response.events.len() as u64;

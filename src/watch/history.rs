@@ -18,7 +18,7 @@ pub trait History: Send + Sync + 'static {
     /// Reads whole revisions, so the result may exceed the requested limits.
     fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError>;
 
-    /// A counter, kept up to date by the hub, of the watchers that want previous values.
+    /// The number of watchers that want previous values. The hub keeps it up to date.
     fn previous_wanted(&self) -> Arc<AtomicUsize>;
 }
 

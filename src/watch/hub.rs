@@ -21,13 +21,13 @@ use crate::mvcc::RevisionEvents;
 /// The limits of the hub's memory.
 #[derive(Debug, Clone)]
 pub struct HubSettings {
-    /// Responses that may wait in one stream's queue.
+    /// Limit on the number of responses in one stream's queue.
     pub queue_responses: usize,
-    /// Limit on the total size of those responses.
+    /// Limit on the total size of the responses in one stream's queue.
     pub queue_bytes: usize,
-    /// Recent revisions kept for watchers that are a little behind.
+    /// The number of recent revisions that the ring keeps for watchers that are slightly behind.
     pub ring_revisions: usize,
-    /// Limit on the total size of those revisions.
+    /// Limit on the total size of the revisions in the ring.
     pub ring_bytes: usize,
 }
 
@@ -109,7 +109,7 @@ impl Hub {
         }
     }
 
-    /// Cancels the watchers that have stayed suspended for more than `max_ticks` calls.
+    /// Counts one tick, and cancels the watchers suspended for more than `max_ticks` ticks.
     pub fn tick_suspended(&self, max_ticks: u32) {
         let mut from = Some(0);
         while let Some(slot) = from {

@@ -1,9 +1,10 @@
 //! The queue between the hub and one stream's sender.
 //!
 //! Two kinds of responses share the queue, which keeps them in order. *Control* responses answer
-//! the client's requests. They are always accepted, and are bounded by not reading further requests
-//! ([`ResponseQueue::poll_room`]). Events and progress are accepted only while the queue is below
-//! its count and size limits. A watcher whose events do not fit is *parked* until there is room.
+//! the client's requests. They are always accepted, but while too many are queued the stream reads
+//! no further requests ([`ResponseQueue::poll_room`]). Events and progress are accepted only while
+//! the queue is below its count and size limits. A watcher whose events do not fit is *parked*
+//! until there is room.
 //!
 //! The queue can exceed its size limit by one response. That response may be large, because a
 //! revision is never split (WAT-22).
@@ -89,9 +90,10 @@ impl ResponseQueue {
         }
     }
 
-    /// Queues a response, or drops it and returns false if the queue is full. Clients ask again
-    /// for dropped progress (WAT-41). For dropped events, the caller must park the watcher before
-    /// it releases the hub's lock. Unparking takes that lock, so the wakeup cannot be lost.
+    /// Queues a response, or drops it and returns false if the queue is full. If a progress
+    /// response is dropped, the client asks again (WAT-41). For dropped events, the caller must
+    /// park the watcher before it releases the hub's lock. Unparking takes that lock, so the wakeup
+    /// cannot be lost.
     pub(super) fn offer(&self, response: Response) -> bool {
         let mut queue = self.queue.lock();
         let fits = response.is_control() || self.has_room(&queue, 1);

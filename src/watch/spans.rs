@@ -1,9 +1,9 @@
 //! An interval tree that finds all intervals containing a key.
 //!
 //! It is a treap ordered by start and end. Each node knows the greatest end in its subtree, so a
-//! search skips subtrees that end before the key. Equal intervals share a node. Insertions,
-//! removals and each distinct interval found cost O(log n). Priorities are random, so a client
-//! cannot choose ranges that make the tree, and the recursion, deep.
+//! search skips subtrees that end before the key. Equal intervals share a node. An insertion or
+//! removal costs O(log n), and a search costs O(log n) per distinct interval found. Priorities are
+//! random, so a client cannot choose ranges that make the tree, and the recursion, deep.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -42,7 +42,7 @@ struct SpanNode {
     priority: u32,
     /// The greatest end of this node and its descendants.
     max_end: SpanEnd,
-    /// The smaller intervals, and the greater ones.
+    /// The left subtree has the intervals that sort before `span`, and the right one the others.
     children: [Spans; 2],
 }
 
@@ -104,7 +104,7 @@ impl Spans {
         self.0.is_none()
     }
 
-    /// Every interval of `self` must sort before every interval of `greater`.
+    /// Joins two trees. Every interval of `self` must sort before every interval of `greater`.
     fn join(self, greater: Spans) -> Spans {
         let mut root = match (self.0, greater.0) {
             (None, only) | (only, None) => return Spans(only),
@@ -123,7 +123,7 @@ impl Spans {
 }
 
 impl SpanNode {
-    /// The children must be up to date.
+    /// Recomputes `max_end`. The children's `max_end` must be up to date.
     fn update_max_end(&mut self) {
         let children = self.children.iter().flat_map(|child| &child.0);
         let ends = children.map(|child| &child.max_end);

@@ -20,7 +20,7 @@
 //!   Progress goes through the same queue, so it may report that revision.
 //! - For a watcher that is behind, exactly the matching events below `next` have been queued.
 //! - `next` of a queued or parked watcher is at most the published revision. That revision may
-//!   advance while a watcher is `Reading`, so `resume_at` compares them again.
+//!   advance while a watcher is `Reading`, so `resume_at` compares it with `next` again.
 //! - Responses are queued only under the hub's lock. So a watcher gets nothing before its `Created`
 //!   response or after its `Canceled` response.
 
@@ -76,7 +76,7 @@ struct StreamWatchers {
     notified: BTreeMap<i64, u32>,
     parked: BTreeSet<u32>,
     behind: usize,
-    /// Watchers whose start revision was in the future when they were created, ordered by it.
+    /// The start revision and slot of each watcher that was created with a future start revision.
     future: BTreeSet<(i64, u32)>,
 }
 
@@ -232,7 +232,8 @@ impl HubState {
     }
 
     /// Sends progress to `progress_notify` watchers that had no events since the last tick
-    /// (WAT-37). Visits at most `max_watchers`, starting at id `from`, and returns the next id.
+    /// (WAT-37). Visits at most `max_watchers`, starting at id `from`, and returns the id at which
+    /// to continue.
     pub(super) fn tick(&mut self, number: u64, from: i64, max_watchers: usize) -> Option<i64> {
         let stream = self.streams.get(&number)?;
         let mut rest = stream.notified.range(from..);
@@ -364,7 +365,7 @@ impl HubState {
         0
     }
 
-    /// The store was replaced by one that ends at `revision`.
+    /// Called after a snapshot has replaced the store. `revision` is the new store's revision.
     pub(super) fn replaced(&mut self, revision: i64) {
         if revision > self.published {
             self.skip_to(revision + 1, |_| true);
@@ -372,8 +373,9 @@ impl HubState {
     }
 
     /// Skips the unpublished revisions before `revision`. This happens after a snapshot was
-    /// installed, or when a revision is too large to publish. Watchers whose range `is_affected`
-    /// fall behind. The others stay synced, so a compaction cannot cancel them.
+    /// installed, or when a revision is too large to publish. A watcher falls behind if
+    /// `is_affected` returns true for its range. The others stay synced, so a compaction cannot
+    /// cancel them.
     fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
         for slot in 0..self.watchers.capacity() {
             let Some(watcher) = self.watchers.get(slot) else {
@@ -397,8 +399,8 @@ impl HubState {
         !self.queued.is_empty()
     }
 
-    /// The lowest `next` of any queued watcher at or above `from`. If there is none, wraps around
-    /// to the lowest of all.
+    /// Among the queued watchers, finds the lowest `next` revision that is at least `from`. If
+    /// there is none, wraps around to the lowest of all.
     pub(super) fn queued_from(&self, from: i64) -> Option<i64> {
         let above = self.queued.range((from, 0)..).next();
         above.or_else(|| self.queued.first()).map(|(next, _)| *next)

@@ -21,8 +21,8 @@ pub(super) fn open(
     (handle.clone(), Responses(handle))
 }
 
-/// The request side of a stream. Its methods respond through [`Responses`], and do nothing once
-/// that is dropped.
+/// The request side of a stream. Its methods respond through [`Responses`], and do nothing once the
+/// `Responses` value is dropped.
 #[derive(Clone)]
 pub struct StreamHandle {
     shared: Weak<HubShared>,

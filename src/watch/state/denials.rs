@@ -1,12 +1,12 @@
 //! Watchers whose owners lose the permission to read.
 //!
-//! Replacing a role takes several commands, and between them its users have no
-//! permission. So a denied watcher is first suspended: it gets nothing, and counts as
-//! behind. If the permission returns, it catches up from where it stopped. Otherwise it
-//! is cancelled after some ticks.
+//! Replacing a role takes several commands, and between those commands the role's users have no
+//! permission. So a denied watcher is first suspended: it gets nothing, and counts as behind. If
+//! the permission returns, it catches up from where it stopped. Otherwise it is cancelled after
+//! some ticks.
 //!
-//! A watcher without an owner began before authentication was on, when no client could
-//! log in. Its stream ends, so that the client reconnects with its login.
+//! A watcher without an owner began before authentication was on, when no client could log in. Its
+//! stream ends, so that the client reconnects and logs in.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::HubState;
 use crate::watch::messages::{Body, MayWatch, Response, StreamEnd};
 use crate::watch::watcher::Phase;
 
-/// Kept for each suspended watcher, by its slot.
+/// The state of one suspended watcher.
 pub(super) struct Suspension {
     /// Sent to the client if the watcher is cancelled.
     reason: Arc<str>,
@@ -23,8 +23,8 @@ pub(super) struct Suspension {
 }
 
 impl HubState {
-    /// Suspends or resumes the watchers of `max_watchers` slots, starting at `from`.
-    /// Returns the next slot.
+    /// Suspends or resumes the watchers of `max_watchers` slots, starting at `from`. Returns the
+    /// slot at which to continue, if any.
     pub(in crate::watch) fn review(
         &mut self,
         from: usize,
@@ -49,8 +49,8 @@ impl HubState {
         (until < self.watchers.capacity()).then_some(until)
     }
 
-    /// Counts a tick for `max_watchers` suspended watchers, starting at slot `from`, and
-    /// cancels those past `max_ticks`. Returns the next slot.
+    /// Counts a tick for `max_watchers` suspended watchers, starting at slot `from`, and cancels
+    /// those suspended for more than `max_ticks`. Returns the slot at which to continue, if any.
     pub(in crate::watch) fn tick_suspended(
         &mut self,
         from: u32,

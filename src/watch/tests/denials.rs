@@ -9,7 +9,7 @@ fn owned(owner: &str, start_revision: i64) -> CreateRequest {
     }
 }
 
-/// Only this user may watch, and only the key `a`.
+/// Changes the permissions so that only `user` may watch, and only the key `a`.
 fn permit(hub: &Hub, user: &str) {
     hub.review(&|owner, key, range_end| {
         let is_permitted = owner == Some(user) && key == b"a" && range_end.is_empty();

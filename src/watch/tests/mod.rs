@@ -245,7 +245,7 @@ fn ids_are_chosen_and_refused_as_in_etcd() {
     ]);
 }
 
-/// A revision that is committed but not yet published precedes the watch (WAT-7).
+/// A new watcher skips a revision that was already committed but not yet published (WAT-7).
 #[test]
 fn a_watch_without_a_start_begins_after_the_revision_in_its_header() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());

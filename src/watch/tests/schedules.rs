@@ -1,5 +1,5 @@
-//! Random schedules of writers, readers, creations, compactions: every response
-//! is checked against the whole history.
+//! Runs random schedules of writes, reads, new watchers and compactions, and checks every response
+//! against the whole history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::thread;

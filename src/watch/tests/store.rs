@@ -174,7 +174,7 @@ fn the_compacted_revision_itself_can_be_watched() {
     assert_eq!(brief(&responses[2]), "1 compacted @0: 8");
 }
 
-/// Every start revision sees the same past, through the ring and the log,
+/// A watch gets the same events from the ring as from the store, for every start revision, both
 /// before and after compactions.
 #[test]
 fn a_watch_from_any_revision_gets_all_later_events() {
@@ -219,7 +219,7 @@ fn check_any_start(large_value_bytes: usize) {
 #[test]
 fn a_large_deletion_and_a_compaction_leave_watches_of_other_keys_alone() {
     let doomed = ["b1", "b2", "b3", "b4", "b5", "d1", "d2"];
-    // The keys of a lease may have other keys between them.
+    // In the lease case, the watched key sorts between the deleted keys.
     for (is_lease, other) in [(false, "a"), (false, "e"), (true, "c")] {
         let mut written = Written::with(20, 1 << 10);
         written.change(&[], &doomed);
