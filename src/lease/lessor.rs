@@ -1,9 +1,9 @@
 //! The local half of leases: their deadlines.
 //!
 //! Every member tracks deadlines on its own clock, but only the leader acts on them. A lease gets
-//! its full TTL when it is granted or renewed. It also restarts when the process starts or the
-//! leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot be
-//! renewed, but it stays here until its revocation is applied (LEA-19).
+//! its full TTL when it is granted or renewed. Its countdown also restarts when the process starts
+//! or the leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot
+//! be renewed, but it stays here until its revocation is applied (LEA-19).
 //!
 //! A new leader does not know when leases were last renewed, so restarting them could add hours to
 //! a long lease. The leader therefore replicates the remaining time of long leases periodically.
@@ -66,7 +66,7 @@ pub struct Lessor {
     state: Mutex<Deadlines>,
 }
 
-/// Invariant: `order` holds exactly `(wake, id)` of each lease.
+/// Invariant: `order` contains exactly one `(wake, id)` pair for each lease.
 #[derive(Debug, Default)]
 struct Deadlines {
     leases: HashMap<i64, LeaseTimer>,
@@ -88,7 +88,7 @@ struct LeaseTimer {
     /// When to report the lease as expired: at `end` first, then after each retry interval.
     wake: Instant,
     checkpoint_at: Option<Instant>,
-    /// From the last applied checkpoint. 0 means the full TTL.
+    /// The remaining time in the last applied checkpoint. 0 means the full TTL.
     remaining_seconds: i64,
     /// Sequence number of a checkpoint that was proposed but is not applied yet, or 0.
     proposed: u64,
@@ -178,7 +178,7 @@ impl Lessor {
         (seconds as i64).max(1)
     }
 
-    /// Follows a change that the machine has applied.
+    /// Updates the deadlines after the machine has applied a change.
     pub fn apply(&self, change: &LeaseChange, now: Instant) {
         let mut state = self.state.lock();
         match *change {
@@ -384,7 +384,7 @@ impl Deadlines {
     }
 }
 
-/// The first `max` leases of a sorted index whose time has come.
+/// Returns the ids of up to `max` leases that are due, from an index sorted by time.
 fn due<'a>(
     index: impl IntoIterator<Item = &'a (Instant, i64)>,
     now: Instant,

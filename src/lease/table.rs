@@ -30,7 +30,7 @@ const ID_LEN: usize = 8;
 /// With at least this many keys, a lease's attachments are removed by one range deletion.
 const MANY_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
 
-/// Why a lease was not granted. The same on every member.
+/// Why a lease was not granted. Every member reaches the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum GrantError {
     #[error("lease already exists")]
@@ -79,7 +79,7 @@ pub struct LeaseTime {
     pub id: i64,
     /// The granted TTL.
     pub ttl_seconds: i64,
-    /// From the last checkpoint. 0 means the full TTL.
+    /// The remaining time in the last checkpoint. 0 means the full TTL.
     pub remaining_seconds: i64,
 }
 
@@ -215,8 +215,8 @@ impl LeaseTable {
         }
     }
 
-    /// Detaches a key from its lease, if it is attached. During a revocation it is not, because the
-    /// lease is removed before its keys are deleted.
+    /// Detaches a key from its lease, if it is attached. During a revocation this does nothing,
+    /// because the lease is removed before its keys are deleted.
     pub fn detach(&mut self, rows: &mut impl MetaRows, key: &[u8], old_lease: i64) {
         if let Some(lease) = self.leases.get_mut(&old_lease)
             && lease.keys.remove(key)
