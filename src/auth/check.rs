@@ -18,7 +18,7 @@ use super::permission::{Access, Permissions};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-/// Why a request is refused. The same on every member.
+/// Why a request is refused. Every member reaches the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Denied {
     /// The caller is not authenticated.
@@ -36,7 +36,7 @@ pub enum Denied {
 /// Returns the keys attached to a lease, or `None` if the lease does not exist.
 pub type LeaseKeys<'a> = dyn Fn(i64) -> Option<&'a BTreeSet<Bytes>> + 'a;
 
-/// For requests that cannot name a lease.
+/// A lease lookup that finds nothing. Used for requests that cannot refer to a lease.
 pub fn no_leases<'a>() -> &'a LeaseKeys<'a> {
     &|_| None
 }
@@ -101,9 +101,9 @@ impl Check<'_> {
         })
     }
 
-    /// Requires access to every key of a sorted set. `seek` returns the first key of
-    /// the set at or after the given one. It is called once for each of the user's
-    /// ranges that contains a key, and once more, however large the set is.
+    /// Requires access to every key of a sorted set. `seek` returns the first key of the set at or
+    /// after the given one. The cost does not depend on the set's size: `seek` is called once per
+    /// permitted range that contains a key of the set, plus at most once more.
     pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
         &self,
         access: Access,
@@ -179,7 +179,7 @@ mod tests {
     use crate::proto::authpb::{Permission, Role};
 
     proptest! {
-        /// An end of one zero byte is open, and an empty end means a single key.
+        /// A range end of one zero byte means no upper bound. An empty end means a single key.
         #[test]
         fn checking_a_set_equals_checking_each_key_and_seeks_once_per_range(
             ranges in vec((vec(0..3_u8, 1..3), vec(0..4_u8, 0..3)), 0..5),

@@ -1,8 +1,8 @@
 //! Signed tokens (JWT, RFC 7519), which contain the name of their user.
 //!
 //! Supports etcd's signing methods and uses etcd's claims: `username`, `revision` (the auth
-//! revision, AUT-25) and `exp`. `exp` and `nbf` are enforced if present. A token must name the
-//! configured method, so it cannot choose how it is verified.
+//! revision, AUT-25) and `exp`. `exp` and `nbf` are enforced if present. A token's `alg` must equal
+//! the configured method, so a client cannot choose how its token is verified.
 //!
 //! Key files are read as in Go's library: the first PEM block that contains a key is used, in any
 //! common encoding. A certificate can serve as the public key.

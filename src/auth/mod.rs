@@ -40,7 +40,7 @@ pub struct AuthInfo {
 /// Why a login got no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The text is etcd's (AUT-25).
+    /// The message is the same as etcd's (AUT-25).
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
     #[error("the token cannot be signed")]

@@ -14,13 +14,13 @@ use zeroize::Zeroizing;
 /// bcrypt ignores any further bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
 
-/// Limit on running and queued calls. On one core the last of them waits about a minute, which is
-/// longer than clients wait.
+/// Limit on running and queued calls. On one core the last call in a full queue waits about a
+/// minute, which is longer than clients wait.
 const MAX_WAITING: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PasswordError {
-    /// The text is that of etcd's bcrypt library.
+    /// The message is the same as in etcd's bcrypt library.
     #[error("bcrypt: password length exceeds 72 bytes")]
     TooLong,
     #[error("too many passwords wait to be checked")]
@@ -72,8 +72,8 @@ impl Passwords {
         self.run(move || hash_password(&password, cost)).await?
     }
 
-    /// Whether the password matches `hash`. Without a hash it takes equally long and returns false,
-    /// so the timing does not reveal which users exist.
+    /// Whether the password matches `hash`. If `hash` is `None`, the check takes just as long and
+    /// returns false, so the timing does not reveal which users exist.
     pub async fn verify(
         &self,
         password: Zeroizing<String>,
@@ -110,7 +110,7 @@ impl Passwords {
 /// Hashes the first 72 bytes of a password on the caller's thread.
 pub fn hash_password(password: &str, cost: u32) -> Result<String, PasswordError> {
     let hash = bcrypt::hash_with_result(password, cost).map_err(|_| PasswordError::NoSalt)?;
-    // The version that Go's library writes.
+    // Use the `$2a$` format, as Go's library does.
     Ok(hash.format_for_version(bcrypt::Version::TwoA))
 }
 

@@ -77,7 +77,7 @@ pub struct UserPermissions {
 
 impl UserPermissions {
     /// Merges the permissions of `roles`, which must be sorted. `find` looks up a role by name. The
-    /// role `root` can be granted without being stored.
+    /// role `root` can be granted even if it was never created.
     pub(super) fn merge<'a>(roles: &[String], find: impl Fn(&str) -> Option<&'a Role>) -> Self {
         let found = roles.iter().filter_map(|name| find(name));
         let permissions: Vec<&Permission> = found.flat_map(|role| &role.key_permission).collect();

@@ -33,7 +33,7 @@ const STATE_ROW: &[u8] = b"auth/state";
 const USER_PREFIX: &[u8] = b"auth/user/";
 const ROLE_PREFIX: &[u8] = b"auth/role/";
 
-/// Why a change to users or roles was rejected. The same on every member.
+/// Why a change to users or roles was rejected. Every member reaches the same result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AuthError {
     #[error("root user does not exist")]
@@ -158,7 +158,7 @@ impl AuthTable {
         was_enabled
     }
 
-    /// The request must contain a hash instead of the password (AUT-9).
+    /// Adds a user. The request must contain a hash instead of the password (AUT-9).
     pub fn add_user(
         &mut self,
         rows: &mut impl MetaRows,
@@ -286,8 +286,8 @@ impl AuthTable {
     }
 
     /// If the role already has this range, its access type is replaced (AUT-19). etcd differs when
-    /// another range of the role starts at the same key: it adds a duplicate and keeps the old one.
-    /// `is_from_etcd` selects etcd's rule.
+    /// another range of the role starts at the same key: it adds a second permission for the range
+    /// and keeps the old permission. `is_from_etcd` selects etcd's rule.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,

@@ -50,7 +50,7 @@ fn enabled_auth_requires_the_root_user_and_role() {
     assert_eq!(table.enable(&mut rows), Err(AuthError::RootUserNotFound));
     table.add_user(&mut rows, &user_add(ROOT)).unwrap();
     assert_eq!(table.enable(&mut rows), Err(AuthError::RootRoleNotFound));
-    // The role need not be stored.
+    // The root role can be granted without being created first.
     table.grant_role(&mut rows, ROOT, ROOT).unwrap();
     let revision = table.permissions().revision();
     table.enable(&mut rows).unwrap();

@@ -23,8 +23,8 @@ use super::{AuthInfo, IssueError, TokenChange};
 /// As in etcd (AUT-24).
 const SECRET_LETTERS: usize = 16;
 
-/// How long to wait for the log entry that a token names. The wait is limited because a client can
-/// make up an index, and a member that lags further cannot serve the user anyway.
+/// How long to wait for the log entry whose index a token contains. The wait is limited because a
+/// client can make up an index, and a member that lags further cannot serve the user anyway.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kind of token that this member issues.
@@ -38,7 +38,8 @@ pub enum TokenKind {
 /// The result of a login.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Issued {
-    /// The secret of a simple token. The caller proposes it, and the entry's index is appended.
+    /// The secret part of a simple token. The caller proposes it to raft, and the token is the
+    /// secret followed by the index of that entry.
     Secret(String),
     /// A signed token, ready to use.
     Token(String),
@@ -72,8 +73,8 @@ impl Tokens {
     /// this member has applied a login that went through another member.
     ///
     /// `revision` returns the current auth revision. It is called after any wait and before the
-    /// token is looked up. In the opposite order, a token that a change has just revoked could be
-    /// paired with the revision after that change.
+    /// token is looked up. In the opposite order, a change could revoke the token between the two
+    /// steps, and the revoked token would get the new, valid revision.
     pub async fn identify(&self, token: &str, revision: impl Fn() -> u64) -> Option<AuthInfo> {
         match &self.kind {
             TokenKind::Simple(logins) => {
@@ -136,8 +137,8 @@ impl Tokens {
         }
     }
 
-    /// Waits until the entry that the token names is applied. Returns `None` if the token is
-    /// malformed, or after a timeout.
+    /// Waits until the token's login entry is applied. Returns `None` if the token is malformed, or
+    /// after a timeout.
     async fn wait_for_login(&self, token: &str) -> Option<()> {
         let index: u64 = token.split_once('.')?.1.parse().ok()?;
         if *self.applied_index.borrow() < index {
@@ -154,7 +155,7 @@ impl Tokens {
 /// Their number is bounded by the rate of password checks and the TTL.
 pub struct SimpleTokens {
     ttl: Duration,
-    /// The origin of all expiry times.
+    /// The instant from which expiry times are measured.
     began: Instant,
     by_token: RwLock<HashMap<String, Login>>,
     /// Expired tokens are removed when the map reaches this size.
@@ -167,7 +168,7 @@ struct Login {
     ends_at: AtomicU64,
 }
 
-/// A sweep scans all tokens, which is not worthwhile for fewer than this.
+/// Removing expired tokens scans the whole map, so it is skipped for maps smaller than this.
 const MIN_SWEEP: usize = 1024;
 
 impl SimpleTokens {
