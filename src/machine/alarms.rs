@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::{Body, CommandError, Machine, header, txn};
 use crate::metrics;
-use crate::mvcc::Writer;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::storage::{Batch, Column, Lookup, MetaRows as _, StorageError};
@@ -74,20 +73,6 @@ impl Alarms {
     fn is_active(&self, alarm: AlarmType) -> bool {
         self.active.iter().any(|&(_, kind)| kind == alarm as i32)
     }
-
-    fn activate(&mut self, writer: &mut Writer, alarm: (u64, i32)) {
-        if self.active.insert(alarm) {
-            writer.put_meta(&encode_key(alarm), &[]);
-        }
-    }
-
-    fn deactivate(&mut self, writer: &mut Writer, alarm: (u64, i32)) -> bool {
-        let was_active = self.active.remove(&alarm);
-        if was_active {
-            writer.delete_meta(&encode_key(alarm));
-        }
-        was_active
-    }
 }
 
 impl Machine {
@@ -101,10 +86,12 @@ impl Machine {
                 alarms
             }
             Ok(AlarmAction::Activate) if is_named => {
-                self.alarms.activate(&mut self.writer, alarm);
+                self.alarms.active.insert(alarm);
+                self.writer.put_meta(&encode_key(alarm), &[]);
                 vec![message(alarm)]
             }
-            Ok(AlarmAction::Deactivate) if self.alarms.deactivate(&mut self.writer, alarm) => {
+            Ok(AlarmAction::Deactivate) if self.alarms.active.remove(&alarm) => {
+                self.writer.delete_meta(&encode_key(alarm));
                 vec![message(alarm)]
             }
             // An unknown action crashes older versions of etcd (MNT-11).
@@ -151,12 +138,7 @@ fn message((member_id, alarm): (u64, i32)) -> AlarmMember {
 }
 
 fn encode_key((member_id, alarm): (u64, i32)) -> Vec<u8> {
-    [
-        PREFIX,
-        &member_id.to_be_bytes()[..],
-        &alarm.to_be_bytes()[..],
-    ]
-    .concat()
+    [PREFIX, &member_id.to_be_bytes(), &alarm.to_be_bytes()].concat()
 }
 
 fn decode_key(key: &[u8]) -> Option<(u64, i32)> {

@@ -17,7 +17,7 @@ impl Machine {
     ) -> Result<(), ApplyError> {
         use AuthChangeKind as Change;
         let change = request.change.as_ref();
-        let change = change.expect("an entry without one is refused when it is read");
+        let change = change.expect("`version::read` refuses an empty change");
         let (auth, rows) = (&mut self.auth, &mut self.writer);
         match change {
             Change::Enable(_) => auth.enable(rows)?,

@@ -22,6 +22,7 @@ use crate::proto::etcdserverpb::{
     LeaseRevokeResponse, Member, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 use crate::proto::space::{Quota, QuotaRemoveRequest};
+use crate::storage::StorageError;
 
 /// On whose behalf a command is proposed. Permissions are checked when it is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,17 +64,12 @@ pub enum Reply {
     LeaseGrant(LeaseGrantResponse),
     LeaseRevoke(LeaseRevokeResponse),
     Alarm(AlarmResponse),
-    Publish,
-    /// All members after the change.
-    MemberChange(MemberChangeReply),
-    LeaseExpiry,
-    LeaseCheckpoint,
-    AuthChange,
+    /// All members after the change, ordered by id (CLU-2).
+    MemberChange(Vec<Member>),
     /// The token.
     Login(String),
-    Downgrade,
-    QuotaSet,
-    QuotaRemove,
+    /// The reply of all other commands.
+    Done(()),
 }
 
 /// The result of a DeleteRange.
@@ -83,9 +79,6 @@ pub struct Deletion {
     /// If there are many deleted pairs, they are here instead of in `response`, and are read later.
     pub previous: Option<mvcc::Unread>,
 }
-
-/// All members after a change, ordered by id (CLU-2).
-pub type MemberChangeReply = Vec<Member>;
 
 /// Why a command changed nothing. The same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -137,17 +130,16 @@ pub enum CommandError {
     Quota(mvcc::QuotaError),
 }
 
-impl From<mvcc::CompactError> for super::ApplyError {
-    fn from(error: mvcc::CompactError) -> Self {
-        match error {
-            mvcc::CompactError::Compacted => CommandError::Compacted.into(),
-            mvcc::CompactError::FutureRevision => CommandError::FutureRevision.into(),
-            mvcc::CompactError::Storage(error) => error.into(),
-        }
-    }
+/// Why a command or a read-only transaction failed.
+#[derive(Debug, Error)]
+pub enum ApplyError {
+    #[error(transparent)]
+    Rejected(#[from] CommandError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
 }
 
-impl From<mvcc::ReadError> for super::ApplyError {
+impl From<mvcc::ReadError> for ApplyError {
     fn from(error: mvcc::ReadError) -> Self {
         match error {
             mvcc::ReadError::Compacted => CommandError::Compacted.into(),
@@ -157,7 +149,7 @@ impl From<mvcc::ReadError> for super::ApplyError {
     }
 }
 
-impl From<GrantError> for super::ApplyError {
+impl From<GrantError> for ApplyError {
     fn from(error: GrantError) -> Self {
         match error {
             GrantError::Exists => CommandError::LeaseExists.into(),
@@ -166,13 +158,13 @@ impl From<GrantError> for super::ApplyError {
     }
 }
 
-impl From<mvcc::QuotaError> for super::ApplyError {
+impl From<mvcc::QuotaError> for ApplyError {
     fn from(error: mvcc::QuotaError) -> Self {
         CommandError::Quota(error).into()
     }
 }
 
-impl From<AuthError> for super::ApplyError {
+impl From<AuthError> for ApplyError {
     fn from(error: AuthError) -> Self {
         CommandError::Auth(error).into()
     }
@@ -203,11 +195,12 @@ pub trait Request: Into<Body> + Send {
     fn unwrap_reply(reply: Reply) -> Option<Self::Reply>;
 }
 
+/// Each line names a variant of [`Body`], and the variant of [`Reply`] that answers it.
 macro_rules! requests {
-    ($($request:ident => $reply:ident, $variant:ident;)*) => {$(
+    ($($body:ident($request:ty) => $variant:ident($reply:ty);)*) => {$(
         impl From<$request> for Body {
             fn from(request: $request) -> Body {
-                Body::$variant(request)
+                Body::$body(request)
             }
         }
 
@@ -225,42 +218,20 @@ macro_rules! requests {
 }
 
 requests! {
-    PutRequest => PutResponse, Put;
-    DeleteRangeRequest => Deletion, DeleteRange;
-    TxnRequest => TxnResponse, Txn;
-    CompactionRequest => CompactionResponse, Compaction;
-    LeaseGrantRequest => LeaseGrantResponse, LeaseGrant;
-    LeaseRevokeRequest => LeaseRevokeResponse, LeaseRevoke;
-    AlarmRequest => AlarmResponse, Alarm;
-    MemberChange => MemberChangeReply, MemberChange;
-    Login => String, Login;
-}
-
-/// Implements `Request` for the commands whose reply is `()`.
-macro_rules! requests_without_reply {
-    ($($request:ident => $variant:ident;)*) => {$(
-        impl From<$request> for Body {
-            fn from(request: $request) -> Body {
-                Body::$variant(request)
-            }
-        }
-
-        impl Request for $request {
-            type Reply = ();
-
-            fn unwrap_reply(reply: Reply) -> Option<()> {
-                matches!(reply, Reply::$variant).then_some(())
-            }
-        }
-    )*};
-}
-
-requests_without_reply! {
-    Publish => Publish;
-    LeaseExpiry => LeaseExpiry;
-    LeaseCheckpoints => LeaseCheckpoint;
-    AuthChange => AuthChange;
-    Downgrade => Downgrade;
-    Quota => QuotaSet;
-    QuotaRemoveRequest => QuotaRemove;
+    Put(PutRequest) => Put(PutResponse);
+    DeleteRange(DeleteRangeRequest) => DeleteRange(Deletion);
+    Txn(TxnRequest) => Txn(TxnResponse);
+    Compaction(CompactionRequest) => Compaction(CompactionResponse);
+    LeaseGrant(LeaseGrantRequest) => LeaseGrant(LeaseGrantResponse);
+    LeaseRevoke(LeaseRevokeRequest) => LeaseRevoke(LeaseRevokeResponse);
+    Alarm(AlarmRequest) => Alarm(AlarmResponse);
+    MemberChange(MemberChange) => MemberChange(Vec<Member>);
+    Login(Login) => Login(String);
+    Publish(Publish) => Done(());
+    LeaseExpiry(LeaseExpiry) => Done(());
+    LeaseCheckpoint(LeaseCheckpoints) => Done(());
+    AuthChange(AuthChange) => Done(());
+    Downgrade(Downgrade) => Done(());
+    QuotaSet(Quota) => Done(());
+    QuotaRemove(QuotaRemoveRequest) => Done(());
 }

@@ -19,7 +19,7 @@ pub struct ImportedCluster {
 }
 
 impl ImportedCluster {
-    /// Writes it into a state that has no members yet.
+    /// Writes the cluster into a state that has no members yet.
     pub fn write(&self, engine: &Engine, identity: Identity) -> Result<(), StorageError> {
         let mut batch = Batch::new();
         identity.put(&mut batch);

@@ -40,7 +40,10 @@ impl Machine {
     /// than the state. After any other failure the machine must not be used again. A restart then
     /// finds either the old state or the new one.
     pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
-        assert!(self.effects.events.is_empty(), "a commit comes before");
+        assert!(
+            self.effects.events.is_empty(),
+            "an install must follow a commit"
+        );
         let engine = self.engine.clone();
         let next = engine.open_next(dir)?;
         let state = next.generation().as_ref();
@@ -71,7 +74,7 @@ impl Machine {
         self.alarms = alarms;
         self.members = members;
         let before = std::mem::replace(&mut self.versions, versions);
-        self.versions.show(before.cluster());
+        self.versions.show(before.cluster);
         self.published.set_alarms(self.alarms.list());
         self.publish_members();
         self.applied = self.writer.applied();

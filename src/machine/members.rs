@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use super::command::{MemberChange, MemberChangeKind as Kind, MemberChangeReply, Publish};
+use super::command::{MemberChange, MemberChangeKind as Kind, Publish};
 use super::version::Version;
-use super::{CommandError, Machine};
+use super::{CommandError, Machine, rows};
 use crate::mvcc::Writer;
 use crate::proto::etcdserverpb::Member;
 use crate::storage::{Batch, Column, Engine, Lookup, MetaRows as _, StorageError};
@@ -64,14 +64,11 @@ impl Identity {
         let Some(row) = engine.get(Column::Meta, IDENTITY)? else {
             return Ok(None);
         };
-        match Identity::decode(&row) {
-            Some(identity) => Ok(Some(identity)),
-            None => Err(StorageError::corrupt(
-                Column::Meta,
-                IDENTITY,
-                "not 16 bytes",
-            )),
-        }
+        let (cluster_id, member_id) = row.split_at(row.len() / 2);
+        Ok(Some(Identity {
+            cluster_id: rows::number(IDENTITY, cluster_id, "not 16 bytes")?,
+            member_id: rows::number(IDENTITY, member_id, "not 16 bytes")?,
+        }))
     }
 
     /// Durably stores this identity and the initial members in an empty `engine`.
@@ -95,19 +92,8 @@ impl Identity {
     }
 
     pub(super) fn put(self, batch: &mut Batch) {
-        batch.put(Column::Meta, IDENTITY, &self.encode());
-    }
-
-    fn encode(self) -> Vec<u8> {
-        [self.cluster_id.to_be_bytes(), self.member_id.to_be_bytes()].concat()
-    }
-
-    fn decode(row: &[u8]) -> Option<Identity> {
-        let (cluster_id, member_id) = row.split_at_checked(8)?;
-        Some(Identity {
-            cluster_id: u64::from_be_bytes(cluster_id.try_into().ok()?),
-            member_id: u64::from_be_bytes(member_id.try_into().ok()?),
-        })
+        let ids = [self.cluster_id, self.member_id].map(u64::to_be_bytes);
+        batch.put(Column::Meta, IDENTITY, ids.as_flattened());
     }
 }
 
@@ -122,24 +108,17 @@ impl Members {
     pub(super) fn open(state: &impl Lookup) -> Result<Members, StorageError> {
         let mut by_id = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
-            let member = Member::decode(value.as_slice())
-                .map_err(|error| StorageError::corrupt(Column::Meta, &key, error.to_string()))?;
+            let member: Member = rows::message(&key, &value)?;
             by_id.insert(member.id, member);
         }
         let mut removed = BTreeSet::new();
         for (key, _) in state.scan_prefix(Column::Meta, REMOVED_PREFIX)? {
-            let id = key.strip_prefix(REMOVED_PREFIX).unwrap_or_default();
-            let Ok(id) = <[u8; 8]>::try_from(id) else {
-                return Err(StorageError::corrupt(Column::Meta, &key, "not a member id"));
-            };
-            removed.insert(u64::from_be_bytes(id));
+            let id = &key[REMOVED_PREFIX.len()..];
+            removed.insert(rows::number(&key, id, "not a member id")?);
         }
         let forced_term = match state.get(Column::Meta, FORCED)? {
             None => 0,
-            Some(term) => match <[u8; 8]>::try_from(term.as_slice()) {
-                Ok(term) => u64::from_be_bytes(term),
-                Err(_) => return Err(StorageError::corrupt(Column::Meta, FORCED, "not a term")),
-            },
+            Some(term) => rows::number(FORCED, &term, "not a term")?,
         };
         Ok(Members {
             by_id,
@@ -170,36 +149,34 @@ impl Members {
         }
     }
 
-    /// Validates a change. The checks run in etcd's order (`membership/cluster.go`).
-    fn check(&self, change: &MemberChange, member: &Member) -> Result<(), CommandError> {
-        let known = self.by_id.get(&member.id);
-        if self.removed.contains(&member.id) {
-            return Err(CommandError::MemberNotFound);
-        }
-        match change.kind() {
-            Kind::Add | Kind::AddLearner => {
-                if known.is_some() {
-                    return Err(CommandError::MemberExists);
-                }
-                self.check_urls(member)?;
-                let learners = self.by_id.values().filter(|each| each.is_learner).count();
-                if change.kind() == Kind::AddLearner && learners >= change.max_learners as usize {
+    /// Returns the member as the change leaves it, or `None` if it is removed. The checks run in
+    /// etcd's order (`membership/cluster.go`).
+    fn changed(&self, change: &MemberChange) -> Result<Option<Member>, CommandError> {
+        let mut member = change.member.clone().unwrap_or_default();
+        match (change.kind(), self.by_id.get(&member.id).cloned()) {
+            _ if self.removed.contains(&member.id) => Err(CommandError::MemberNotFound),
+            (Kind::Add | Kind::AddLearner, Some(_)) => Err(CommandError::MemberExists),
+            (Kind::Add | Kind::AddLearner, None) => {
+                self.check_urls(&member)?;
+                member.is_learner = change.kind() == Kind::AddLearner;
+                if member.is_learner && self.conf().learners.len() >= change.max_learners as usize {
                     return Err(CommandError::TooManyLearners);
                 }
-                Ok(())
+                Ok(Some(member))
             }
-            Kind::Promote => match known {
-                None => Err(CommandError::MemberNotFound),
-                Some(known) if !known.is_learner => Err(CommandError::MemberNotLearner),
-                Some(_) => Ok(()),
-            },
-            Kind::Remove => match known {
-                None => Err(CommandError::MemberNotFound),
-                Some(_) if self.conf().voters == [member.id] => Err(CommandError::LastVoter),
-                Some(_) => Ok(()),
-            },
-            Kind::Update if known.is_none() => Err(CommandError::MemberNotFound),
-            Kind::Update => self.check_urls(member),
+            (_, None) => Err(CommandError::MemberNotFound),
+            (Kind::Promote, Some(mut known)) if known.is_learner => {
+                known.is_learner = false;
+                Ok(Some(known))
+            }
+            (Kind::Promote, _) => Err(CommandError::MemberNotLearner),
+            (Kind::Remove, _) if self.conf().voters == [member.id] => Err(CommandError::LastVoter),
+            (Kind::Remove, _) => Ok(None),
+            (Kind::Update, Some(mut known)) => {
+                self.check_urls(&member)?;
+                known.peer_ur_ls = member.peer_ur_ls;
+                Ok(Some(known))
+            }
         }
     }
 
@@ -219,13 +196,6 @@ impl Members {
     fn put(&mut self, writer: &mut Writer, member: Member) {
         writer.put_meta(&row_key(member.id), &member.encode_to_vec());
         self.by_id.insert(member.id, member);
-    }
-
-    fn remove(&mut self, writer: &mut Writer, id: u64) {
-        self.by_id.remove(&id);
-        self.removed.insert(id);
-        writer.delete_meta(&row_key(id));
-        writer.put_meta(&removed_key(id), b"");
     }
 }
 
@@ -248,7 +218,7 @@ impl Machine {
         let version = request.version.unwrap_or(Version::FIRST);
         self.versions.set(&mut self.writer, member.id, version);
         self.members.put(&mut self.writer, member);
-        self.show_members();
+        self.members_changed();
     }
 
     /// Returns the member list after the change.
@@ -256,40 +226,15 @@ impl Machine {
         &mut self,
         term: u64,
         change: &MemberChange,
-    ) -> Result<MemberChangeReply, CommandError> {
+    ) -> Result<Vec<Member>, CommandError> {
         if term <= self.members.forced_term {
             return Err(CommandError::LeaderChanged);
         }
-        let member = change.member.clone().unwrap_or_default();
-        self.members.check(change, &member)?;
-        let known = self.members.by_id.get(&member.id).cloned();
-        let changed = match change.kind() {
-            Kind::Remove => {
-                self.members.remove(&mut self.writer, member.id);
-                self.versions.remove(&mut self.writer, member.id);
-                None
-            }
-            Kind::Add => Some(Member {
-                is_learner: false,
-                ..member
-            }),
-            Kind::AddLearner => Some(Member {
-                is_learner: true,
-                ..member
-            }),
-            Kind::Promote => known.map(|known| Member {
-                is_learner: false,
-                ..known
-            }),
-            Kind::Update => known.map(|known| Member {
-                peer_ur_ls: member.peer_ur_ls,
-                ..known
-            }),
-        };
-        if let Some(member) = changed {
-            self.members.put(&mut self.writer, member);
+        match self.members.changed(change)? {
+            Some(member) => self.members.put(&mut self.writer, member),
+            None => self.remove_member(change.member.as_ref().map_or(0, |member| member.id)),
         }
-        self.show_members();
+        self.members_changed();
         Ok(self.members.list())
     }
 
@@ -299,8 +244,7 @@ impl Machine {
     pub fn force_alone(&mut self, member_id: u64, last_term: u64) -> Result<(), StorageError> {
         let others: Vec<u64> = self.members.by_id.keys().copied().collect();
         for id in others.into_iter().filter(|id| *id != member_id) {
-            self.members.remove(&mut self.writer, id);
-            self.versions.remove(&mut self.writer, id);
+            self.remove_member(id);
         }
         let known = self.members.by_id.get(&member_id).cloned();
         let member = Member {
@@ -313,10 +257,18 @@ impl Machine {
         self.writer.delete_meta(&removed_key(member_id));
         self.members.forced_term = last_term;
         self.writer.put_meta(FORCED, &last_term.to_be_bytes());
-        self.show_members();
+        self.members_changed();
         self.commit_staged()?;
         // This change is not in the raft log, so no replay would repeat it after a crash.
         self.engine.flush()
+    }
+
+    fn remove_member(&mut self, id: u64) {
+        self.members.by_id.remove(&id);
+        self.members.removed.insert(id);
+        self.writer.delete_meta(&row_key(id));
+        self.writer.put_meta(&removed_key(id), b"");
+        self.versions.remove(&mut self.writer, id);
     }
 
     pub(super) fn publish_members(&self) {
@@ -326,7 +278,7 @@ impl Machine {
             .set_members(self.members.list(), removed, versions);
     }
 
-    fn show_members(&mut self) {
+    fn members_changed(&mut self) {
         let members = self.members.by_id.keys().copied();
         self.versions.decide(&mut self.writer, members);
         self.publish_members();

@@ -19,6 +19,7 @@ pub mod members;
 mod published;
 mod quotas;
 mod rights;
+mod rows;
 pub mod txn;
 pub mod version;
 
@@ -30,8 +31,8 @@ use std::sync::Arc;
 use thiserror::Error;
 
 pub use alarms::put_alarm;
+use command::{ApplyError, Header, LeaseCheckpoints, LeaseExpiry};
 pub use command::{Body, Command, CommandError, Deletion, Reply, Request};
-use command::{Header, LeaseCheckpoints, LeaseExpiry};
 pub use contents::Contents;
 pub use imported::ImportedCluster;
 pub use install::{Description, describe};
@@ -45,7 +46,7 @@ use crate::lease::table::{Checkpoint, GrantedLease, LeaseTable, LeaseTime};
 use crate::mvcc::{self, Reads as _, RevisionEvents};
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
+    LeaseRevokeResponse, ResponseHeader,
 };
 use crate::storage::{Engine, StorageError};
 use alarms::Alarms;
@@ -91,25 +92,6 @@ pub enum ApplyFault {
     Unknown(#[from] UnknownCommand),
 }
 
-/// Why applying a command failed.
-#[derive(Debug)]
-enum ApplyError {
-    Rejected(CommandError),
-    Fatal(StorageError),
-}
-
-impl From<CommandError> for ApplyError {
-    fn from(error: CommandError) -> Self {
-        ApplyError::Rejected(error)
-    }
-}
-
-impl From<StorageError> for ApplyError {
-    fn from(error: StorageError) -> Self {
-        ApplyError::Fatal(error)
-    }
-}
-
 /// Headers of replies carry the revision only.
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
@@ -138,31 +120,23 @@ impl Machine {
     /// Opens the state in `engine`, empty or as the last commit left it.
     pub fn open(engine: Arc<Engine>) -> Result<(Machine, mvcc::Store), StorageError> {
         let (store, writer) = mvcc::Store::open(engine.clone())?;
-        let alarms = Alarms::open(&*engine)?;
-        let members = Members::open(&*engine)?;
-        let versions = Versions::open(&*engine)?;
-        versions.show(None);
-        let auth = AuthTable::open(&*engine)?;
-        let published = Arc::new(Published::new(
-            alarms.list(),
-            members.list(),
-            members.removed(),
-            versions.clone(),
-            auth.permissions().clone(),
-        ));
-        let applied = writer.applied();
         let machine = Machine {
+            alarms: Alarms::open(&*engine)?,
+            members: Members::open(&*engine)?,
+            versions: Versions::open(&*engine)?,
+            auth: AuthTable::open(&*engine)?,
             leases: LeaseTable::open(&*engine)?,
+            applied: writer.applied(),
+            published: Arc::default(),
+            effects: Effects::default(),
             engine,
             writer,
-            auth,
-            alarms,
-            members,
-            versions,
-            published,
-            effects: Effects::default(),
-            applied,
         };
+        machine.versions.show(None);
+        machine.published.set_alarms(machine.alarms.list());
+        let permissions = machine.auth.permissions().clone();
+        machine.published.set_permissions(permissions);
+        machine.publish_members();
         Ok((machine, store))
     }
 
@@ -195,9 +169,14 @@ impl Machine {
         self.writer.staged_bytes()
     }
 
-    /// Advances the applied index past an entry without a command, such as a new leader's first.
+    /// Advances the applied index without running a command, as for a new leader's first entry.
     pub fn skip(&mut self, index: u64, term: u64) {
-        self.advance(index, term);
+        assert!(
+            index > self.applied.0 && term >= self.applied.1,
+            "entry {index} of term {term} applied after {:?}",
+            self.applied
+        );
+        self.applied = (index, term);
     }
 
     /// Applies one committed entry. The reply must not be sent before
@@ -214,11 +193,11 @@ impl Machine {
     ) -> Result<Result<Reply, CommandError>, ApplyFault> {
         let body = version::read(command)?;
         let outcome = self.dispatch(index, term, command.header.as_ref(), body);
-        self.advance(index, term);
+        self.skip(index, term);
         match outcome {
             Ok(reply) => Ok(Ok(reply)),
             Err(ApplyError::Rejected(error)) => Ok(Err(error)),
-            Err(ApplyError::Fatal(error)) => Err(error.into()),
+            Err(ApplyError::Storage(error)) => Err(error.into()),
         }
     }
 
@@ -248,56 +227,34 @@ impl Machine {
     ) -> Result<Reply, ApplyError> {
         self.alarms.admit(body)?;
         self.check_rights(header, body)?;
-        Ok(match body {
-            Body::Put(request) => Reply::Put(self.put(request)?),
-            Body::DeleteRange(request) => Reply::DeleteRange(self.delete_range(request)?),
-            Body::Txn(request) => Reply::Txn(self.txn(request)?),
-            Body::Compaction(request) => Reply::Compaction(self.compact(request)?),
-            Body::LeaseGrant(request) => Reply::LeaseGrant(self.grant(term, request)?),
-            Body::LeaseRevoke(request) => Reply::LeaseRevoke(self.revoke(request)?),
-            Body::Alarm(request) => Reply::Alarm(self.alarm(request)),
+        match body {
+            Body::Put(request) => self.put(request).map(Reply::Put),
+            Body::DeleteRange(request) => self.delete_range(request).map(Reply::DeleteRange),
+            Body::Txn(request) => self.txn(request).map(Reply::Txn),
+            Body::Compaction(request) => self.compact(request).map(Reply::Compaction),
+            Body::LeaseGrant(request) => self.grant(term, request).map(Reply::LeaseGrant),
+            Body::LeaseRevoke(request) => self.revoke(request.id).map(Reply::LeaseRevoke),
+            Body::LeaseExpiry(expiry) => self.expire(term, expiry).map(Reply::Done),
+            Body::LeaseCheckpoint(request) => self.checkpoint(term, request).map(Reply::Done),
+            Body::Alarm(request) => Ok(Reply::Alarm(self.alarm(request))),
+            Body::MemberChange(change) => {
+                Ok(Reply::MemberChange(self.change_members(term, change)?))
+            }
+            Body::AuthChange(change) => self.change_auth(header, change).map(Reply::Done),
+            Body::Login(login) => self.login(index, login).map(Reply::Login),
+            Body::QuotaSet(quota) => self.set_quota(quota).map(Reply::Done),
+            Body::QuotaRemove(quota) => Ok(Reply::Done(self.writer.remove_quota(&quota.prefix)?)),
             Body::Publish(request) => {
                 self.publish(request);
-                Reply::Publish
-            }
-            Body::MemberChange(change) => Reply::MemberChange(self.change_members(term, change)?),
-            Body::LeaseExpiry(expiry) => {
-                self.expire(term, expiry)?;
-                Reply::LeaseExpiry
-            }
-            Body::LeaseCheckpoint(checkpoints) => {
-                self.checkpoint(term, checkpoints)?;
-                Reply::LeaseCheckpoint
-            }
-            Body::AuthChange(change) => {
-                self.change_auth(header, change)?;
-                Reply::AuthChange
-            }
-            Body::Login(login) => Reply::Login(self.login(index, login)?),
-            Body::QuotaSet(quota) => {
-                self.set_quota(quota)?;
-                Reply::QuotaSet
-            }
-            Body::QuotaRemove(request) => {
-                self.writer.remove_quota(&request.prefix)?;
-                Reply::QuotaRemove
+                Ok(Reply::Done(()))
             }
             Body::Downgrade(downgrade) => {
                 self.versions
                     .set_downgrade(&mut self.writer, downgrade.target);
                 self.publish_members();
-                Reply::Downgrade
+                Ok(Reply::Done(()))
             }
-        })
-    }
-
-    fn advance(&mut self, index: u64, term: u64) {
-        assert!(
-            index > self.applied.0 && term >= self.applied.1,
-            "entry {index} of term {term} applied after {:?}",
-            self.applied
-        );
-        self.applied = (index, term);
+        }
     }
 
     /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions and
@@ -337,21 +294,13 @@ impl Machine {
         })
     }
 
-    fn revoke(&mut self, request: &LeaseRevokeRequest) -> Result<LeaseRevokeResponse, ApplyError> {
-        let revision = self.end_lease(request.id)?;
-        Ok(LeaseRevokeResponse {
-            header: header(revision),
-        })
-    }
-
     /// Revokes an expired lease, but only if it was found expired in the entry's own term. After a
     /// leader change, the lease has been extended (etcd issue 15247).
     fn expire(&mut self, term: u64, expiry: &LeaseExpiry) -> Result<(), ApplyError> {
         if expiry.term != term {
             return Err(CommandError::LeaderChanged.into());
         }
-        self.end_lease(expiry.id)?;
-        Ok(())
+        self.revoke(expiry.id).map(drop)
     }
 
     /// Stores lease checkpoints. As in [`Machine::expire`], they must be from the entry's own term.
@@ -379,16 +328,16 @@ impl Machine {
         Ok(())
     }
 
-    /// Deletes a lease and all its keys in one revision, and returns that revision (LEA-13).
-    fn end_lease(&mut self, id: i64) -> Result<i64, ApplyError> {
+    /// Deletes a lease and all its keys in one revision (LEA-13).
+    fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, ApplyError> {
         let Some(keys) = self.leases.revoke(&mut self.writer, id) else {
             return Err(CommandError::LeaseNotFound.into());
         };
         let mut staged = self.writer.begin();
         staged.delete_keys(keys)?;
-        let revision = staged.revision();
+        let header = header(staged.revision());
         staged.finish();
         self.effects.leases.push(LeaseChange::Revoked { id });
-        Ok(revision)
+        Ok(LeaseRevokeResponse { header })
     }
 }

@@ -22,22 +22,6 @@ pub struct Published {
 }
 
 impl Published {
-    pub(super) fn new(
-        alarms: Vec<AlarmMember>,
-        members: Vec<Member>,
-        removed: Vec<u64>,
-        versions: Versions,
-        permissions: Arc<Permissions>,
-    ) -> Published {
-        Published {
-            alarms: ArcSwap::from_pointee(alarms),
-            members: ArcSwap::from_pointee(members),
-            removed: ArcSwap::from_pointee(removed),
-            permissions: ArcSwap::new(permissions),
-            versions: ArcSwap::from_pointee(versions),
-        }
-    }
-
     /// The active alarms, sorted by member and type.
     pub fn alarms(&self) -> Arc<Vec<AlarmMember>> {
         self.alarms.load_full()
@@ -60,7 +44,7 @@ impl Published {
 
     /// The version that all members support. `None` until a member has published its own.
     pub fn cluster_version(&self) -> Option<Version> {
-        self.versions.load().cluster()
+        self.versions.load().cluster
     }
 
     /// The version that a member has published.
@@ -70,7 +54,7 @@ impl Published {
 
     /// The target version, while a downgrade is enabled.
     pub fn downgrade(&self) -> Option<Version> {
-        self.versions.load().downgrade()
+        self.versions.load().downgrade
     }
 
     /// Whether every member knows this command.

@@ -19,8 +19,8 @@ use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{
-    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, Member, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, LeaseRevokeRequest, Member, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::space::{Quota, QuotaRemoveRequest};

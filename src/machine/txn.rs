@@ -13,11 +13,10 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-use super::kv::{self, Attachment};
+use super::kv::KvCommand;
 use super::{ApplyError, CommandError, Machine, header};
-use crate::lease::table::LeaseTable;
 use crate::metrics;
-use crate::mvcc::{ReadError, Reads, Staged};
+use crate::mvcc::{ReadError, Reads};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response;
@@ -26,52 +25,22 @@ use crate::proto::etcdserverpb::{
     TxnResponse,
 };
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::StorageError;
 
 impl Machine {
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
-        if any_op(
-            request,
-            &|op| matches!(op, Op::RequestRange(range) if range.revision > 0),
-        ) {
+        let is_historical = |op: &Op| matches!(op, Op::RequestRange(range) if range.revision > 0);
+        if any_op(request, &is_historical) {
             // Reads at an old revision see only committed data.
             self.commit_staged()?;
         }
-        let mut attachments = Vec::new();
-        let mut staged = self.writer.begin();
-        let path = choose_path(&staged, request)?;
-        check(&staged, &self.leases, request, &mut path.iter())?;
-        let mut response = execute(&mut staged, &mut attachments, request, &mut path.iter())?;
-        response.header = header(staged.revision());
-        staged.check_quotas()?;
-        staged.finish();
-        kv::attach(&mut self.writer, &mut self.leases, attachments);
+        let mut response = self.change_keys(|command| {
+            let path = Path::choose(&command.staged, request)?;
+            path.check(command)?;
+            path.execute(command)
+        })?;
+        response.header = header(self.writer.revision());
         metrics::MVCC_TXN_TOTAL.inc();
         Ok(response)
-    }
-}
-
-/// Why a read-only transaction failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadOnlyError {
-    #[error(transparent)]
-    Rejected(#[from] CommandError),
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-impl From<ReadError> for ReadOnlyError {
-    fn from(error: ReadError) -> Self {
-        ApplyError::from(error).into()
-    }
-}
-
-impl From<ApplyError> for ReadOnlyError {
-    fn from(error: ApplyError) -> Self {
-        match error {
-            ApplyError::Rejected(error) => ReadOnlyError::Rejected(error),
-            ApplyError::Fatal(error) => ReadOnlyError::Storage(error),
-        }
     }
 }
 
@@ -98,9 +67,8 @@ pub fn has_put(request: &TxnRequest) -> bool {
 ///
 /// # Errors
 /// `Rejected` when a range asks for a compacted or future revision.
-pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ReadOnlyError> {
-    let succeeded = holds(view, &request.compare)?;
-    let ops = branch(request, succeeded);
+pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
+    let Path { succeeded, ops, .. } = Path::choose(view, request)?;
     for range in ops.iter().filter_map(as_range) {
         check_range(view, range)?;
     }
@@ -125,14 +93,6 @@ fn as_range(op: &RequestOp) -> Option<&RangeRequest> {
     }
 }
 
-fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
-    if succeeded {
-        &request.success
-    } else {
-        &request.failure
-    }
-}
-
 fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.any(|op| match &op.request {
@@ -142,51 +102,70 @@ fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
     })
 }
 
-/// The branch taken by the transaction and by each nested one, in execution order.
-type Path = Vec<bool>;
-
-fn choose_path(reads: &impl Reads, request: &TxnRequest) -> Result<Path, ApplyError> {
-    let mut path = Vec::new();
-    extend_path(reads, request, &mut path)?;
-    Ok(path)
+/// The branch that a transaction takes.
+struct Path<'a> {
+    succeeded: bool,
+    ops: &'a [RequestOp],
+    /// One for each transaction in `ops`.
+    nested: Vec<Path<'a>>,
 }
 
-fn extend_path(
-    reads: &impl Reads,
-    request: &TxnRequest,
-    path: &mut Path,
-) -> Result<(), ApplyError> {
-    let succeeded = holds(reads, &request.compare)?;
-    path.push(succeeded);
-    for op in branch(request, succeeded) {
-        if let Some(Op::RequestTxn(nested)) = &op.request {
-            extend_path(reads, nested, path)?;
-        }
+impl<'a> Path<'a> {
+    fn choose(reads: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, ReadError> {
+        let succeeded = holds(reads, &request.compare)?;
+        let ops = match succeeded {
+            true => &request.success,
+            false => &request.failure,
+        };
+        let nested = ops.iter().filter_map(|op| match &op.request {
+            Some(Op::RequestTxn(nested)) => Some(Path::choose(reads, nested)),
+            _ => None,
+        });
+        Ok(Path {
+            succeeded,
+            ops,
+            nested: nested.collect::<Result<_, _>>()?,
+        })
     }
-    Ok(())
-}
 
-fn step(path: &mut std::slice::Iter<'_, bool>) -> bool {
-    *path
-        .next()
-        .expect("the path has one step for every transaction on it")
-}
-
-fn check(
-    staged: &Staged<'_>,
-    leases: &LeaseTable,
-    request: &TxnRequest,
-    path: &mut std::slice::Iter<'_, bool>,
-) -> Result<(), ApplyError> {
-    for op in branch(request, step(path)) {
-        match &op.request {
-            Some(Op::RequestRange(range)) => check_range(staged, range)?,
-            Some(Op::RequestPut(put)) => kv::check_put(staged, leases, put)?,
-            Some(Op::RequestDeleteRange(_)) | None => {}
-            Some(Op::RequestTxn(nested)) => check(staged, leases, nested, path)?,
-        }
+    fn check(&self, command: &KvCommand<'_>) -> Result<(), ApplyError> {
+        let mut nested = self.nested.iter();
+        self.ops.iter().try_for_each(|op| match &op.request {
+            Some(Op::RequestRange(range)) => check_range(&command.staged, range),
+            Some(Op::RequestPut(put)) => command.check_put(put),
+            Some(Op::RequestDeleteRange(_)) | None => Ok(()),
+            Some(Op::RequestTxn(_)) => nested.next().expect("it has a path").check(command),
+        })
     }
-    Ok(())
+
+    fn execute(&self, command: &mut KvCommand<'_>) -> Result<TxnResponse, ApplyError> {
+        let mut nested = self.nested.iter();
+        let mut run = |op: &Op| match op {
+            Op::RequestRange(range) => {
+                execute_range(&command.staged, range).map(Response::ResponseRange)
+            }
+            Op::RequestPut(put) => command.put(put).map(Response::ResponsePut),
+            Op::RequestDeleteRange(range) => {
+                let deletion = command.delete_range(range, usize::MAX)?;
+                Ok(Response::ResponseDeleteRange(deletion.response))
+            }
+            Op::RequestTxn(_) => {
+                let path = nested.next().expect("it has a path");
+                path.execute(command).map(Response::ResponseTxn)
+            }
+        };
+        let mut responses = Vec::with_capacity(self.ops.len());
+        for op in self.ops {
+            let response = op.request.as_ref().map(&mut run).transpose()?;
+            responses.push(ResponseOp { response });
+        }
+        Ok(TxnResponse {
+            // Present but empty in nested transactions (GEN-5). The caller fills in the outermost.
+            header: Some(ResponseHeader::default()),
+            succeeded: self.succeeded,
+            responses,
+        })
+    }
 }
 
 /// Unlike a standalone range, this rejects a negative revision. The exception is -1 in a store that
@@ -198,45 +177,6 @@ fn check_range(reads: &impl Reads, range: &RangeRequest) -> Result<(), ApplyErro
         revision if revision < reads.compacted_revision() => Err(CommandError::Compacted.into()),
         _ => Ok(()),
     }
-}
-
-fn execute(
-    staged: &mut Staged<'_>,
-    attachments: &mut Vec<Attachment>,
-    request: &TxnRequest,
-    path: &mut std::slice::Iter<'_, bool>,
-) -> Result<TxnResponse, ApplyError> {
-    let succeeded = step(path);
-    let ops = branch(request, succeeded);
-    let mut responses = Vec::with_capacity(ops.len());
-    for op in ops {
-        let response = match &op.request {
-            Some(Op::RequestRange(range)) => {
-                Some(Response::ResponseRange(execute_range(staged, range)?))
-            }
-            Some(Op::RequestPut(put)) => {
-                Some(Response::ResponsePut(kv::put(staged, attachments, put)?))
-            }
-            Some(Op::RequestDeleteRange(range)) => Some(Response::ResponseDeleteRange(
-                kv::delete_range(staged, attachments, range)?,
-            )),
-            Some(Op::RequestTxn(nested)) => Some(Response::ResponseTxn(execute(
-                staged,
-                attachments,
-                nested,
-                path,
-            )?)),
-            None => None,
-        };
-        responses.push(ResponseOp { response });
-    }
-    Ok(TxnResponse {
-        // Present but empty in nested transactions (GEN-5); the caller fills
-        // in the outermost.
-        header: Some(ResponseHeader::default()),
-        succeeded,
-        responses,
-    })
 }
 
 fn execute_range(reads: &impl Reads, range: &RangeRequest) -> Result<RangeResponse, ApplyError> {
@@ -284,28 +224,20 @@ fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadErro
 /// GREATER means stored > given (TXN-2). An unknown target compares as equal, and an unknown result
 /// is true (TXN-6).
 fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
-    let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => kv.version.cmp(&match compare.target_union {
-            Some(TargetUnion::Version(version)) => version,
-            _ => 0,
-        }),
-        Ok(CompareTarget::Create) => kv.create_revision.cmp(&match compare.target_union {
-            Some(TargetUnion::CreateRevision(revision)) => revision,
-            _ => 0,
-        }),
-        Ok(CompareTarget::Mod) => kv.mod_revision.cmp(&match compare.target_union {
-            Some(TargetUnion::ModRevision(revision)) => revision,
-            _ => 0,
-        }),
-        Ok(CompareTarget::Value) => match &compare.target_union {
-            Some(TargetUnion::Value(value)) => kv.value.cmp(value),
-            _ => kv.value.as_ref().cmp(&[]),
-        },
-        Ok(CompareTarget::Lease) => kv.lease.cmp(&match compare.target_union {
-            Some(TargetUnion::Lease(lease)) => lease,
-            _ => 0,
-        }),
-        Err(_) => Ordering::Equal,
+    use CompareTarget::{Create, Lease, Mod, Value, Version};
+    let ordering = match (compare.target.try_into(), &compare.target_union) {
+        (Ok(Version), Some(TargetUnion::Version(given))) => kv.version.cmp(given),
+        (Ok(Create), Some(TargetUnion::CreateRevision(given))) => kv.create_revision.cmp(given),
+        (Ok(Mod), Some(TargetUnion::ModRevision(given))) => kv.mod_revision.cmp(given),
+        (Ok(Value), Some(TargetUnion::Value(given))) => kv.value.cmp(given),
+        (Ok(Lease), Some(TargetUnion::Lease(given))) => kv.lease.cmp(given),
+        // An operand of another kind counts as zero or empty.
+        (Ok(Version), _) => kv.version.cmp(&0),
+        (Ok(Create), _) => kv.create_revision.cmp(&0),
+        (Ok(Mod), _) => kv.mod_revision.cmp(&0),
+        (Ok(Value), _) => kv.value.len().cmp(&0),
+        (Ok(Lease), _) => kv.lease.cmp(&0),
+        (Err(_), _) => Ordering::Equal,
     };
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),

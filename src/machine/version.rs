@@ -16,6 +16,7 @@ use prost::Message as _;
 use thiserror::Error;
 
 use super::command::{AuthChange, Body, Command, MemberChangeKind};
+use super::rows;
 use crate::metrics;
 use crate::mvcc::Writer;
 pub use crate::proto::command::Version;
@@ -145,9 +146,9 @@ pub fn read(command: &Command) -> Result<&Body, UnknownCommand> {
 pub(super) struct Versions {
     by_member: BTreeMap<u64, Version>,
     /// None before the first member has started.
-    cluster: Option<Version>,
+    pub(super) cluster: Option<Version>,
     /// The target of the downgrade that is enabled.
-    downgrade: Option<Version>,
+    pub(super) downgrade: Option<Version>,
 }
 
 impl Versions {
@@ -156,15 +157,13 @@ impl Versions {
     pub(super) fn open(state: &impl Lookup) -> Result<Versions, StorageError> {
         let mut by_member = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
-            let id = key.strip_prefix(PREFIX).unwrap_or_default();
-            let Ok(id) = <[u8; 8]>::try_from(id) else {
-                return Err(StorageError::corrupt(Column::Meta, &key, "not a member id"));
-            };
-            by_member.insert(u64::from_be_bytes(id), decode(&key, &value)?);
+            let id = rows::number(&key, &key[PREFIX.len()..], "not a member id")?;
+            by_member.insert(id, rows::message(&key, &value)?);
         }
         let read = |key| {
             let row = state.get(Column::Meta, key)?;
-            row.map(|row| decode(key, &row)).transpose()
+            row.map(|row| rows::message::<Version>(key, &row))
+                .transpose()
         };
         let (cluster, downgrade) = (read(CLUSTER)?, read(DOWNGRADE)?);
         if let Some(version) = cluster
@@ -184,14 +183,6 @@ impl Versions {
             cluster,
             downgrade,
         })
-    }
-
-    pub(super) fn cluster(&self) -> Option<Version> {
-        self.cluster
-    }
-
-    pub(super) fn downgrade(&self) -> Option<Version> {
-        self.downgrade
     }
 
     pub(super) fn set_downgrade(&mut self, writer: &mut Writer, target: Option<Version>) {
@@ -221,15 +212,11 @@ impl Versions {
     /// Recomputes the cluster version after a member has changed. It does not rise while any
     /// member's version is unknown. In that case a new cluster starts at the lowest version.
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
-        let mut known = members.map(|id| self.by_member.get(&id).copied());
-        let lowest = known.try_fold(None, |lowest: Option<Version>, version| {
-            let version = version?.required();
-            Some(Some(
-                lowest.map_or(version, |lowest| lowest.common(version)),
-            ))
-        });
+        let required = |id| self.of_member(id).map(Version::required);
+        let all: Option<Vec<Version>> = members.map(required).collect();
+        let lowest = all.into_iter().flatten().reduce(Version::common);
         if !self.by_member.is_empty() {
-            self.raise(writer, lowest.flatten().unwrap_or(Version::FIRST));
+            self.raise(writer, lowest.unwrap_or(Version::FIRST));
         }
     }
 
@@ -260,9 +247,4 @@ impl Versions {
 
 fn row_key(id: u64) -> Vec<u8> {
     [PREFIX, &id.to_be_bytes()[..]].concat()
-}
-
-fn decode(key: &[u8], row: &[u8]) -> Result<Version, StorageError> {
-    Version::decode(row)
-        .map_err(|error| StorageError::corrupt(Column::Meta, key, error.to_string()))
 }

@@ -5,21 +5,10 @@ use thiserror::Error;
 
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
 pub enum ReadError {
-    /// The revision is below the compacted one (RNG-10).
+    /// The revision is below the compacted one (RNG-10). A compaction must be above it (CMP-1).
     #[error("the revision has been compacted")]
     Compacted,
     /// The revision has not been written yet (RNG-9).
-    #[error("the revision is in the future")]
-    FutureRevision,
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-#[derive(Error, Debug, Clone, PartialEq, Eq)]
-pub enum CompactError {
-    /// Compacted to this revision or beyond already (CMP-1).
-    #[error("the revision has been compacted already")]
-    Compacted,
     #[error("the revision is in the future")]
     FutureRevision,
     #[error(transparent)]

@@ -91,7 +91,7 @@ mod writer;
 pub use change::{Change, ChangeKey, FoundChange};
 pub use changes::Changes;
 pub use check::Checked;
-pub use error::{CompactError, ReadError};
+pub use error::ReadError;
 pub use events::{Event, EventKind, EventsPage, EventsRequest, RevisionEvents};
 pub use hash::HashKv;
 pub use load::{Earlier, Loader};

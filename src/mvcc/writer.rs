@@ -10,7 +10,7 @@ use super::quotas::{self, QuotaError, Quotas};
 use super::record::current_row;
 use super::shared::{Committed, Shared};
 use super::staged::Staged;
-use super::{CompactError, meta, sweep};
+use super::{ReadError, meta, sweep};
 use crate::proto::space::Quota;
 use crate::storage::{Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
 use std::sync::Arc;
@@ -149,13 +149,13 @@ impl Writer {
 
     /// Raises the compacted revision. After the next commit, reads below it are refused
     /// and [`Writer::compaction_step`] has work. The writer must be clean.
-    pub fn compact(&mut self, revision: i64) -> Result<(), CompactError> {
+    pub fn compact(&mut self, revision: i64) -> Result<(), ReadError> {
         assert!(self.is_clean(), "a compaction needs a commit before");
         if revision <= self.compacted_revision {
-            return Err(CompactError::Compacted);
+            return Err(ReadError::Compacted);
         }
         if revision > self.revision() {
-            return Err(CompactError::FutureRevision);
+            return Err(ReadError::FutureRevision);
         }
         self.compacted_revision = revision;
         self.put_meta(meta::COMPACT_SCHEDULED, &revision.to_be_bytes());

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use crate::auth::{AuthError, Denied, IssueError, PasswordError};
 use crate::consensus::ProposeError;
 use crate::machine::CommandError;
-use crate::machine::txn::ReadOnlyError;
+use crate::machine::command::ApplyError;
 use crate::mvcc::{QuotaError, ReadError};
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
 use crate::storage::StorageError;
@@ -284,11 +284,11 @@ impl From<IssueError> for Status {
     }
 }
 
-impl From<ReadOnlyError> for Status {
-    fn from(error: ReadOnlyError) -> Status {
+impl From<ApplyError> for Status {
+    fn from(error: ApplyError) -> Status {
         match error {
-            ReadOnlyError::Rejected(error) => error.into(),
-            ReadOnlyError::Storage(error) => error.into(),
+            ApplyError::Rejected(error) => error.into(),
+            ApplyError::Storage(error) => error.into(),
         }
     }
 }

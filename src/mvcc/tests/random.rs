@@ -4,8 +4,7 @@ use super::Fixture;
 use super::model::Model;
 use crate::mvcc::sweep::SWEEP_AFTER;
 use crate::mvcc::{
-    CompactError, EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads,
-    RevisionEvents, View,
+    EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads, RevisionEvents, View,
 };
 use crate::proto::client::mvccpb::Event;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -341,9 +340,9 @@ impl Pair {
         let target = compacted + ((revision - compacted) as f64 * share) as i64;
         let result = self.fixture().writer.compact(target);
         if target > revision {
-            assert_eq!(result, Err(CompactError::FutureRevision));
+            assert_eq!(result, Err(ReadError::FutureRevision));
         } else if target <= compacted {
-            assert_eq!(result, Err(CompactError::Compacted));
+            assert_eq!(result, Err(ReadError::Compacted));
         } else {
             result.unwrap();
             self.model.compacted_revision = target;

@@ -1,7 +1,7 @@
 //! Fixed cases; the ids are those of behaviour.md.
 
 use super::{Fixture, bytes};
-use crate::mvcc::{CompactError, Event, EventKind, EventsRequest, HashKv, ReadError, Reads};
+use crate::mvcc::{Event, EventKind, EventsRequest, HashKv, ReadError, Reads};
 use crate::proto::client::mvccpb;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -375,9 +375,9 @@ fn cmp_1_and_2_which_compactions_are_refused() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.store.compacted_revision(), -1);
     fixture.compact(0);
-    assert_eq!(fixture.writer.compact(0), Err(CompactError::Compacted));
+    assert_eq!(fixture.writer.compact(0), Err(ReadError::Compacted));
     fixture.compact(1);
-    assert_eq!(fixture.writer.compact(2), Err(CompactError::FutureRevision));
+    assert_eq!(fixture.writer.compact(2), Err(ReadError::FutureRevision));
     assert_eq!(fixture.store.compacted_revision(), 1);
     assert_eq!(fixture.store.compaction_finished_revision(), 1);
 }
@@ -396,7 +396,7 @@ fn reads_at_the_compacted_revision_stay_possible() {
     };
     assert_eq!(answer(&fixture, &at(8)), (String::new(), false, 0));
     assert_eq!(fixture.store.range(&at(7)), Err(ReadError::Compacted));
-    assert_eq!(fixture.writer.compact(8), Err(CompactError::Compacted));
+    assert_eq!(fixture.writer.compact(8), Err(ReadError::Compacted));
     let page = fixture.store.events(&EventsRequest::all(8, 1, 1)).unwrap();
     assert_eq!(page.revisions[0].events[0].kind, EventKind::Delete);
 }
