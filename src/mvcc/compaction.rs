@@ -22,8 +22,9 @@ use crate::storage::{Batch, Bounds, Column, Generation, StorageError, keys};
 
 /// The progress of the removal.
 pub(super) struct Compaction {
-    scheduled_revision: i64,
-    finished_revision: i64,
+    /// If this is raised, a running removal continues to the new target.
+    pub(super) scheduled_revision: i64,
+    pub(super) finished_revision: i64,
     /// The rows of deletions before this one are done. It never moves back: RocksDB
     /// would have to step over everything that was removed.
     next_deletion: Vec<u8>,
@@ -58,19 +59,6 @@ impl Compaction {
             next_value: keys::SUPERSEDED_VALUES.to_vec(),
             first_kept_value: None,
         })
-    }
-
-    pub(super) fn scheduled_revision(&self) -> i64 {
-        self.scheduled_revision
-    }
-
-    pub(super) fn finished_revision(&self) -> i64 {
-        self.finished_revision
-    }
-
-    /// Sets the target revision. A running removal continues to the new target.
-    pub(super) fn schedule(&mut self, revision: i64) {
-        self.scheduled_revision = revision;
     }
 
     pub(super) fn step(

@@ -43,6 +43,9 @@ pub(super) struct Counts {
     groups: Arc<Vec<Arc<Group>>>,
 }
 
+/// A fence, and the size of the keys from there to the next fence.
+type Block = (Bytes, Size);
+
 /// Neighbouring blocks. Fences ascend strictly, also across groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
@@ -77,39 +80,40 @@ struct Position {
 }
 
 impl Group {
-    fn new(fences: Vec<Bytes>, sizes: Vec<Size>) -> Group {
-        assert_eq!(fences.len(), sizes.len());
-        let total = sizes.iter().copied().sum();
+    fn new(blocks: impl IntoIterator<Item = Block>) -> Group {
+        let (fences, sizes): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
         Group {
             fences: Arc::new(fences),
+            total: sizes.iter().copied().sum(),
             sizes,
-            total,
         }
     }
 
     /// Divides neighbouring blocks into groups of equal size.
-    fn many(fences: &[Bytes], sizes: &[Size]) -> Vec<Arc<Group>> {
-        let parts = fences.len().div_ceil(MAX_GROUP_BLOCKS).max(1);
-        let len = fences.len().div_ceil(parts).max(1);
-        fences
-            .chunks(len)
-            .zip(sizes.chunks(len))
-            .map(|(fences, sizes)| Arc::new(Group::new(fences.to_vec(), sizes.to_vec())))
-            .collect()
+    fn many(blocks: Vec<Block>) -> impl Iterator<Item = Arc<Group>> {
+        let len = blocks
+            .len()
+            .div_ceil(blocks.len().div_ceil(MAX_GROUP_BLOCKS));
+        let (groups, mut blocks) = (blocks.len().div_ceil(len), blocks.into_iter());
+        (0..groups).map(move |_| Arc::new(Group::new(blocks.by_ref().take(len))))
+    }
+
+    fn blocks(&self) -> impl Iterator<Item = Block> {
+        self.fences.iter().cloned().zip(self.sizes.iter().copied())
     }
 }
 
 impl Counts {
     #[cfg(test)]
     pub(super) fn empty(revision: i64) -> Counts {
-        Counts::from_blocks(revision, &[Bytes::new()], &[Size::ZERO])
+        Counts::new(revision, Group::many(vec![Block::default()]).collect())
     }
 
-    fn from_blocks(revision: i64, fences: &[Bytes], sizes: &[Size]) -> Counts {
+    fn new(revision: i64, groups: Vec<Arc<Group>>) -> Counts {
         Counts {
             revision,
             bytes_revision: revision,
-            groups: Arc::new(Group::many(fences, sizes)),
+            groups: Arc::new(groups),
         }
     }
 
@@ -158,7 +162,10 @@ impl Counts {
 
     /// The blocks wholly within `range`; `None` when there are none.
     pub(super) fn whole_blocks(&self, range: &KeyRange<'_>) -> Option<WholeBlocks> {
-        let first = self.first_fence_from(range.start)?;
+        let mut first = self.position(range.start);
+        if self.fence(first)? != range.start {
+            first = self.next(first);
+        }
         let end = match range.end {
             RangeEnd::Single => return None,
             RangeEnd::Before(end) => self.position(end),
@@ -170,14 +177,9 @@ impl Counts {
         if first >= end {
             return None;
         }
-        let last = self
-            .groups
-            .get(end.group)
-            .map(|group| group.fences[end.block].clone());
-        let first_fence = self.groups[first.group].fences[first.block].clone();
         Some(WholeBlocks {
-            first: first_fence,
-            last,
+            first: self.fence(first)?.clone(),
+            last: self.fence(end).cloned(),
             size: self.sum(first, end),
         })
     }
@@ -192,23 +194,15 @@ impl Counts {
         Position { group, block }
     }
 
-    /// The first block whose fence is `>= key`.
-    fn first_fence_from(&self, key: &[u8]) -> Option<Position> {
-        let at = self.position(key);
-        let group = &self.groups[at.group];
-        if group.fences[at.block] == key {
-            Some(at)
-        } else if at.block + 1 < group.fences.len() {
-            Some(Position {
-                block: at.block + 1,
-                ..at
-            })
-        } else {
-            (at.group + 1 < self.groups.len()).then_some(Position {
-                group: at.group + 1,
-                block: 0,
-            })
-        }
+    /// `None` after the last block.
+    fn fence(&self, at: Position) -> Option<&Bytes> {
+        Some(&self.groups.get(at.group)?.fences[at.block])
+    }
+
+    fn next(&self, at: Position) -> Position {
+        let block = (at.block + 1) % self.groups[at.group].fences.len();
+        let group = at.group + usize::from(block == 0);
+        Position { group, block }
     }
 
     /// The size of the blocks `first..end`.

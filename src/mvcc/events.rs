@@ -97,7 +97,7 @@ impl EventsRequest<'static> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventsPage {
-    /// Without gaps.
+    /// Consecutive revisions.
     pub revisions: Vec<RevisionEvents>,
     /// Where the next page begins.
     pub next_revision: i64,
@@ -149,25 +149,20 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
         return Err(ReadError::Compacted);
     }
     let mut revisions = page.revisions;
-    for revision in revisions
-        .iter_mut()
-        .take_while(|page| page.revision <= compacted_revision)
+    // Events of the compacted revision have no `prev_kv` (WAT-19).
+    if let Some(first) = revisions.first_mut()
+        && first.revision == compacted_revision
     {
-        drop_prev(revision);
+        for event in &mut first.events {
+            event.encoded.truncate(event.without_prev_len);
+            event.lacks_prev = false;
+        }
     }
     Ok(EventsPage {
         revisions,
         next_revision,
         store_revision,
     })
-}
-
-/// Events of the compacted revision have no `prev_kv` (WAT-19).
-fn drop_prev(revision: &mut RevisionEvents) {
-    for event in &mut revision.events {
-        event.encoded.truncate(event.without_prev_len);
-        event.lacks_prev = false;
-    }
 }
 
 fn missing(shared: &Shared, from_revision: i64, at: Revision) -> ReadError {
@@ -184,9 +179,6 @@ struct PageBuilder<'a> {
     committed: &'a Committed,
     request: &'a EventsRequest<'a>,
     first_revision: i64,
-    /// Changes of this revision may be missing: a restored store has only those that the
-    /// compaction kept.
-    compacted_revision: i64,
     revisions: Vec<RevisionEvents>,
     /// The number of rows read for the last revision.
     rows: usize,
@@ -202,7 +194,6 @@ impl<'a> PageBuilder<'a> {
             request,
             // Revision 1 is the empty store.
             first_revision: request.from_revision.max(FIRST_MAIN + 1),
-            compacted_revision: committed.compacted_revision,
             revisions: Vec::new(),
             rows: 0,
             byte_len: 0,
@@ -216,16 +207,21 @@ impl<'a> PageBuilder<'a> {
             .map_or(self.first_revision, |last| last.revision + 1)
     }
 
-    /// Adds an empty revision if the compacted one comes next.
+    /// Adds an empty revision if the compacted one comes next. Its changes may be missing,
+    /// because a restored store has only those that the compaction kept.
     fn push_lost(&mut self) {
-        let revision = self.next_revision();
-        if revision == self.compacted_revision {
-            self.revisions.push(RevisionEvents {
-                revision,
-                events: Vec::new(),
-                in_log: None,
-            });
+        if self.next_revision() == self.committed.compacted_revision {
+            self.begin_revision();
         }
+    }
+
+    fn begin_revision(&mut self) {
+        self.rows = 0;
+        self.revisions.push(RevisionEvents {
+            revision: self.next_revision(),
+            events: Vec::new(),
+            in_log: None,
+        });
     }
 
     fn is_full(&self) -> bool {
@@ -240,19 +236,10 @@ impl<'a> PageBuilder<'a> {
             self.push_lost();
         }
         if at.main == self.next_revision() {
-            self.revisions.push(RevisionEvents {
-                revision: at.main,
-                events: Vec::new(),
-                in_log: None,
-            });
-            self.rows = 0;
+            self.begin_revision();
         }
-        let is_next = at.sub as usize == self.rows || at.main == self.compacted_revision;
-        let has_revision = self
-            .revisions
-            .last()
-            .is_some_and(|last| last.revision == at.main);
-        if !has_revision || !is_next {
+        let is_next = at.sub as usize == self.rows || at.main == self.committed.compacted_revision;
+        if at.main + 1 != self.next_revision() || !is_next {
             return Ok(false);
         }
         self.rows += 1;

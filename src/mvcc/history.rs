@@ -24,15 +24,12 @@ const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 /// A snapshot as of an older revision. The revision must not be compacted in
 /// the snapshot.
 pub(super) struct HistorySource<'a> {
-    snapshot: &'a Snapshot,
-    shared: &'a Shared,
-    revision: i64,
+    walk: Walk<'a>,
     live: Rows<'a>,
     deleted: Rows<'a>,
     /// The end given to the last seek.
     end: Option<Vec<u8>>,
     counts: &'a Counts,
-    shortcuts: Shortcuts<'a>,
     /// Keys looked at so far, live or not.
     keys_read: usize,
     /// The row last returned.
@@ -49,14 +46,16 @@ impl<'a> HistorySource<'a> {
         counts: &'a Counts,
     ) -> HistorySource<'a> {
         HistorySource {
-            snapshot,
-            shared,
-            revision,
+            walk: Walk {
+                snapshot,
+                shared,
+                target: revision,
+                shortcuts: Shortcuts::new(snapshot, revision, *range),
+            },
             live: snapshot.rows(Column::Current, range.bounds()),
             deleted: snapshot.rows(Column::Deleted, range.deleted_bounds()),
             end: None,
             counts,
-            shortcuts: Shortcuts::new(snapshot, revision, *range),
             keys_read: 0,
             key: Vec::new(),
             stored: Vec::new(),
@@ -74,12 +73,6 @@ impl<'a> HistorySource<'a> {
             }
             None => None,
         };
-        let mut walk = Walk {
-            snapshot: self.snapshot,
-            shared: self.shared,
-            target: self.revision,
-            shortcuts: &mut self.shortcuts,
-        };
         let sub = match (live, deleted) {
             (None, None) => return Ok(None),
             (Some((live, _)), Some((deleted, _))) if live == deleted => {
@@ -88,20 +81,16 @@ impl<'a> HistorySource<'a> {
                 return self.advance();
             }
             (Some((key, value)), deleted) if deleted.is_none_or(|(deleted, _)| key < deleted) => {
-                self.key.clear();
-                self.key.extend_from_slice(key);
+                key.clone_into(&mut self.key);
                 let (at, stored) = current_row::parse_put(key, value)?;
-                let sub = walk.back(key, at, Some(stored), &mut self.stored)?;
+                let sub = self.walk.back(key, at, Some(stored), &mut self.stored)?;
                 self.live.step();
                 sub
             }
             (_, Some((key, at))) => {
-                self.key.clear();
-                self.key.extend_from_slice(key);
-                let at = Revision::from_bytes(at).ok_or_else(|| {
-                    StorageError::corrupt(Column::Deleted, key, "the value is not a revision")
-                })?;
-                let sub = walk.back(key, at, None, &mut self.stored)?;
+                key.clone_into(&mut self.key);
+                let at = Revision::of_deletion(key, at)?;
+                let sub = self.walk.back(key, at, None, &mut self.stored)?;
                 self.deleted.step();
                 sub
             }
@@ -134,12 +123,12 @@ impl<'a> Source<'a> for HistorySource<'a> {
     }
 
     fn values(&self) -> Values<'a> {
-        Values::of(self.snapshot.columns())
+        Values::of(self.walk.snapshot.columns())
     }
 
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
-        let counted = &self.shared.counted_ranges;
-        let larger = counted.containing(self.revision, range);
+        let counted = &self.walk.shared.counted_ranges;
+        let larger = counted.containing(self.walk.target, range);
         let read_before = self.keys_read;
         let keys = match &larger {
             Some(larger) => {
@@ -148,26 +137,26 @@ impl<'a> Source<'a> for HistorySource<'a> {
             None => source::count(self, range)?,
         };
         if larger.is_some() || self.keys_read - read_before > EXPENSIVE_COUNT_KEYS {
-            counted.keep(self.revision, range, keys);
+            counted.keep(self.walk.target, range, keys);
         }
         Ok(keys)
     }
 
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError> {
-        let compacted_revision = || self.shared.load().compacted_revision;
-        let past = &self.shared.past_counts;
-        let nearest = past.nearest(self.revision, self.counts, compacted_revision());
+        let compacted_revision = || self.walk.shared.load().compacted_revision;
+        let past = &self.walk.shared.past_counts;
+        let nearest = past.nearest(self.walk.target, self.counts, compacted_revision());
         let Some(whole) = nearest.whole_blocks(range) else {
             return Ok(None);
         };
-        let distance = nearest.revision().abs_diff(self.revision);
+        let distance = nearest.revision().abs_diff(self.walk.target);
         if distance > whole.size.keys.unsigned_abs() {
             // Reading the keys is cheaper than reading the log.
             return Ok(None);
         }
-        let counts = nearest.as_of(self.revision, self.snapshot.columns())?;
+        let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
         // A compaction may have dropped a file with part of a revision during the read.
-        let is_reliable = compacted_revision() <= nearest.revision().min(self.revision);
+        let is_reliable = compacted_revision() <= nearest.revision().min(self.walk.target);
         let Some(counts) = counts.filter(|_| is_reliable) else {
             return Ok(None);
         };
@@ -180,14 +169,14 @@ impl<'a> Source<'a> for HistorySource<'a> {
 }
 
 /// The walk from a key's last change back to its state at `target`.
-struct Walk<'a, 's> {
+struct Walk<'a> {
     snapshot: &'a Snapshot,
     shared: &'a Shared,
     target: i64,
-    shortcuts: &'s mut Shortcuts<'a>,
+    shortcuts: Shortcuts<'a>,
 }
 
-impl Walk<'_, '_> {
+impl Walk<'_> {
     /// Starts at the change `at`, which put `last` or deleted the key. If the key was live
     /// at the target, copies its record or stub to `out` and returns its sub-revision.
     fn back(

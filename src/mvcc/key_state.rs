@@ -12,7 +12,10 @@ pub(super) struct KeyState {
     /// The record or stub before the revision of `latest`. It is the `prev_kv` of further
     /// changes in that revision (WAT-19).
     before: Option<Bytes>,
-    rows: EngineRows,
+    /// Whether the engine has the key in `Current`.
+    was_live: bool,
+    /// The revision in the engine's row of `Deleted`, if it has one.
+    deleted_at: Option<Revision>,
 }
 
 #[derive(Clone, Debug)]
@@ -29,13 +32,6 @@ pub(super) enum Latest {
     Unknown,
 }
 
-/// The key's rows in the engine.
-#[derive(Clone, Copy, Debug)]
-struct EngineRows {
-    is_live: bool,
-    deleted_at: Option<Revision>,
-}
-
 impl KeyState {
     /// Reads the committed state of a key.
     pub(super) fn load(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
@@ -47,10 +43,8 @@ impl KeyState {
         Ok(KeyState {
             latest: deleted_at.map_or(Latest::Unknown, |at| Latest::Deleted { at }),
             before: None,
-            rows: EngineRows {
-                is_live: false,
-                deleted_at,
-            },
+            was_live: false,
+            deleted_at,
         })
     }
 
@@ -65,10 +59,8 @@ impl KeyState {
         KeyState {
             latest: Latest::Live { at, stored },
             before: None,
-            rows: EngineRows {
-                is_live: true,
-                deleted_at: None,
-            },
+            was_live: true,
+            deleted_at: None,
         }
     }
 
@@ -108,10 +100,8 @@ impl KeyState {
         Ok(KeyState {
             latest: Latest::Deleted { at },
             before: Some(before.clone()),
-            rows: EngineRows {
-                is_live: false,
-                deleted_at,
-            },
+            was_live: false,
+            deleted_at,
         })
     }
 
@@ -143,29 +133,29 @@ impl KeyState {
         KeyState {
             latest,
             before: self.stored_before(main).cloned(),
-            rows: self.rows,
+            ..*self
         }
     }
 
     /// 1 if the batch creates the key, -1 if it deletes it, otherwise 0.
     pub(super) fn growth(&self) -> i64 {
-        i64::from(self.stored().is_some()) - i64::from(self.rows.is_live)
+        i64::from(self.stored().is_some()) - i64::from(self.was_live)
     }
 
     /// Adds the rows of a changed key to a batch.
     pub(super) fn write(&self, key: &[u8], batch: &mut Batch) {
-        if let Some(at) = self.rows.deleted_at {
+        if let Some(at) = self.deleted_at {
             batch.delete(Column::Deleted, &keys::deleted_by_revision(at.main, at.sub));
         }
         match &self.latest {
             Latest::Live { at, stored } => {
                 batch.put_parts(Column::Current, key, &[&at.sub.to_be_bytes(), stored]);
-                if self.rows.deleted_at.is_some() {
+                if self.deleted_at.is_some() {
                     batch.delete(Column::Deleted, &keys::deleted_by_key(key));
                 }
             }
             Latest::Deleted { at } => {
-                if self.rows.is_live {
+                if self.was_live {
                     batch.delete(Column::Current, key);
                 }
                 batch.put(Column::Deleted, &keys::deleted_by_key(key), &at.to_bytes());
@@ -182,10 +172,7 @@ impl KeyState {
 
 fn deleted_at(generation: &Generation, key: &[u8]) -> Result<Option<Revision>, StorageError> {
     let value = generation.get_pinned(Column::Deleted, &keys::deleted_by_key(key))?;
-    let parse = |value: crate::storage::Value<'_>| {
-        Revision::from_bytes(&value).ok_or_else(|| {
-            StorageError::corrupt(Column::Deleted, key, "the value is not a revision")
-        })
-    };
-    value.map(parse).transpose()
+    value
+        .map(|row| Revision::of_deletion(key, &row))
+        .transpose()
 }

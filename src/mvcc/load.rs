@@ -15,7 +15,7 @@ use std::borrow::Cow;
 /// The columns that are filled in revision order.
 const ORDERED: &[Column] = &[Column::Log, Column::Values];
 
-/// Makes the key space of an empty engine.
+/// Builds the key space in an empty engine.
 pub struct Loader<'e> {
     engine: &'e Engine,
     compacted_revision: i64,
@@ -27,7 +27,7 @@ pub struct Loader<'e> {
 pub struct Earlier<'a> {
     /// Its last change.
     pub change: Change<'a>,
-    /// The record it had before the revision that made this change.
+    /// The key's record before the revision of `change`.
     pub before: Option<&'a [u8]>,
 }
 

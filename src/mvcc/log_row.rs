@@ -32,9 +32,9 @@ pub(super) enum Predecessor<'a> {
     None,
     /// Deleted at this revision.
     Tombstone(Revision),
-    /// Put, in another row of the same revision.
+    /// A put in another row of the same revision.
     Put(Revision),
-    /// Put, with this sub-revision and this record or stub.
+    /// A put in an earlier revision, with its sub-revision and its record or stub.
     Inline { sub: u32, stored: &'a [u8] },
 }
 

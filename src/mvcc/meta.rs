@@ -11,17 +11,7 @@ pub(super) const COMPACT_FINISHED: &[u8] = b"compact/finished";
 
 /// Reads a row that holds a revision.
 pub(super) fn read_revision(state: &impl Lookup, name: &[u8]) -> Result<Option<i64>, StorageError> {
-    state
-        .get(Column::Meta, name)?
-        .map(|value| parse_revision(name, &value))
-        .transpose()
-}
-
-fn parse_revision(name: &[u8], value: &[u8]) -> Result<i64, StorageError> {
-    let value = value
-        .try_into()
-        .map_err(|_| StorageError::corrupt(Column::Meta, name, "not eight bytes"))?;
-    Ok(i64::from_be_bytes(value))
+    Ok(read_array(state, name, "not eight bytes")?.map(i64::from_be_bytes))
 }
 
 /// Records the index and term of the last applied entry.
@@ -32,13 +22,16 @@ pub fn put_applied(batch: &mut Batch, index: u64, term: u64) {
 
 /// The index and term of the last applied entry; zeros on a new store.
 pub(crate) fn applied_in(state: &impl Lookup) -> Result<(u64, u64), StorageError> {
-    let Some(value) = state.get(Column::Meta, APPLIED)? else {
-        return Ok((0, 0));
-    };
-    let value = value
-        .as_slice()
-        .try_into()
-        .map_err(|_| StorageError::corrupt(Column::Meta, APPLIED, "not sixteen bytes"))?;
-    let applied = u128::from_be_bytes(value);
+    let applied = read_array(state, APPLIED, "not sixteen bytes")?.map_or(0, u128::from_be_bytes);
     Ok(((applied >> 64) as u64, applied as u64))
+}
+
+fn read_array<const N: usize>(
+    state: &impl Lookup,
+    name: &[u8],
+    problem: &str,
+) -> Result<Option<[u8; N]>, StorageError> {
+    let row = state.get(Column::Meta, name)?.map(Vec::try_into);
+    row.transpose()
+        .map_err(|_| StorageError::corrupt(Column::Meta, name, problem))
 }

@@ -1,6 +1,6 @@
 //! Revisions: the store's clock.
 
-use crate::storage::{StorageError, keys};
+use crate::storage::{Column, StorageError, keys};
 use std::fmt;
 
 /// One change. `main` counts the commands that changed something, `sub` the
@@ -27,13 +27,19 @@ impl Revision {
         Revision { main, sub }
     }
 
-    /// The key of its row in the log; also its form inside values.
+    /// The encoding for keys of `Log` and `Values`, and for revisions inside rows.
     pub(super) fn to_bytes(self) -> [u8; keys::REVISION_LEN] {
         keys::log(self.main, self.sub)
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Revision> {
         keys::parse_revision(bytes).map(|(main, sub)| Revision { main, sub })
+    }
+
+    /// Parses a key's row in `Deleted`.
+    pub(super) fn of_deletion(key: &[u8], row: &[u8]) -> Result<Revision, StorageError> {
+        let corrupt = || StorageError::corrupt(Column::Deleted, key, "the value is not a revision");
+        Revision::from_bytes(row).ok_or_else(corrupt)
     }
 
     pub(super) fn from_log_key(key: &[u8]) -> Result<Revision, StorageError> {

@@ -87,20 +87,9 @@ pub(super) fn select<'s>(
         return Ok(result);
     }
     let plan = Plan::new(request);
-    let selection = plan.collect(source, &range, on_progress)?;
-    if selection.is_cut {
-        result.is_cut = true;
-        return Ok(result);
-    }
-    result.count = selection.seen;
-    if let Some(unseen) = &selection.stopped_at {
-        result.count += source.count(&KeyRange {
-            start: unseen,
-            ..range
-        })?;
-    }
-    result.more = plan.limit.is_some_and(|limit| selection.kvs.len() > limit);
-    result.kvs = plan.finish(selection.kvs, source.values())?;
+    plan.collect(source, &range, on_progress, &mut result)?;
+    result.more = plan.limit.is_some_and(|limit| result.kvs.len() > limit);
+    result.kvs = plan.finish(result.kvs, source.values())?;
     Ok(result)
 }
 
@@ -111,8 +100,8 @@ struct Plan<'a> {
     limit: Option<usize>,
     /// `None`: key order, as read.
     sort: Option<Sort>,
-    /// Whether reading may stop at the limit.
-    stops_at_limit: bool,
+    /// The limit, if reading may stop there.
+    stop_at: Option<usize>,
     has_filters: bool,
     content: Content,
 }
@@ -132,18 +121,6 @@ enum Content {
     /// `keys_only` sorted by value. The value is dropped after the sort, but the lease
     /// stays (RNG-20, RNG-21).
     WholeThenValueDropped,
-}
-
-/// Keys collected in key order.
-struct Selection {
-    /// Records or stubs. At most one more than the limit if reading may stop there.
-    kvs: Vec<Bytes>,
-    /// Keys read, whether or not they passed the filters.
-    seen: i64,
-    /// The next key to count from, when reading stopped before the end.
-    stopped_at: Option<Vec<u8>>,
-    /// The caller stopped the read.
-    is_cut: bool,
 }
 
 impl<'a> Plan<'a> {
@@ -172,58 +149,50 @@ impl<'a> Plan<'a> {
             request,
             limit,
             sort,
-            stops_at_limit: sort.is_none() || limit_first,
+            stop_at: limit.filter(|_| sort.is_none() || limit_first),
             has_filters,
             content,
         }
     }
 
+    /// Counts the range, and collects its records or stubs in key order.
     fn collect<'s>(
         &self,
         source: &mut impl Source<'s>,
         range: &KeyRange<'_>,
         on_progress: &mut OnProgress<'_>,
-    ) -> Result<Selection, ReadError> {
-        let stop_at = if self.stops_at_limit {
-            self.limit
-        } else {
-            None
-        };
+        result: &mut RangeResult,
+    ) -> Result<(), ReadError> {
         let mut buffer = Buffer::default();
-        let mut selection = Selection {
-            kvs: Vec::new(),
-            seen: 0,
-            stopped_at: None,
-            is_cut: false,
-        };
         let mut bytes = 0;
         source.seek(range.start, None)?;
         while let Some(row) = source.next()? {
-            selection.seen += 1;
+            result.count += 1;
             if !self.passes(row.key, row.stored)? {
                 continue;
             }
             let content = self.content_of(row.key, row.stored)?;
-            if stop_at.is_some_and(|limit| selection.kvs.len() == limit) {
+            if self.stop_at == Some(result.kvs.len()) {
                 // One extra record shows that there are more. A sort may move it into the
                 // result.
-                selection.stopped_at = Some(keys::successor(row.key));
-                selection.kvs.push(buffer.copy(content));
+                result.kvs.push(buffer.copy(content));
+                let start = &keys::successor(row.key);
+                result.count += source.count(&KeyRange { start, ..*range })?;
                 break;
             }
-            let records = selection.kvs.len();
+            let records = result.kvs.len();
             if on_progress(Progress { records, bytes }).is_break() {
-                selection.is_cut = true;
+                (result.is_cut, result.count, result.kvs) = (true, 0, Vec::new());
                 break;
             }
             let stored = buffer.copy(content);
             bytes += record::whole_len(&stored);
-            selection.kvs.push(stored);
+            result.kvs.push(stored);
         }
-        Ok(selection)
+        Ok(())
     }
 
-    /// RNG-22: inclusive bounds, zero is none; all must hold.
+    /// Applies the revision filters. Bounds are inclusive, and 0 means no bound (RNG-22).
     #[inline]
     fn passes(&self, key: &[u8], stored: &[u8]) -> Result<bool, ReadError> {
         if !self.has_filters {

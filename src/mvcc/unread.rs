@@ -51,19 +51,13 @@ impl Unread {
 
     /// Reads, visits and removes up to `count` records.
     pub fn visit(&mut self, count: usize, visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
-        let next = self.take(count);
+        let next: Vec<_> = self.stored.drain(..count.min(self.stored.len())).collect();
         let values = Values::of(self.snapshot.columns());
         Ok(values.visit_all(&next, &mut |_, record| visit(record))?)
     }
 
     /// Reads all remaining records.
-    pub fn read_all(mut self) -> Result<Vec<Bytes>, ReadError> {
-        let rest = self.take(usize::MAX);
-        Ok(Values::of(self.snapshot.columns()).resolve_all(rest)?)
-    }
-
-    fn take(&mut self, count: usize) -> Vec<Bytes> {
-        let count = count.min(self.stored.len());
-        self.stored.drain(..count).collect()
+    pub fn read_all(self) -> Result<Vec<Bytes>, ReadError> {
+        Ok(Values::of(self.snapshot.columns()).resolve_all(self.stored.into())?)
     }
 }

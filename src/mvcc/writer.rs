@@ -41,7 +41,7 @@ impl Writer {
     ) -> Result<Writer, StorageError> {
         let revision = current_row::read_revision(generation.columns())?;
         let compaction = Compaction::open(&generation)?;
-        let compacted_revision = compaction.scheduled_revision();
+        let compacted_revision = compaction.scheduled_revision;
         let counts = CountIndex::open(&generation, revision, compacted_revision)?;
         let mut history = HistoryIndex::load(generation.columns())?;
         if let Some(write) = write {
@@ -60,7 +60,7 @@ impl Writer {
             key_cache: Arc::new(KeyCache::new(engine.key_cache_bytes())),
         };
         let shared = Arc::new(Shared::new(engine, committed.clone()));
-        shared.set_finished_revision(compaction.finished_revision());
+        shared.set_finished_revision(compaction.finished_revision);
         Ok(Writer {
             shared,
             committed,
@@ -80,7 +80,7 @@ impl Writer {
     /// Running reads finish on the old state. The two states agree on every revision
     /// that both have.
     pub(crate) fn switch(&mut self, next: NextState) -> Result<(), StorageError> {
-        assert!(self.is_clean(), "a commit comes before a switch");
+        assert!(self.is_clean(), "a switch must follow a commit");
         let (shared, engine) = (self.shared(), &self.shared.engine);
         let write = |batch| engine.write_next(&next, batch);
         let generation = Arc::clone(next.generation());
@@ -99,8 +99,8 @@ impl Writer {
         }
         engine.switch(next)?;
         shared.publish(loaded.committed.clone());
-        shared.set_finished_revision(loaded.compaction.finished_revision());
-        // A view of the old state would keep that memory.
+        shared.set_finished_revision(loaded.compaction.finished_revision);
+        // Otherwise a view of the old state would keep the cache's memory.
         self.committed.key_cache.close();
         *self = Writer { shared, ..loaded };
         Ok(())
@@ -150,7 +150,7 @@ impl Writer {
     /// Raises the compacted revision. After the next commit, reads below it are refused
     /// and [`Writer::compaction_step`] has work. The writer must be clean.
     pub fn compact(&mut self, revision: i64) -> Result<(), ReadError> {
-        assert!(self.is_clean(), "a compaction needs a commit before");
+        assert!(self.is_clean(), "a compaction must follow a commit");
         if revision <= self.compacted_revision {
             return Err(ReadError::Compacted);
         }
@@ -214,7 +214,7 @@ impl Writer {
         self.shared.publish(self.committed.clone());
         if has_compacted {
             self.history.compact(revision, compacted, &write)?;
-            self.compaction.schedule(compacted);
+            self.compaction.scheduled_revision = compacted;
         }
         Ok(pending.into_events())
     }

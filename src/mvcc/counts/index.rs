@@ -2,7 +2,7 @@
 
 use super::saved::SavedCounts;
 use super::{
-    BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
+    Block, BlockGrowth, Counts, Group, MAX_BLOCK_KEYS, MAX_GROUP_BLOCKS, MIN_BLOCK_KEYS, Position,
     TARGET_BLOCK_KEYS,
 };
 use crate::mvcc::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
@@ -61,7 +61,9 @@ impl CountIndex {
                 return Ok(index);
             }
         }
-        let counts = count_all(generation, revision)?;
+        let rows = generation.rows(Column::Current, Bounds::default().bulk());
+        let blocks = count_blocks(rows, b"", TARGET_BLOCK_KEYS)?;
+        let counts = Counts::new(revision, Group::many(blocks).collect());
         // The next commit saves the index, so that the next start need not count again.
         Ok(CountIndex::new(counts, saved.outdated()))
     }
@@ -139,7 +141,7 @@ impl CountIndex {
             let at = self.counts.position(&fence);
             let group = &self.counts.groups[at.group];
             if group.fences[at.block] != fence {
-                continue; // Merged away meanwhile.
+                continue; // An earlier step has merged this block.
             }
             if group.sizes[at.block].keys > MAX_BLOCK_KEYS {
                 self.split(generation, at)?;
@@ -153,14 +155,7 @@ impl CountIndex {
     /// Reads the keys of a block and splits it.
     fn split(&mut self, generation: &Generation, at: Position) -> Result<(), StorageError> {
         let group = &self.counts.groups[at.group];
-        let end = match group.fences.get(at.block + 1) {
-            Some(fence) => Some(fence),
-            None => self
-                .counts
-                .groups
-                .get(at.group + 1)
-                .map(|group| &group.fences[0]),
-        };
+        let end = self.counts.fence(self.counts.next(at));
         let start = &group.fences[at.block];
         let expected = group.sizes[at.block];
         // Equal sizes avoid a small last block.
@@ -202,24 +197,17 @@ impl CountIndex {
         }
         let groups = Arc::make_mut(&mut self.counts.groups);
         let removed = groups.remove(group);
-        let previous = &groups[group - 1];
-        let mut fences = previous.fences.to_vec();
-        let mut sizes = previous.sizes.clone();
-        fences.extend_from_slice(&removed.fences);
-        sizes.extend_from_slice(&removed.sizes);
+        let blocks = groups[group - 1].blocks().chain(removed.blocks()).collect();
         // The small block now has a neighbour.
         self.unbalanced.extend(removed.fences.iter().cloned());
-        groups.splice(group - 1..group, Group::many(&fences, &sizes));
+        groups.splice(group - 1..group, Group::many(blocks));
     }
 
-    fn replace(&mut self, group: usize, blocks: std::ops::Range<usize>, by: Vec<(Bytes, Size)>) {
+    fn replace(&mut self, group: usize, blocks: std::ops::Range<usize>, by: Vec<Block>) {
         let groups = Arc::make_mut(&mut self.counts.groups);
-        let (new_fences, new_sizes): (Vec<_>, Vec<_>) = by.into_iter().unzip();
-        let mut fences = groups[group].fences.to_vec();
-        let mut sizes = groups[group].sizes.clone();
-        fences.splice(blocks.clone(), new_fences);
-        sizes.splice(blocks, new_sizes);
-        groups.splice(group..=group, Group::many(&fences, &sizes));
+        let mut all: Vec<_> = groups[group].blocks().collect();
+        all.splice(blocks, by);
+        groups.splice(group..=group, Group::many(all));
     }
 
     /// A save is also due before a compaction drops the log that a start would replay.
@@ -237,21 +225,13 @@ impl CountIndex {
     }
 }
 
-fn count_all(generation: &Generation, revision: i64) -> Result<Counts, StorageError> {
-    let rows = generation.rows(Column::Current, Bounds::default().bulk());
-    let (fences, sizes): (Vec<_>, Vec<_>) = count_blocks(rows, b"", TARGET_BLOCK_KEYS)?
-        .into_iter()
-        .unzip();
-    Ok(Counts::from_blocks(revision, &fences, &sizes))
-}
-
 /// Reads the keys from `start` on and cuts them into blocks of `block_len`,
 /// the first of which has `start` as its fence.
 fn count_blocks(
     mut rows: Rows<'_>,
     start: &[u8],
     block_len: i64,
-) -> Result<Vec<(Bytes, Size)>, StorageError> {
+) -> Result<Vec<Block>, StorageError> {
     // The empty key is the store's revision, not a key.
     rows.seek(if start.is_empty() { b"\0" } else { start });
     let mut blocks = vec![(Bytes::copy_from_slice(start), Size::ZERO)];

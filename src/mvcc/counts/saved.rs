@@ -74,11 +74,7 @@ impl SavedCounts {
     }
 
     pub(super) fn counts(&self) -> Option<Counts> {
-        (!self.groups.is_empty()).then(|| Counts {
-            revision: self.revision,
-            bytes_revision: self.revision,
-            groups: Arc::new(self.groups.clone()),
-        })
+        (!self.groups.is_empty()).then(|| Counts::new(self.revision, self.groups.clone()))
     }
 
     /// Marks the rows as unusable, which makes a save due.
@@ -140,17 +136,14 @@ impl Group {
     }
 
     fn decode(row: Vec<u8>) -> Option<Group> {
-        let (mut fences, mut sizes) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
         let mut row = Bytes::from(row);
         while row.has_remaining() {
             let fence_len = row.try_get_u32().ok()? as usize;
-            if row.len() < fence_len {
-                return None;
-            }
-            fences.push(row.split_to(fence_len));
+            let fence = (fence_len <= row.len()).then(|| row.split_to(fence_len))?;
             let (keys, bytes) = (row.try_get_u32().ok()?.into(), row.try_get_i64().ok()?);
-            sizes.push(Size { keys, bytes });
+            blocks.push((fence, Size { keys, bytes }));
         }
-        (!fences.is_empty()).then(|| Group::new(fences, sizes))
+        (!blocks.is_empty()).then(|| Group::new(blocks))
     }
 }

@@ -12,7 +12,6 @@ use crate::mvcc::source::{LiveKey, Source};
 use crate::mvcc::values::Values;
 use crate::storage::StorageError;
 use bytes::Bytes;
-use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -24,16 +23,10 @@ pub(super) struct StagedSource<'a> {
     staged: Peekable<btree_map::Range<'a, Bytes, KeyState>>,
     /// The end of the source's range.
     upper_bound: Option<Vec<u8>>,
-    /// The side that the last key came from, which must advance next.
-    at: Option<Side>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Side {
-    Stored,
-    Staged,
-    /// The staged state takes precedence.
-    Both,
+    /// Which of the two have the last key, and so must advance next. If both have it, the staged
+    /// state takes precedence.
+    is_on_stored: bool,
+    is_on_staged: bool,
 }
 
 impl<'a> StagedSource<'a> {
@@ -49,7 +42,8 @@ impl<'a> StagedSource<'a> {
             values: pending.values(&committed.generation),
             staged: btree_map::Range::default().peekable(),
             upper_bound: range.upper_bound().map(Into::into),
-            at: None,
+            is_on_stored: false,
+            is_on_staged: false,
         }
     }
 
@@ -61,16 +55,7 @@ impl<'a> StagedSource<'a> {
             end.map_or(Bound::Unbounded, Bound::Excluded),
         );
         self.staged = self.pending.keys().range::<[u8], _>(range).peekable();
-        self.at = None;
-    }
-
-    fn step(&mut self) {
-        if matches!(self.at, Some(Side::Stored | Side::Both)) {
-            self.stored.step();
-        }
-        if matches!(self.at, Some(Side::Staged | Side::Both)) {
-            self.staged.next();
-        }
+        (self.is_on_stored, self.is_on_staged) = (false, false);
     }
 
     /// Skips committed keys that a staged sweep deletes.
@@ -84,45 +69,27 @@ impl<'a> StagedSource<'a> {
         Ok(())
     }
 
-    /// Moves to the next key that is live.
-    fn advance(&mut self) -> Result<(), StorageError> {
+    /// Moves to the next live key and returns it.
+    pub(super) fn next_row(&mut self) -> Result<Option<LiveKey<'_>>, StorageError> {
         loop {
-            self.step();
+            if self.is_on_stored {
+                self.stored.step();
+            }
+            if self.is_on_staged {
+                self.staged.next();
+            }
             self.skip_swept()?;
             let stored = self.stored.peek()?.map(|row| row.key);
-            let staged = self
-                .staged
-                .peek()
-                .map(|(key, state)| (key.as_ref(), state.stored().is_some()));
-            let (side, is_live) = match (stored, staged) {
-                (None, None) => {
-                    self.at = None;
-                    return Ok(());
-                }
-                (Some(_), None) => (Side::Stored, true),
-                (None, Some((_, is_live))) => (Side::Staged, is_live),
-                (Some(stored), Some((staged, is_live))) => match stored.cmp(staged) {
-                    Ordering::Less => (Side::Stored, true),
-                    Ordering::Equal => (Side::Both, is_live),
-                    Ordering::Greater => (Side::Staged, is_live),
-                },
+            let staged = self.staged.peek().copied();
+            let staged = staged.filter(|(key, _)| stored.is_none_or(|stored| &key[..] <= stored));
+            self.is_on_staged = staged.is_some();
+            self.is_on_stored = stored.is_some_and(|it| staged.is_none_or(|(key, _)| key == it));
+            let Some((key, state)) = staged else {
+                return self.stored.peek();
             };
-            self.at = Some(side);
-            if is_live {
-                return Ok(());
+            if let Some((Revision { sub, .. }, stored)) = state.last_put() {
+                return Ok(Some(LiveKey { key, sub, stored }));
             }
-        }
-    }
-
-    pub(super) fn next_row(&mut self) -> Result<Option<LiveKey<'_>>, StorageError> {
-        self.advance()?;
-        match self.at {
-            None => Ok(None),
-            Some(Side::Stored) => self.stored.peek(),
-            Some(Side::Staged | Side::Both) => Ok(self.staged.peek().and_then(|(key, state)| {
-                let (Revision { sub, .. }, stored) = state.last_put()?;
-                Some(LiveKey { key, sub, stored })
-            })),
         }
     }
 }
