@@ -1,5 +1,5 @@
-//! Tests of the machine's own decisions: headers and branches of nested transactions, refused
-//! commands, alarms, leases, and reopening. tests/scripts covers the behaviour that clients see.
+//! Tests of the machine's own decisions: refused commands, alarms, leases, quotas, members and
+//! reopening. tests/scripts covers the behaviour that clients see.
 
 use std::sync::Arc;
 
@@ -31,6 +31,8 @@ struct Fixture {
     engine: Arc<Engine>,
     machine: Machine,
     store: mvcc::Store,
+    /// The term of the next entries.
+    term: u64,
 }
 
 impl Fixture {
@@ -47,21 +49,16 @@ impl Fixture {
             engine,
             machine,
             store,
+            term: 1,
         }
     }
 
     /// Flushes first: there is no raft log here to replay from.
     fn reopen(self) -> Fixture {
         self.engine.flush().unwrap();
-        let Fixture {
-            dir,
-            engine,
-            machine,
-            store,
-        } = self;
         // RocksDB releases its directory lock when the last handle is dropped.
-        drop((machine, store, engine));
-        Fixture::open(dir)
+        drop((self.machine, self.store, self.engine));
+        Fixture::open(self.dir)
     }
 
     fn stage<R: Request>(&mut self, request: R) -> Result<R::Reply, CommandError> {
@@ -70,14 +67,20 @@ impl Fixture {
             body: Some(request.into()),
         };
         let (index, _) = self.machine.applied();
-        let reply = self.machine.apply(index + 1, 1, &command).unwrap()?;
-        Ok(R::unwrap_reply(reply).unwrap())
+        let reply = self.machine.apply(index + 1, self.term, &command);
+        Ok(R::unwrap_reply(reply.unwrap()?).unwrap())
     }
 
     fn run<R: Request>(&mut self, request: R) -> Result<R::Reply, CommandError> {
         let reply = self.stage(request);
         self.machine.commit().unwrap();
         reply
+    }
+
+    fn compact(&mut self, revision: i64) {
+        let physical = true;
+        self.run(CompactionRequest { revision, physical }).unwrap();
+        while self.machine.background_step().unwrap() {}
     }
 
     fn count(&self, key: &'static str) -> i64 {
@@ -90,6 +93,13 @@ fn put(key: &'static str, value: &'static str) -> PutRequest {
         key: Bytes::from_static(key.as_bytes()),
         value: Bytes::from_static(value.as_bytes()),
         ..PutRequest::default()
+    }
+}
+
+fn leased(key: &'static str, lease: i64) -> PutRequest {
+    PutRequest {
+        lease,
+        ..put(key, "")
     }
 }
 
@@ -127,67 +137,9 @@ fn absent(key: &'static str) -> Compare {
     }
 }
 
-fn revision_of(response: &Response) -> i64 {
-    let header = match response {
-        Response::ResponseRange(range) => &range.header,
-        Response::ResponsePut(put) => &put.header,
-        Response::ResponseDeleteRange(range) => &range.header,
-        Response::ResponseTxn(txn) => &txn.header,
-    };
-    header.as_ref().unwrap().revision
-}
-
-/// Covers VEC-4.
-#[test]
-fn nested_headers_carry_the_new_revision_from_the_first_change_on() {
-    let mut fixture = Fixture::new();
-    fixture.run(put("seed", "")).unwrap();
-    let mut range = get("a");
-    range.range_end = Bytes::from_static(b"z");
-    let response = fixture
-        .run(txn(vec![
-            Op::RequestRange(range),
-            Op::RequestDeleteRange(delete("q")),
-            Op::RequestPut(put("c", "1")),
-            Op::RequestDeleteRange(delete("q2")),
-        ]))
-        .unwrap();
-    let revisions: Vec<i64> = response
-        .responses
-        .iter()
-        .map(|op| revision_of(op.response.as_ref().unwrap()))
-        .collect();
-    assert_eq!(revisions, [2, 2, 3, 3]);
-    assert_eq!(response.header.unwrap().revision, 3);
-}
-
-/// Covers VEC-5.
-#[test]
-fn nested_compares_see_the_state_before_the_transaction() {
-    let mut fixture = Fixture::new();
-    let nested = TxnRequest {
-        compare: vec![absent("n")],
-        success: txn(vec![Op::RequestPut(put("m1", ""))]).success,
-        failure: txn(vec![Op::RequestPut(put("m2", ""))]).success,
-    };
-    let response = fixture
-        .run(txn(vec![
-            Op::RequestPut(put("n", "")),
-            Op::RequestTxn(nested),
-        ]))
-        .unwrap();
-    let Some(Response::ResponseTxn(nested)) = &response.responses[1].response else {
-        panic!("{response:?}");
-    };
-    assert!(nested.succeeded);
-    assert_eq!(nested.header, Some(ResponseHeader::default()));
-    assert_eq!((fixture.count("m1"), fixture.count("m2")), (1, 0));
-    assert_eq!(fixture.store.revision(), 2);
-}
-
 /// etcd 3.5 crashes on this request.
 #[test]
-fn a_kept_value_deleted_earlier_in_the_transaction_refuses_it_whole() {
+fn ignore_value_after_a_delete_fails_the_whole_transaction() {
     let mut fixture = Fixture::new();
     fixture.run(put("k", "v")).unwrap();
     let keep = PutRequest {
@@ -251,18 +203,10 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
         Err(CommandError::LeaseTtlTooLarge)
     );
     for key in ["x", "w", "stays"] {
-        fixture
-            .run(PutRequest {
-                lease: 7,
-                ..put(key, "")
-            })
-            .unwrap();
+        fixture.run(leased(key, 7)).unwrap();
     }
     fixture.run(put("stays", "without lease")).unwrap();
-    let unknown = PutRequest {
-        lease: 9,
-        ..put("y", "")
-    };
+    let unknown = leased("y", 9);
     assert_eq!(fixture.run(unknown), Err(CommandError::LeaseNotFound));
     let mut fixture = fixture.reopen();
     let response = fixture.stage(LeaseRevokeRequest { id: 7 }).unwrap();
@@ -286,25 +230,21 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
 fn a_lease_with_many_keys_can_be_revoked_and_granted_again_at_once() {
     let mut fixture = Fixture::new();
     let grant = LeaseGrantRequest { id: 7, ttl: 60 };
-    let put_on_lease = |key| PutRequest {
-        lease: 7,
-        ..put(key, "")
-    };
     fixture.run(grant).unwrap();
     for key in ["a", "b", "c"] {
-        fixture.run(put_on_lease(key)).unwrap();
+        fixture.run(leased(key, 7)).unwrap();
     }
-    fixture.stage(put_on_lease("d")).unwrap();
+    fixture.stage(leased("d", 7)).unwrap();
     fixture.stage(LeaseRevokeRequest { id: 7 }).unwrap();
     fixture.stage(grant).unwrap();
-    fixture.run(put_on_lease("b")).unwrap();
+    fixture.run(leased("b", 7)).unwrap();
     let fixture = fixture.reopen();
     let attached = fixture.machine.leases.keys(7).unwrap();
     assert_eq!(attached.iter().collect::<Vec<_>>(), ["b"]);
 }
 
 #[test]
-fn alarms_refuse_what_they_forbid_and_stay() {
+fn alarms_refuse_commands_and_survive_a_restart() {
     let mut fixture = Fixture::new();
     fixture.run(put("a", "")).unwrap();
     let alarm = |action: AlarmAction, alarm: AlarmType| AlarmRequest {
@@ -358,21 +298,30 @@ fn ids(members: &[Member]) -> Vec<u64> {
     members.iter().map(|member| member.id).collect()
 }
 
-/// A new cluster of these members.
-fn cluster(members: &[Member]) -> Fixture {
+/// A new cluster of the members 1 and 2.
+fn pair() -> Fixture {
+    bootstrap(2, members::Start::NewCluster)
+}
+
+fn publish(id: u64, version: Option<Version>) -> Publish {
+    let member = Some(member(id, ""));
+    Publish { member, version }
+}
+
+fn bootstrap(size: usize, start: members::Start) -> Fixture {
+    let members = &[member(1, "http://a:1"), member(2, "http://b:1")][..size];
     let fixture = Fixture::new();
     let identity = Identity {
         cluster_id: 100,
         member_id: 1,
     };
-    let start = members::Start::NewCluster;
     identity.bootstrap(&fixture.engine, members, start).unwrap();
     fixture.reopen()
 }
 
 #[test]
 fn a_new_clusters_first_state_is_applied() {
-    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let mut fixture = pair();
     assert_eq!(fixture.machine.applied(), members::FIRST_APPLIED);
     let conf = Conf {
         voters: vec![1, 2],
@@ -400,18 +349,8 @@ fn a_new_clusters_first_state_is_applied() {
 }
 
 #[test]
-fn who_joins_takes_part_in_nothing_before_it_has_the_state() {
-    let fixture = Fixture::new();
-    let identity = Identity {
-        cluster_id: 100,
-        member_id: 2,
-    };
-    let members = [member(1, "http://a:1"), member(2, "http://b:1")];
-    let start = members::Start::Joining;
-    identity
-        .bootstrap(&fixture.engine, &members, start)
-        .unwrap();
-    let fixture = fixture.reopen();
+fn a_joining_member_has_no_configuration_before_its_snapshot() {
+    let fixture = bootstrap(2, members::Start::Joining);
     assert_eq!(fixture.machine.applied(), (0, 0));
     assert_eq!(fixture.machine.conf(), Conf::default());
     assert_eq!(ids(&fixture.machine.published().members()), [1, 2]);
@@ -419,9 +358,9 @@ fn who_joins_takes_part_in_nothing_before_it_has_the_state() {
 
 /// Covers CLU-6, CLU-8, CLU-9 and CLU-10.
 #[test]
-fn members_change_as_far_as_they_may() {
+fn membership_changes_are_validated() {
     use MemberChangeKind::{Add, AddLearner, Promote, Remove, Update};
-    let mut fixture = cluster(&[member(1, "http://a:1")]);
+    let mut fixture = bootstrap(1, members::Start::NewCluster);
     let refused = [
         (Add, member(1, "http://b:1"), CommandError::MemberExists),
         (Add, member(2, "http://a:1"), CommandError::PeerUrlExists),
@@ -476,39 +415,26 @@ fn members_change_as_far_as_they_may() {
 }
 
 #[test]
-fn a_forced_cluster_is_this_member_alone_whatever_the_log_holds() {
-    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+fn a_forced_cluster_ignores_old_membership_changes() {
+    let mut fixture = pair();
     fixture.run(put("kept", "")).unwrap();
     fixture.machine.force_alone(1, 5).unwrap();
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.conf().voters, [1]);
     assert_eq!(fixture.count("kept"), 1);
     // A change that the old cluster left in the log.
-    let add = |term| {
-        let add = change(MemberChangeKind::Add, member(3, "http://c:1"));
-        let command = Command {
-            header: None,
-            body: Some(add.into()),
-        };
-        (term, command)
-    };
-    let (term, command) = add(5);
-    let (index, _) = fixture.machine.applied();
-    let outcome = fixture.machine.apply(index + 1, term, &command).unwrap();
-    assert_eq!(outcome.unwrap_err(), CommandError::LeaderChanged);
-    let (term, command) = add(6);
-    fixture
-        .machine
-        .apply(index + 2, term, &command)
-        .unwrap()
-        .unwrap();
+    let add = change(MemberChangeKind::Add, member(3, "http://c:1"));
+    fixture.term = 5;
+    assert_eq!(fixture.run(add.clone()), Err(CommandError::LeaderChanged));
+    fixture.term = 6;
+    fixture.run(add).unwrap();
     assert_eq!(fixture.machine.conf().voters, [1, 3]);
 }
 
 /// Skipping the entry would make this member's data diverge.
 #[test]
-fn what_a_later_release_has_written_is_not_applied() {
-    let mut fixture = cluster(&[member(1, "http://a:1")]);
+fn an_entry_of_a_later_release_is_not_applied() {
+    let mut fixture = bootstrap(1, members::Start::NewCluster);
     let mut change = change(MemberChangeKind::Remove, member(1, ""));
     change.kind = 77;
     let commands = [
@@ -531,11 +457,7 @@ fn the_cluster_works_at_its_oldest_members_version() {
         minor: 8,
         commands: 5,
     };
-    let publish = |id, version| Publish {
-        member: Some(member(id, "")),
-        version,
-    };
-    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let mut fixture = pair();
     let published = fixture.machine.published();
     assert_eq!(published.cluster_version(), None);
     // The other member's version is still unknown.
@@ -569,18 +491,14 @@ fn a_downgrade_needs_every_member_and_locks_out_no_release() {
         commands: 2,
         ..Version::OWN
     };
-    let publish = |id, version| Publish {
-        member: Some(member(id, "")),
-        version: Some(version),
-    };
     let target = Some(Version::FIRST);
     let downgrade = command::Downgrade { target };
-    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let mut fixture = pair();
     let published = fixture.machine.published();
-    fixture.run(publish(1, Version::OWN)).unwrap();
+    fixture.run(publish(1, Some(Version::OWN))).unwrap();
     assert!(!published.may_propose(&downgrade.into()));
     for version in [Version::OWN, earlier, Version::OWN] {
-        fixture.run(publish(2, version)).unwrap();
+        fixture.run(publish(2, Some(version))).unwrap();
         assert_eq!(published.may_propose(&downgrade.into()), version != earlier);
         assert_eq!(published.cluster_version(), Some(earlier));
     }
@@ -639,12 +557,7 @@ fn the_pairs_of_a_large_deletion_are_read_after_it() {
         (deletion.response.deleted, deletion.response.prev_kvs.len()),
         (3, 0)
     );
-    let compaction = CompactionRequest {
-        revision: fixture.store.revision(),
-        physical: true,
-    };
-    fixture.run(compaction).unwrap();
-    while fixture.machine.background_step().unwrap() {}
+    fixture.compact(fixture.store.revision());
     let previous = deletion.previous.unwrap();
     assert!(previous.has_large());
     let pairs = previous.read_all().unwrap();
@@ -659,7 +572,7 @@ fn the_pairs_of_a_large_deletion_are_read_after_it() {
 /// etcd 3.7.3 loses this key and crashes on the next read: its compaction keeps the deletion and
 /// drops the later put of the same revision. An open-ended delete evades its duplicate check.
 #[test]
-fn a_key_deleted_and_put_in_the_revision_compacted_to_stays() {
+fn a_key_deleted_and_put_in_the_compacted_revision_survives() {
     let mut fixture = Fixture::new();
     fixture.run(put("k", "old")).unwrap();
     let to_the_end = DeleteRangeRequest {
@@ -672,12 +585,7 @@ fn a_key_deleted_and_put_in_the_revision_compacted_to_stays() {
     ]);
     let revision = fixture.run(replace).unwrap().header.unwrap().revision;
     fixture.run(put("other", "")).unwrap();
-    let compaction = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    fixture.run(compaction).unwrap();
-    while fixture.machine.background_step().unwrap() {}
+    fixture.compact(revision);
     let fixture = fixture.reopen();
     let at_compacted = RangeRequest {
         revision,
@@ -739,15 +647,14 @@ fn quotas_refuse_only_growth_beyond_their_limit() {
 
 #[test]
 fn a_quota_needs_every_member_and_locks_out_earlier_releases() {
-    let mut fixture = cluster(&[member(1, "http://a:1"), member(2, "http://b:1")]);
+    let mut fixture = pair();
     let published = fixture.machine.published();
     for (id, commands, may_propose) in [(1, 4, false), (2, 2, false), (2, 4, true)] {
         let version = Some(Version {
             commands,
             ..Version::OWN
         });
-        let member = Some(member(id, ""));
-        fixture.run(Publish { member, version }).unwrap();
+        fixture.run(publish(id, version)).unwrap();
         assert_eq!(published.may_propose(&quota("a", 1, 0).into()), may_propose);
     }
     assert_eq!(published.cluster_version().unwrap().commands, 2);

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_are_found_among_the_last_that_are_not_compacted() {
+    fn the_nearest_uncompacted_counts_are_returned() {
         let past = PastCounts::default();
         let nearest = |revision, compacted_revision| {
             past.nearest(revision, &Counts::empty(100), compacted_revision)
@@ -70,6 +70,6 @@ mod tests {
         assert_eq!(nearest(94, -1), 90);
         assert_eq!(nearest(33, 31), 40);
         past.keep(Counts::empty(95));
-        assert_eq!(nearest(20, -1), 40, "compacted, and gone for good");
+        assert_eq!(nearest(20, -1), 40, "compacted counts are dropped");
     }
 }

@@ -130,12 +130,12 @@ mod tests {
         assert!(covers(b"foo", b"fop", b"foo/abc") && !covers(b"foo", b"fop", b"fop"));
         assert!(covers(b"foo", b"\0", b"zebra") && !covers(b"foo", b"\0", b"fo"));
         assert!(covers(b"\0", b"\0", b"\0"));
-        // RNG-7: longer than the one zero byte, so an ordinary bound.
+        // RNG-7: only a single zero byte means "no end".
         assert!(!covers(b"foo", b"\0\0", b"foo") && is_empty(b"foo", b"\0\0"));
     }
 
     #[test]
-    fn a_range_is_empty_when_its_end_is_not_behind_its_start() {
+    fn a_range_is_empty_when_its_end_is_not_after_its_start() {
         assert!(is_empty(b"foo", b"foo") && is_empty(b"foo", b"a"));
         assert!(!is_empty(b"foo", b"") && !is_empty(b"foo", b"\0") && !is_empty(b"foo", b"foo\0"));
     }

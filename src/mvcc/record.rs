@@ -339,7 +339,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fields_are_what_was_encoded(kv in any_put()) {
+        fn parsing_returns_the_encoded_fields(kv in any_put()) {
             let record = kv.encode_to_vec();
             let fields = Fields::parse(&record).unwrap();
             prop_assert_eq!(fields.key, &kv.key[..]);
@@ -357,7 +357,7 @@ mod tests {
         }
 
         #[test]
-        fn a_stub_is_the_record_but_for_its_value(kv in any_put(), sub in any::<u32>(), cut in any::<prop::sample::Index>()) {
+        fn a_stub_has_every_field_except_the_value(kv in any_put(), sub in any::<u32>(), cut in any::<prop::sample::Index>()) {
             let record = kv.encode_to_vec();
             let mut stub = Vec::new();
             encode_stub(&record, sub, &mut stub);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_cannot_be_ours_are_refused() {
+    fn invalid_records_are_refused() {
         let record = |kv: KeyValue| kv.encode_to_vec();
         let key = Bytes::from_static(b"k");
         let tombstone = KeyValue {

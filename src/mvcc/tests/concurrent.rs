@@ -1,6 +1,6 @@
 //! Concurrent reads and writes: every result must belong to one revision.
 
-use super::{Fixture, bytes};
+use super::{Fixture, bytes, get, list};
 use crate::mvcc::{EventsRequest, ReadError, Reads, Store};
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
@@ -42,12 +42,8 @@ fn write_revision(fixture: &mut Fixture, revision: i64) {
     staged.finish();
 }
 
-fn ring() -> RangeRequest {
-    RangeRequest {
-        key: bytes("key/"),
-        range_end: bytes("key0"),
-        ..RangeRequest::default()
-    }
+fn ring(limit: i64) -> RangeRequest {
+    list("key/", "key0", 0, limit)
 }
 
 /// Checks one answer about the ring as of `revision`.
@@ -62,23 +58,18 @@ fn check_ring(result: &crate::mvcc::RangeResult, limit: usize, revision: i64) {
 
 fn read_once(store: &Store, round: i64) {
     let request = match round % 3 {
-        0 => ring(),
-        1 => RangeRequest { limit: 3, ..ring() },
+        0 => ring(0),
+        1 => ring(3),
         _ => RangeRequest {
             count_only: true,
-            ..ring()
+            ..ring(0)
         },
     };
     let limit = [usize::MAX, 3, 0][(round % 3) as usize];
     let now = store.range(&request).unwrap();
     check_ring(&now, limit, now.revision);
 
-    let even = store
-        .range(&RangeRequest {
-            key: bytes("even"),
-            ..RangeRequest::default()
-        })
-        .unwrap();
+    let even = store.range(&get("even")).unwrap();
     assert_eq!(
         even.count,
         i64::from(even.revision % 2 == 0),
@@ -97,10 +88,7 @@ fn read_once(store: &Store, round: i64) {
 
     let view = store.view().unwrap();
     for limit in [usize::MAX, 2] {
-        let request = RangeRequest {
-            limit: limit as i64,
-            ..ring()
-        };
+        let request = ring(limit as i64);
         check_ring(&view.range(&request).unwrap(), limit, view.revision());
     }
 
@@ -119,7 +107,7 @@ fn read_once(store: &Store, round: i64) {
     }
 }
 
-/// Reads whole revisions again and again, none older than the one before.
+/// Reads in a loop, and checks that the revision never decreases.
 fn read_until(store: &Store, is_done: &AtomicBool) {
     let (mut round, mut last) = (0, 0);
     while !is_done.load(Ordering::Relaxed) {
@@ -152,10 +140,6 @@ fn a_get_is_never_older_than_an_earlier_view() {
         }
         fixture
     });
-    let get = |key| RangeRequest {
-        key: bytes(key),
-        ..RangeRequest::default()
-    };
     for round in (0_u64..).take_while(|_| !writing.is_finished()) {
         let seen = match round % 2 {
             0 => store.view().unwrap().revision(),
@@ -278,18 +262,11 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
         }
         is_done.store(true, Ordering::Relaxed);
     });
-    check_ring(&view.range(&ring()).unwrap(), usize::MAX, 2);
+    check_ring(&view.range(&ring(0)).unwrap(), usize::MAX, 2);
     assert_eq!(view.revision(), 2);
     drop(view);
-    let Fixture {
-        engine,
-        store,
-        writer,
-        dir,
-        ..
-    } = target;
-    drop((engine, store, writer));
-    let engine = Engine::open(&dir.path().join("state"), &Settings::default()).unwrap();
+    drop((target.engine, target.store, target.writer));
+    let engine = Engine::open(&target.dir.path().join("state"), &Settings::default()).unwrap();
     let (store, _writer) = Store::open(Arc::new(engine)).unwrap();
     assert_eq!(store.hash_kv(0).unwrap(), source.store.hash_kv(0).unwrap());
 }

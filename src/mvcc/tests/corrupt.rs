@@ -1,8 +1,7 @@
 //! Corrupt rows cause errors that name them.
 
-use super::{Fixture, bytes};
+use super::{Fixture, all_at, get};
 use crate::mvcc::{EventsRequest, ReadError, Store};
-use crate::proto::etcdserverpb::RangeRequest;
 use crate::storage::{Batch, Column, Lookup as _, StorageError, keys};
 use std::sync::Arc;
 
@@ -26,26 +25,14 @@ fn overwrite(fixture: &Fixture, column: Column, key: &[u8], value: &[u8]) {
     fixture.engine.write(batch).unwrap();
 }
 
-fn list() -> RangeRequest {
-    RangeRequest {
-        key: bytes("a"),
-        range_end: bytes("\0"),
-        ..RangeRequest::default()
-    }
-}
-
 #[test]
 fn a_current_row_of_another_key() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
     let row = fixture.engine.get(Column::Current, b"a").unwrap().unwrap();
     overwrite(&fixture, Column::Current, b"b", &row);
-    assert_corrupt(fixture.store.range(&list()), "current", "\"b\"");
-    let get = RangeRequest {
-        key: bytes("b"),
-        ..RangeRequest::default()
-    };
-    assert_corrupt(fixture.store.range(&get), "current", "\"b\"");
+    assert_corrupt(fixture.store.range(&all_at(0)), "current", "\"b\"");
+    assert_corrupt(fixture.store.range(&get("b")), "current", "\"b\"");
 }
 
 #[test]
@@ -56,12 +43,8 @@ fn a_cut_or_missing_log_row() {
     let key = keys::log(3, 0);
     let name = format!("\"{}\"", key.escape_ascii());
     let row = fixture.engine.get(Column::Log, &key).unwrap().unwrap();
-    let at_2 = RangeRequest {
-        revision: 2,
-        ..list()
-    };
     overwrite(&fixture, Column::Log, &key, &row[..row.len() - 1]);
-    assert_corrupt(fixture.store.range(&at_2), "log", &name);
+    assert_corrupt(fixture.store.range(&all_at(2)), "log", &name);
     assert_corrupt(
         fixture.store.events(&EventsRequest::all(3, 10, 1000)),
         "log",
@@ -70,15 +53,15 @@ fn a_cut_or_missing_log_row() {
     let mut batch = Batch::new();
     batch.delete(Column::Log, &key);
     fixture.engine.write(batch).unwrap();
-    assert_corrupt(fixture.store.range(&at_2), "log", &name);
+    assert_corrupt(fixture.store.range(&all_at(2)), "log", &name);
     assert_corrupt(
         fixture.store.events(&EventsRequest::all(2, 10, 1000)),
         "log",
         &name,
     );
     assert!(
-        fixture.store.range(&list()).is_ok(),
-        "the present does not need it"
+        fixture.store.range(&all_at(0)).is_ok(),
+        "current reads need no log"
     );
 }
 
@@ -89,14 +72,14 @@ fn a_store_without_its_revision() {
     let mut batch = Batch::new();
     batch.delete(Column::Current, keys::REVISION);
     fixture.engine.write(batch).unwrap();
-    assert_corrupt(fixture.store.range(&list()), "current", "\"\"");
+    assert_corrupt(fixture.store.range(&all_at(0)), "current", "\"\"");
     let opened = Store::open(Arc::clone(&fixture.engine)).map(|_| ());
     assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
 }
 
 /// Removes each referenced row in turn.
 #[test]
-fn a_check_misses_what_is_gone() {
+fn a_check_finds_each_missing_row() {
     let mut fixture = Fixture::with(4);
     fixture.put("a", "large");
     fixture.put("a", "larger");
@@ -114,7 +97,7 @@ fn a_check_misses_what_is_gone() {
     ];
     for (column, key) in rows {
         let row = fixture.engine.get(column, &key).unwrap();
-        let row = row.expect("it is there");
+        let row = row.expect("the row exists");
         let mut batch = Batch::new();
         batch.delete(column, &key);
         fixture.engine.write(batch).unwrap();

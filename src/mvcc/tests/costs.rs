@@ -1,8 +1,7 @@
 //! An operation costs in proportion to its result, however long the history is.
 
-use super::{Fixture, bytes, temp_dir};
+use super::{Fixture, bytes, get, list, temp_dir};
 use crate::mvcc::{EventsRequest, ReadError, Reads as _};
-use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, Lookup as _, Settings, rows_touched};
 use prost::Message as _;
@@ -27,18 +26,9 @@ fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
     fixture.commit();
 }
 
-/// All keys below `a/`.
-fn list_at(revision: i64) -> RangeRequest {
-    RangeRequest {
-        key: bytes("a/"),
-        range_end: bytes("a0"),
-        revision,
-        ..RangeRequest::default()
-    }
-}
-
 fn versions_at(fixture: &Fixture, revision: i64) -> Vec<i64> {
-    let kvs = fixture.store.range(&list_at(revision)).unwrap().kvs;
+    let request = list("a/", "a0", revision, 0);
+    let kvs = fixture.store.range(&request).unwrap().kvs;
     let version = |record| KeyValue::decode(record).unwrap().version;
     kvs.into_iter().map(version).collect()
 }
@@ -52,10 +42,7 @@ fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
 #[test]
 fn a_key_that_was_put_or_read_lately_needs_no_look_up() {
     let mut fixture = fixture();
-    let get = RangeRequest {
-        key: bytes("key"),
-        ..RangeRequest::default()
-    };
+    let get = get("key");
     let store = fixture.store.clone();
     let read = || assert_eq!(store.range(&get).unwrap().count, 1);
     fixture.put("key", "1");
@@ -157,11 +144,7 @@ fn pages_at_an_old_revision_count_the_range_once() {
         }
         assert_touches_at_most(5000, || {
             for first in (0..500).step_by(10) {
-                let page = RangeRequest {
-                    key: format!("a/{first:04}").into(),
-                    limit: 10,
-                    ..list_at(501)
-                };
+                let page = list(&format!("a/{first:04}"), "a0", 501, 10);
                 assert_eq!(fixture.store.range(&page).unwrap().count, 500 - first);
             }
         });

@@ -1,7 +1,7 @@
 //! Tests of the key space as a whole.
 //!
 //! [`random`] runs random histories against [`model`], a plain map of
-//! histories; [`vectors`] holds fixed cases, most of them observed on etcd;
+//! histories; [`vectors`] holds fixed cases;
 //! [`recorded`] replays what etcd hashed; [`concurrent`] reads while a writer
 //! writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
 
@@ -14,7 +14,8 @@ mod recorded;
 mod sizes;
 mod vectors;
 
-use super::{Store, Writer};
+use super::{Staged, Store, Writer};
+use crate::proto::etcdserverpb::RangeRequest;
 use crate::storage::{Engine, Settings};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -65,15 +66,8 @@ impl Fixture {
 
     /// Closes everything and opens it again.
     fn reopen(self) -> Fixture {
-        let Fixture {
-            engine,
-            store,
-            writer,
-            large_value_bytes,
-            dir,
-        } = self;
-        drop((engine, store, writer));
-        Fixture::open(dir, large_value_bytes)
+        drop((self.engine, self.store, self.writer));
+        Fixture::open(self.dir, self.large_value_bytes)
     }
 
     /// Opens a copy of the files on disk, as if the process had been killed.
@@ -88,22 +82,20 @@ impl Fixture {
         self.writer.commit(index + 1, term.max(1)).unwrap();
     }
 
-    /// One put, committed.
-    fn put(&mut self, key: &str, value: &str) {
+    /// Runs and commits one command.
+    fn command(&mut self, run: impl FnOnce(&mut Staged<'_>)) {
         let mut staged = self.writer.begin();
-        staged.put(bytes(key), bytes(value), 0).unwrap();
+        run(&mut staged);
         staged.finish();
         self.commit();
     }
 
-    /// One delete, committed.
+    fn put(&mut self, key: &str, value: &str) {
+        self.command(|staged| put(staged, key, value));
+    }
+
     fn delete(&mut self, key: &str, range_end: &str) {
-        let mut staged = self.writer.begin();
-        staged
-            .delete_range(key.as_bytes(), range_end.as_bytes(), |_| ())
-            .unwrap();
-        staged.finish();
-        self.commit();
+        self.command(|staged| delete(staged, key, range_end));
     }
 
     /// Compacts and removes all compacted rows.
@@ -111,6 +103,33 @@ impl Fixture {
         self.writer.compact(revision).unwrap();
         self.commit();
         while self.writer.compaction_step(2).unwrap() {}
+    }
+}
+
+fn put(staged: &mut Staged<'_>, key: &str, value: &str) {
+    staged.put(bytes(key), bytes(value), 0).unwrap();
+}
+
+fn delete(staged: &mut Staged<'_>, key: &str, range_end: &str) {
+    let (key, range_end) = (key.as_bytes(), range_end.as_bytes());
+    staged.delete_range(key, range_end, drop).unwrap();
+}
+
+fn get(key: &str) -> RangeRequest {
+    list(key, "", 0, 0)
+}
+
+fn all_at(revision: i64) -> RangeRequest {
+    list("\0", "\0", revision, 0)
+}
+
+fn list(key: &str, range_end: &str, revision: i64, limit: i64) -> RangeRequest {
+    RangeRequest {
+        key: bytes(key),
+        range_end: bytes(range_end),
+        revision,
+        limit,
+        ..RangeRequest::default()
     }
 }
 

@@ -1,5 +1,5 @@
-//! The key space as a plain map of histories, straight from the statements in
-//! behaviour.md and with no care for speed.
+//! The key space as a plain map of histories, written for clarity and not for speed.
+//! It follows the statements in behaviour.md.
 
 use crate::mvcc::{EventKind, KeyRange, RangeResult, ReadError};
 use crate::proto::client::mvccpb::{Event, event::EventType};

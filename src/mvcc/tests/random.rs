@@ -1,7 +1,7 @@
 //! Runs random histories and compares every kind of read with the model.
 
-use super::Fixture;
 use super::model::Model;
+use super::{Fixture, all_at, list};
 use crate::mvcc::sweep::SWEEP_AFTER;
 use crate::mvcc::{
     EventKind, EventsRequest, HashKv, KeyRange, QuotaError, ReadError, Reads, RevisionEvents, View,
@@ -23,7 +23,7 @@ enum Step {
     /// One command with several changes and a read. It may be rolled back.
     Command {
         changes: Vec<Change>,
-        is_given_up: bool,
+        is_rolled_back: bool,
         read: RangeRequest,
     },
     Commit,
@@ -125,9 +125,9 @@ fn any_step() -> impl Strategy<Value = Step> {
         prop::bool::weighted(0.15),
         any_request(),
     )
-        .prop_map(|(changes, is_given_up, read)| Step::Command {
+        .prop_map(|(changes, is_rolled_back, read)| Step::Command {
             changes,
-            is_given_up,
+            is_rolled_back,
             read,
         });
     prop_oneof![
@@ -178,9 +178,9 @@ impl Pair {
         match step {
             Step::Command {
                 changes,
-                is_given_up,
+                is_rolled_back,
                 read,
-            } => self.command(changes, *is_given_up, read),
+            } => self.command(changes, *is_rolled_back, read),
             Step::Commit => self.commit(),
             Step::Compact { share, steps } => self.compact(*share, *steps),
             Step::RemoveMore { rows } => {
@@ -221,7 +221,7 @@ impl Pair {
         }
     }
 
-    fn command(&mut self, changes: &[Change], is_given_up: bool, read: &RangeRequest) {
+    fn command(&mut self, changes: &[Change], is_rolled_back: bool, read: &RangeRequest) {
         let mut model = self.model.clone();
         let main = model.revision + 1;
         let wanted = self.fixture().store.previous_wanted();
@@ -291,7 +291,7 @@ impl Pair {
             });
             assert_eq!(got, expected);
         }
-        if is_given_up {
+        if is_rolled_back {
             drop(staged);
             assert_eq!(writer.staged_bytes(), staged_bytes);
             assert_eq!(writer.is_clean(), is_clean);
@@ -366,25 +366,10 @@ impl Pair {
             model.live(b"\0", b"\0", model.revision).len()
         );
         for revision in -1..=model.revision + 1 {
-            let everything = RangeRequest {
-                key: Bytes::from_static(b"\0"),
-                range_end: Bytes::from_static(b"\0"),
-                revision,
-                ..RangeRequest::default()
-            };
-            assert_eq!(
-                store.range(&everything),
-                model.range(&everything, model.revision)
-            );
-            let limited = RangeRequest {
-                limit: 2,
-                ..everything
-            };
-            assert_eq!(
-                store.range(&limited),
-                model.range(&limited, model.revision),
-                "at {revision}"
-            );
+            for request in [all_at(revision), list("\0", "\0", revision, 2)] {
+                let expected = model.range(&request, model.revision);
+                assert_eq!(store.range(&request), expected, "at {revision}");
+            }
         }
         let view = store.view().unwrap();
         for request in requests {
@@ -448,16 +433,10 @@ impl Pair {
         let compacted = self.committed.compacted_revision;
         for (view, model) in self.views.drain(..) {
             for revision in 0..=model.revision {
-                let request = RangeRequest {
-                    key: Bytes::from_static(b"\0"),
-                    range_end: Bytes::from_static(b"\0"),
-                    limit: 3,
-                    revision,
-                    ..RangeRequest::default()
-                };
+                let request = list("\0", "\0", revision, 3);
                 let expected = model.range(&request, model.revision);
                 match view.range(&request) {
-                    // The log it needs has been dropped since.
+                    // A later compaction has dropped the log that this read needs.
                     Err(ReadError::Compacted) if revision > 0 => assert!(revision < compacted),
                     got => assert_eq!(got, expected),
                 }
@@ -484,7 +463,7 @@ fn check_scan(reads: &impl Reads, model: &Model, request: &RangeRequest, revisio
     assert_eq!(visited, expected[..expected.len().min(stop_after)]);
     let mut rest = expected.iter();
     let mut visit = |kv: &KeyValue| {
-        let expected = rest.next().expect("as many as before");
+        let expected = rest.next().expect("both scans visit the same keys");
         let value = kv.value.clone();
         assert!(value.is_empty() || value == expected.value);
         let with_value = KeyValue {

@@ -1,6 +1,6 @@
-//! HashKV beside etcd: histories replayed, and the hashes etcd gave for them.
+//! Replays recorded histories and compares HashKV with the hashes that etcd returned.
 
-use super::{Fixture, bytes};
+use super::{Fixture, delete, put};
 use crate::mvcc::Staged;
 
 const RECORDED: &str = include_str!("hash_kv.txt");
@@ -14,13 +14,7 @@ fn hashes_are_those_that_etcd_gave() {
         match verb {
             "#" => {}
             "new" => fixture = Fixture::new(),
-            "txn" => {
-                let mut staged = fixture.writer.begin();
-                rest.split(" ; ")
-                    .for_each(|change| apply(&mut staged, change));
-                staged.finish();
-                fixture.commit();
-            }
+            "txn" => fixture.command(|staged| rest.split(" ; ").for_each(|it| apply(staged, it))),
             "compact" => fixture.compact(rest.parse().unwrap()),
             "hash" => {
                 let (revision, expected) = rest.split_once(" = ").unwrap();
@@ -44,17 +38,9 @@ fn apply(staged: &mut Staged<'_>, change: &str) {
         .map(|word| word.trim_matches('"'))
         .collect();
     match words[..] {
-        ["put", key, value] => {
-            staged.put(bytes(key), bytes(value), 0).unwrap();
-        }
-        ["del", key, "-"] => {
-            staged.delete_range(key.as_bytes(), b"", |_| ()).unwrap();
-        }
-        ["del", key, end] => {
-            staged
-                .delete_range(key.as_bytes(), end.as_bytes(), |_| ())
-                .unwrap();
-        }
+        ["put", key, value] => put(staged, key, value),
+        ["del", key, "-"] => delete(staged, key, ""),
+        ["del", key, end] => delete(staged, key, end),
         _ => panic!("{change}"),
     }
 }
