@@ -100,7 +100,7 @@ pub use meta::put_applied;
 pub use quotas::QuotaError;
 pub(crate) use quotas::{put_quota, quotas_in};
 pub use range::{KeyRange, RangeEnd, prefix_range};
-pub use select::{Progress, RangeResult};
+pub use select::{RangeProgress, RangeResult};
 pub use staged::{Previous, Staged};
 pub use store::Store;
 pub use sweep::ChangedKeys;

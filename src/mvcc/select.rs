@@ -32,14 +32,14 @@ pub struct RangeResult {
 
 /// The records that a read has collected so far.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress {
+pub struct RangeProgress {
     pub records: usize,
     /// Their total size, including large values.
     pub bytes: usize,
 }
 
 /// Called before each record is collected. If it breaks, the result has no records.
-pub(super) type OnProgress<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
+pub(super) type OnProgress<'a> = dyn FnMut(RangeProgress) -> ControlFlow<()> + 'a;
 
 /// Answers a request for one key. `stored` is `None` if the key does not exist.
 pub(super) fn select_one(
@@ -181,7 +181,7 @@ impl<'a> Plan<'a> {
                 break;
             }
             let records = result.kvs.len();
-            if on_progress(Progress { records, bytes }).is_break() {
+            if on_progress(RangeProgress { records, bytes }).is_break() {
                 (result.is_cut, result.count, result.kvs) = (true, 0, Vec::new());
                 break;
             }

@@ -18,7 +18,7 @@ use super::metered::stop_if;
 use super::reader::KvReader;
 use super::reservation::Reservation;
 use super::status;
-use crate::mvcc::{Progress, RangeResult, ReadError, Reads as _, View};
+use crate::mvcc::{RangeProgress, RangeResult, ReadError, Reads as _, View};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::proto::mvccpb::KeyValue;
@@ -178,7 +178,7 @@ impl RangeCursor {
         }
         loop {
             let mut records = 0;
-            let on_progress = &mut |so_far: Progress| {
+            let on_progress = &mut |so_far: RangeProgress| {
                 records = so_far.records;
                 stop_if(so_far.bytes > max_bytes)
             };

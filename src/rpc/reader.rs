@@ -22,7 +22,7 @@ use super::memory::MemoryBudget;
 use super::metered::{Usage, read_txn, stop_if};
 use super::status;
 use super::timing::{Timer, read_clock};
-use crate::mvcc::{Progress, RangeResult, ReadError, Store};
+use crate::mvcc::{RangeProgress, RangeResult, ReadError, Store};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
@@ -277,7 +277,7 @@ fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, Read
 fn expected_bytes(
     store: &Store,
     request: &RangeRequest,
-    so_far: Progress,
+    so_far: RangeProgress,
 ) -> Result<usize, ReadError> {
     let all = RangeRequest {
         key: request.key.clone(),

@@ -1,9 +1,9 @@
 //! `inspect`: shows the contents of a snapshot file or an unused data directory.
 //!
-//! Every view scans the history through [`Subject::visit`], so a directory and its snapshot give
+//! Every view scans the history through [`InspectSource::visit`], so a directory and its snapshot give
 //! the same output. Keys are kept in memory, but values are not. Nothing is written.
 
-mod subject;
+mod source;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use serde::{Serialize, Serializer};
 
-use self::subject::Subject;
+use self::source::InspectSource;
 use super::client::quota_table;
 use super::failure::{EXIT_ERROR, Failure};
 use super::print::printable;
@@ -66,19 +66,19 @@ enum View {
 
 /// Streams the output, since it may be long.
 pub(super) fn run(options: InspectOptions, is_json: bool) -> Result<(), Failure> {
-    let subject = Subject::open(&options.path)?;
+    let source = InspectSource::open(&options.path)?;
     let mut printer = Printer {
         out: BufWriter::new(io::stdout().lock()),
         is_json,
     };
     let bytes = |text: Option<OsString>| text.unwrap_or_default().into_vec();
     let shown = match options.view {
-        None => printer.summary(&subject, options.depth),
-        Some(View::List { prefix, revision }) => printer.list(&subject, &bytes(prefix), revision),
-        Some(View::History { key }) => printer.history(&subject, &key.into_vec()),
-        Some(View::Diff { prefix, from, to }) => printer.diff(&subject, &bytes(prefix), from, to),
-        Some(View::Quotas) => printer.quotas(&subject),
-        Some(View::Check) => printer.check(&subject),
+        None => printer.summary(&source, options.depth),
+        Some(View::List { prefix, revision }) => printer.list(&source, &bytes(prefix), revision),
+        Some(View::History { key }) => printer.history(&source, &key.into_vec()),
+        Some(View::Diff { prefix, from, to }) => printer.diff(&source, &bytes(prefix), from, to),
+        Some(View::Quotas) => printer.quotas(&source),
+        Some(View::Check) => printer.check(&source),
     };
     match shown.and_then(|()| Ok(printer.out.flush()?)) {
         // The reader has closed the pipe, as `head` does.
@@ -129,13 +129,13 @@ impl From<&FoundChange<'_>> for Found {
 
 /// The live keys that begin with a prefix, as of a revision.
 fn live(
-    subject: &Subject,
+    source: &InspectSource,
     prefix: &[u8],
     revision: i64,
 ) -> Result<BTreeMap<Box<[u8]>, Found>, Failure> {
-    subject.check_revision(revision)?;
+    source.check_revision(revision)?;
     let mut live = BTreeMap::new();
-    subject.visit(|found| {
+    source.visit(|found| {
         let key = found.user_key;
         if found.change.main > revision || !key.starts_with(prefix) {
             return;
@@ -207,15 +207,15 @@ struct Printer<W: Write> {
 }
 
 impl<W: Write> Printer<W> {
-    fn summary(&mut self, subject: &Subject, depth: usize) -> Result<(), Stopped> {
+    fn summary(&mut self, source: &InspectSource, depth: usize) -> Result<(), Stopped> {
         let mut prefixes: BTreeMap<Box<[u8]>, Sums> = BTreeMap::new();
-        subject.visit(|found| {
+        source.visit(|found| {
             let prefix = prefix_of(found.user_key, depth).into();
             let sums = prefixes.entry(prefix).or_default();
             sums.revisions += 1;
             sums.bytes_of_revisions += (found.user_key.len() + found.value.len()) as u64;
         })?;
-        for (key, found) in live(subject, b"", subject.revision())? {
+        for (key, found) in live(source, b"", source.revision())? {
             let sums = prefixes.get_mut(prefix_of(&key, depth));
             let sums = sums.expect("a live key has a history");
             sums.keys += 1;
@@ -224,7 +224,7 @@ impl<W: Write> Printer<W> {
         let named = |(prefix, sums)| Sums { prefix, ..sums };
         let mut prefixes: Vec<Sums> = prefixes.into_iter().map(named).collect();
         prefixes.sort_by_key(|sums| Reverse(sums.bytes_of_revisions));
-        let (revision, compacted) = (subject.revision(), subject.compacted_revision());
+        let (revision, compacted) = (source.revision(), source.compacted_revision());
         let keys: u64 = prefixes.iter().map(|sums| sums.keys).sum();
         if self.is_json {
             return self.json(&Summary {
@@ -261,17 +261,22 @@ impl<W: Write> Printer<W> {
         Ok(())
     }
 
-    fn list(&mut self, subject: &Subject, prefix: &[u8], revision: i64) -> Result<(), Stopped> {
-        let revision = subject.or_last(revision);
-        for (key, found) in live(subject, prefix, revision)? {
+    fn list(
+        &mut self,
+        source: &InspectSource,
+        prefix: &[u8],
+        revision: i64,
+    ) -> Result<(), Stopped> {
+        let revision = source.or_last(revision);
+        for (key, found) in live(source, prefix, revision)? {
             self.state(&key, &found, None)?;
         }
         Ok(())
     }
 
-    fn history(&mut self, subject: &Subject, key: &[u8]) -> Result<(), Stopped> {
+    fn history(&mut self, source: &InspectSource, key: &[u8]) -> Result<(), Stopped> {
         let mut written = Ok(());
-        subject.visit(|found| {
+        source.visit(|found| {
             if found.user_key != key || written.is_err() {
                 return;
             }
@@ -290,13 +295,13 @@ impl<W: Write> Printer<W> {
 
     fn diff(
         &mut self,
-        subject: &Subject,
+        source: &InspectSource,
         prefix: &[u8],
         from: i64,
         to: i64,
     ) -> Result<(), Stopped> {
-        let before = live(subject, prefix, from)?;
-        let after = live(subject, prefix, subject.or_last(to))?;
+        let before = live(source, prefix, from)?;
+        let after = live(source, prefix, source.or_last(to))?;
         let keys: BTreeSet<&Box<[u8]>> = before.keys().chain(after.keys()).collect();
         for key in keys {
             let mod_revision = |found: &Found| found.mod_revision;
@@ -322,9 +327,9 @@ impl<W: Write> Printer<W> {
         Ok(())
     }
 
-    fn quotas(&mut self, subject: &Subject) -> Result<(), Stopped> {
-        let live = live(subject, b"", subject.revision())?;
-        let quotas = subject.quotas()?.into_iter().map(|quota| {
+    fn quotas(&mut self, source: &InspectSource) -> Result<(), Stopped> {
+        let live = live(source, b"", source.revision())?;
+        let quotas = source.quotas()?.into_iter().map(|quota| {
             let sizes = live
                 .range(Box::<[u8]>::from(&quota.prefix[..])..)
                 .take_while(|(key, _)| key.starts_with(&quota.prefix))
@@ -343,8 +348,8 @@ impl<W: Write> Printer<W> {
         Ok(self.out.write_all(table.as_bytes())?)
     }
 
-    fn check(&mut self, subject: &Subject) -> Result<(), Stopped> {
-        let checked = subject.check()?;
+    fn check(&mut self, source: &InspectSource) -> Result<(), Stopped> {
+        let checked = source.check()?;
         for problem in &checked.problems {
             writeln!(self.out, "{problem}")?;
         }

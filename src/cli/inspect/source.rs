@@ -1,4 +1,4 @@
-//! The subject of `inspect`: a state on the disk or a database file, opened for reading.
+//! The source of `inspect`: a state on the disk or a database file, opened for reading.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,37 +12,37 @@ use crate::snapshot::{self, SnapshotFile};
 use crate::storage::data_dir::{DirContent, etcd_database};
 use crate::storage::{DataDir, Engine, Settings, look_into};
 
-pub(super) enum Subject {
+pub(super) enum InspectSource {
     Directory {
         store: Store,
         engine: Arc<Engine>,
-        /// Keeps servers out.
+        /// Holds the lock, so that no server starts on the directory.
         _dir: DataDir,
     },
     File(SnapshotFile),
 }
 
-/// The result of [`Subject::check`].
-pub(super) struct Checked {
+/// The result of [`InspectSource::check`].
+pub(super) struct CheckSummary {
     /// The summary to print if there are no problems.
     pub(super) read: String,
     pub(super) problems: Vec<String>,
 }
 
-impl Subject {
-    pub(super) fn open(path: &Path) -> Result<Subject, Failure> {
+impl InspectSource {
+    pub(super) fn open(path: &Path) -> Result<InspectSource, Failure> {
         check_exists(path)?;
         let of_etcd = etcd_database(path);
         if !path.is_dir() || DirContent::of(path)? == DirContent::Etcd {
             let file = if path.is_dir() { &of_etcd } else { path };
-            return Ok(Subject::File(SnapshotFile::open(file, false)?));
+            return Ok(InspectSource::File(SnapshotFile::open(file, false)?));
         }
         let dir = look_into(path)?;
         let engine = Arc::new(Engine::open_read_only(
             &dir.state_dir(),
             &Settings::default(),
         )?);
-        Ok(Subject::Directory {
+        Ok(InspectSource::Directory {
             store: Store::open_read_only(Arc::clone(&engine))?,
             engine,
             _dir: dir,
@@ -51,27 +51,27 @@ impl Subject {
 
     pub(super) fn revision(&self) -> i64 {
         match self {
-            Subject::Directory { store, .. } => store.revision(),
-            Subject::File(file) => file.revision(),
+            InspectSource::Directory { store, .. } => store.revision(),
+            InspectSource::File(file) => file.revision(),
         }
     }
 
     /// -1 if nothing was ever compacted.
     pub(super) fn compacted_revision(&self) -> i64 {
         match self {
-            Subject::Directory { store, .. } => store.compacted_revision(),
-            Subject::File(file) => file.compacted_revision(),
+            InspectSource::Directory { store, .. } => store.compacted_revision(),
+            InspectSource::File(file) => file.compacted_revision(),
         }
     }
 
     pub(super) fn quotas(&self) -> Result<Vec<Quota>, Failure> {
         Ok(match self {
-            Subject::Directory { store, .. } => Contents::read(&store.changes()?)?.quotas,
-            Subject::File(file) => snapshot::quotas(file)?,
+            InspectSource::Directory { store, .. } => Contents::read(&store.changes()?)?.quotas,
+            InspectSource::File(file) => snapshot::quotas(file)?,
         })
     }
 
-    /// 0 stands for the last one.
+    /// Replaces 0 with the current revision.
     pub(super) fn or_last(&self, revision: i64) -> i64 {
         match revision {
             0 => self.revision(),
@@ -92,31 +92,31 @@ impl Subject {
     /// Visits the changes that etcd would still hold, in the order of revisions.
     pub(super) fn visit(&self, mut visit: impl FnMut(&FoundChange<'_>)) -> Result<(), Failure> {
         match self {
-            Subject::Directory { store, .. } => store.changes()?.visit(|change| {
+            InspectSource::Directory { store, .. } => store.changes()?.visit(|change| {
                 let found = FoundChange::parse(change.key().as_ref(), change.record);
                 visit(&found.map_err(|problem| Failure::new(EXIT_ERROR, problem))?);
                 Ok(())
             }),
-            Subject::File(file) => Ok(file.visit(visit)?),
+            InspectSource::File(file) => Ok(file.visit(visit)?),
         }
     }
 
-    /// Reads everything, and compares what belongs together.
-    pub(super) fn check(&self) -> Result<Checked, Failure> {
+    /// Reads all rows or pages, and checks the references between them.
+    pub(super) fn check(&self) -> Result<CheckSummary, Failure> {
         let (store, engine) = match self {
-            // It was read from end to end when it was opened.
-            Subject::File(file) => {
+            // Opening the file has already read all of its pages.
+            InspectSource::File(file) => {
                 snapshot::check(file)?;
                 let read = match file.has_checksum() {
                     true => "all pages are sound, and the checksum is right",
                     false => "all pages are sound; the file has no checksum",
                 };
-                return Ok(Checked {
+                return Ok(CheckSummary {
                     read: read.to_owned(),
                     problems: Vec::new(),
                 });
             }
-            Subject::Directory { store, engine, .. } => (store, engine),
+            InspectSource::Directory { store, engine, .. } => (store, engine),
         };
         let checked = store.check();
         let mut problems: Vec<String> = checked.problems.iter().map(ToString::to_string).collect();
@@ -142,7 +142,7 @@ impl Subject {
                 }
             }
         }
-        Ok(Checked {
+        Ok(CheckSummary {
             read: format!("all {} rows are sound", checked.rows),
             problems,
         })
