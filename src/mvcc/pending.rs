@@ -35,6 +35,8 @@ pub(super) struct Pending {
     deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
     meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
+    /// The rows of a refused sweep could not be erased, so the commit must fail.
+    pub(super) failed_roll_back: Option<StorageError>,
 }
 
 /// A new row of `Log`, with the size of its key before and after.

@@ -70,6 +70,11 @@ impl Quotas {
         self.quotas.iter().zip(&*self.used).map(status).collect()
     }
 
+    /// `None` if the prefix has no quota.
+    pub(super) fn used(&self, prefix: &[u8]) -> Option<Size> {
+        self.search(prefix).ok().map(|at| self.used[at])
+    }
+
     pub(super) fn set(
         &mut self,
         rows: &mut impl MetaRows,

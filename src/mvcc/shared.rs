@@ -9,6 +9,7 @@ use super::quotas::Quotas;
 use super::revision::NEVER_COMPACTED;
 use crate::storage::{Engine, Generation};
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
@@ -19,6 +20,9 @@ pub(super) struct Shared {
     committed: ArcSwap<Committed>,
     pub(super) past_counts: PastCounts,
     pub(super) counted_ranges: CountedRanges,
+    /// Write-locked while a sweep is committed. Queries for sizes wait for the updated indexes,
+    /// because they would otherwise read the whole deletion from the log.
+    pub(super) sweep_commit: RwLock<()>,
     finished_revision: AtomicI64,
     /// The highest revision that a view found in the engine before it was published.
     viewed_revision: AtomicI64,
@@ -48,6 +52,7 @@ impl Shared {
             committed: ArcSwap::from_pointee(committed),
             past_counts: PastCounts::default(),
             counted_ranges: CountedRanges::default(),
+            sweep_commit: RwLock::default(),
             finished_revision: AtomicI64::new(NEVER_COMPACTED),
             viewed_revision: AtomicI64::new(0),
             previous_wanted: Arc::default(),

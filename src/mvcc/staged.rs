@@ -288,9 +288,11 @@ impl Drop for Staged<'_> {
         }
         self.pending.roll_back(&self.mark);
         if self.events.is_none() {
-            // After a failed write the engine refuses all others, so the commit reports it.
             let write = |batch| self.shared.engine.write(batch);
-            let _ = sweep::erase_after(&self.committed.generation, self.next.main - 1, write);
+            let erased = sweep::erase_after(&self.committed.generation, self.next.main - 1, write);
+            if let Err(error) = erased {
+                self.pending.failed_roll_back = Some(error);
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 /// A handle for reading, cheap to clone and usable from any thread. Reads see only whole
-/// commits and never wait for one.
+/// commits. Reads of keys never wait for one.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -64,6 +64,11 @@ impl Store {
     /// The number of live keys.
     pub fn keys_total(&self) -> i64 {
         self.shared.load().counts.total().keys
+    }
+
+    /// Whether queries for sizes would have to wait for the commit of a very large deletion.
+    pub fn is_committing_sweep(&self) -> bool {
+        self.shared.sweep_commit.is_locked_exclusive()
     }
 
     /// The exact size of a prefix.

@@ -34,8 +34,10 @@ impl UsageReader<'_> {
         read: impl FnOnce(UsageReader<'_>) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         loop {
+            let no_sweep = shared.sweep_commit.read();
             let committed = shared.load();
             let snapshot = committed.generation.snapshot_with_log();
+            drop(no_sweep);
             // A compaction publishes its revision before it removes anything.
             if shared.load().compacted_revision != committed.compacted_revision {
                 continue;

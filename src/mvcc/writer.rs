@@ -166,7 +166,10 @@ impl Writer {
     pub fn set_quota(&mut self, quota: &Quota) -> Result<Result<(), QuotaError>, StorageError> {
         assert!(self.is_clean(), "only committed keys can be measured");
         self.counts.update_bytes();
-        let used = quotas::measure(quota, &self.committed.generation, self.counts.counts())?;
+        let used = match self.quotas.used(&quota.prefix) {
+            Some(used) => used,
+            None => quotas::measure(quota, &self.committed.generation, self.counts.counts())?,
+        };
         Ok(self.quotas.set(&mut self.pending, quota, used))
     }
 
@@ -184,6 +187,9 @@ impl Writer {
     /// returns the new events. After an error the writer must not be used again.
     pub fn commit(&mut self, index: u64, term: u64) -> Result<Vec<RevisionEvents>, StorageError> {
         assert!(index >= self.applied.0, "the applied index never goes back");
+        if let Some(error) = self.pending.failed_roll_back.take() {
+            return Err(error);
+        }
         let revision = self.revision();
         let pending = std::mem::take(&mut self.pending);
         let mut batch = pending.to_batch();
@@ -191,6 +197,8 @@ impl Writer {
         if self.counts.is_save_due(self.compacted_revision) {
             self.counts.save(&mut batch);
         }
+        let lock = || self.shared.sweep_commit.write();
+        let _sweep_commit = pending.has_sweeps().then(lock);
         // Before the write: the cache must never be older than the engine.
         pending.update_cache(&self.committed.key_cache, revision);
         self.shared.engine.write(batch)?;

@@ -11,6 +11,10 @@ use crate::mvcc::Store;
 use crate::proto::space::{Quota, QuotaStatus};
 
 pub(super) fn refresh(store: &Store) {
+    // A scrape runs on a serving thread, so it keeps the last values instead of waiting.
+    if store.is_committing_sweep() {
+        return;
+    }
     match store.usage(b"") {
         Ok(usage) => {
             metrics::STELE_DATA_LIVE_BYTES.set(usage.bytes);

@@ -124,3 +124,14 @@ fn saved_counts_that_cannot_be_decoded_are_replaced() {
         assert_eq!(fixture.engine.get(Column::Meta, row_key), Ok(None));
     }
 }
+
+#[test]
+fn a_sweep_that_cannot_be_erased_fails_the_commit() {
+    let mut fixture = Fixture::new();
+    for key in ["a", "b", "c", "d", "e"] {
+        fixture.put(key, "");
+    }
+    overwrite(&fixture, Column::Deleted, b"r not a revision", b"");
+    super::delete(&mut fixture.writer.begin(), "a", "z");
+    assert!(fixture.writer.commit(9, 1).is_err());
+}
