@@ -175,17 +175,18 @@ impl SnapshotFile {
         let mut newest = FxHashMap::default();
         visit_rows(&self.reader, schema::KEY, |key, record| {
             let (main, sub, is_tombstone) = ChangeKey::parse(key)?;
+            if main > revision {
+                return Ok(());
+            }
             let user_key = match is_raised_revision(record) {
                 true => b"",
                 false => FoundChange::parse(key, record)?.user_key,
             };
             let hashes = hashers.each_ref().map(|hasher| hasher.hash_one(user_key));
-            if main <= revision {
-                match is_tombstone {
-                    true => newest.remove(&hashes),
-                    false => newest.insert(hashes, (main, sub)),
-                };
-            }
+            match is_tombstone {
+                true => newest.remove(&hashes),
+                false => newest.insert(hashes, (main, sub)),
+            };
             Ok(())
         })?;
         Ok(newest.into_values())
