@@ -20,8 +20,8 @@ use crate::proto::etcdserverpb::Member;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Initial {
     /// The members as `name=url,...`. `None` means this member alone.
-    pub cluster: Option<String>,
-    /// If set, `node` discovers the members and fills in `cluster`.
+    cluster: Option<String>,
+    /// If set, `node` discovers the members and calls [`Initial::set_discovered`].
     pub discovery: Option<Discovery>,
     /// The URLs that this member advertises to its peers, sorted.
     pub peer_urls: Vec<Url>,
@@ -54,23 +54,26 @@ pub struct Joining {
 
 impl Initial {
     pub(super) fn from_values(values: &FlagValues) -> Result<Initial, ConfigError> {
-        let peer_urls = advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?;
-        let discovery = discovery::discovery(values)?;
         Ok(Initial {
             cluster: Some(values.get(flags::INITIAL_CLUSTER)).filter(|text| !text.is_empty()),
-            cluster_token: match &discovery {
-                Some(Discovery::Service(service)) => service.token.clone(),
-                Some(Discovery::Dns(_)) | None => values.get(flags::INITIAL_CLUSTER_TOKEN),
-            },
+            cluster_token: values.get(flags::INITIAL_CLUSTER_TOKEN),
             joins_existing: values.get(flags::INITIAL_CLUSTER_STATE) == "existing",
-            peer_urls,
-            discovery,
+            peer_urls: advertised(values, flags::INITIAL_ADVERTISE_PEER_URLS)?,
+            discovery: discovery::discovery(values)?,
         })
     }
 
-    /// The id under which this member registers with a discovery service.
-    pub fn member_id(&self) -> u64 {
-        ids::member_id(&self.peer_urls, &self.cluster_token)
+    /// This member's id in a cluster with this token.
+    pub fn member_id(&self, cluster_token: &str) -> u64 {
+        ids::member_id(&self.peer_urls, cluster_token)
+    }
+
+    /// Sets the members, as `name=url,...`. A discovery service's token becomes the cluster token.
+    pub fn set_discovered(&mut self, cluster: String) {
+        self.cluster = Some(cluster);
+        if let Some(Discovery::Service(service)) = &self.discovery {
+            self.cluster_token = service.token.clone();
+        }
     }
 
     /// Validates the options for the first start of the member `name`. May block on DNS, to find

@@ -548,14 +548,15 @@ fn members_can_be_discovered() {
         service.given,
         "--discovery-endpoints=http://a:1,b:2 --discovery-token=t --discovery-user=..."
     );
-    // The discovery token becomes the cluster token.
-    service.initial.cluster = Some("default=http://localhost:2380,b=http://b:1".to_owned());
-    let Ok(FirstStart::New(bootstrap)) = service.initial.start("default") else {
-        panic!("{:?}", service.initial);
+    // The discovery token becomes the cluster token, but only if discovery runs.
+    let initial = &mut service.initial;
+    let size_and_id = |initial: &Initial| match initial.start("default") {
+        Ok(FirstStart::New(new)) => (new.members.len(), new.identity.member_id),
+        other => panic!("{other:?}"),
     };
-    assert_eq!(bootstrap.members.len(), 2);
-    let expected = config("--initial-cluster-token t").initial.member_id();
-    assert_eq!(bootstrap.identity.member_id, expected);
+    assert_eq!(size_and_id(initial), (1, initial.member_id("etcd-cluster")));
+    initial.set_discovered("default=http://localhost:2380,b=http://b:1".to_owned());
+    assert_eq!(size_and_id(initial), (2, initial.member_id("t")));
 }
 
 #[test]

@@ -65,7 +65,9 @@ pub(super) async fn open(config: &Config, dir: LockedDir) -> Result<Opened, Star
 /// Determines this member's ids and its peers, and writes them to the empty state.
 async fn begin(config: &Config, engine: Arc<Engine>) -> Result<Identity, StartError> {
     let (mut initial, name) = (config.initial.clone(), config.name.clone());
-    initial.cluster = discover(config).await?.or(initial.cluster);
+    if let Some(members) = discover(config).await? {
+        initial.set_discovered(members);
+    }
     let (start, (identity, members)) = match spawn_blocking(move || initial.start(&name)).await?? {
         FirstStart::New(new) => {
             check_founders(config, &new).await?;

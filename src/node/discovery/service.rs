@@ -64,7 +64,8 @@ async fn register_and_wait(
     config: &Config,
 ) -> Result<String, ServiceError> {
     let folder = format!("/_etcd/registry/{}", service.token);
-    let own_key = format!("{folder}/members/{:x}", config.initial.member_id());
+    let id = config.initial.member_id(&service.token);
+    let own_key = format!("{folder}/members/{id:x}");
     let urls = config.initial.peer_urls.iter();
     let own_value = Vec::from_iter(urls.map(|url| format!("{}={url}", config.name))).join(",");
     let mut keys = Keys::connect(service).await?;
