@@ -23,7 +23,7 @@ pub(super) struct EtcdData {
     pub(super) member_changes: Vec<Entry>,
     pub(super) tail: Tail,
     /// Holds etcd's lock on the log.
-    _log: wal::Reader,
+    _log: wal::WalReader,
 }
 
 /// The part of the log that is not in the database.
@@ -50,7 +50,7 @@ impl EtcdData {
                 give up the last writes with `stele snapshot restore --skip-hash-check`";
             return Err(unfit(wal_dir, problem));
         };
-        let log = wal::Reader::open(wal_dir)?;
+        let log = wal::WalReader::open(wal_dir)?;
         let (mut database, mut rows) = read_database(&snap_dir.join("db"), opened)?;
         let mut contents = log.read(rows.cluster.applied.0)?;
         // etcd records a snapshot from the leader before it puts the database in place.

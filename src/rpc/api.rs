@@ -15,7 +15,7 @@ use super::authorizer::{Authorizer, Right};
 use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
 use super::contenders::Contenders;
-use super::grpc::{BoxFuture, Cardinality, IntoReply, Leadership, Method, RawMessage, Reply};
+use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
 use super::health::HealthService;
 use super::kv::KvService;
 use super::lease::LeaseService;
@@ -27,7 +27,7 @@ use crate::consensus::Consensus;
 use crate::traces::Tracer;
 
 /// Decodes a request and answers it.
-pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<Reply>>;
+pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<CallReply>>;
 
 macro_rules! methods {
     ($($service:literal $field:ident {
@@ -164,7 +164,7 @@ impl Api {
         caller: Caller,
         request: RawMessage,
         function: impl FnOnce(Call<In>) -> Running,
-    ) -> Result<Reply>
+    ) -> Result<CallReply>
     where
         In: Message + Name + Default + 'static,
         Out: IntoReply,

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::Result;
 
 use super::blocking::{run_blocking, spawn_on};
-use super::grpc::{self, IntoReply, Pipe, Reply, Streaming};
+use super::grpc::{self, CallReply, IntoReply, Pipe, Streaming};
 use super::reservation::{LARGE_BYTES, Reservation};
 use crate::mvcc::Unread;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
@@ -115,11 +115,11 @@ impl<M: Split> ListResponse<M> {
 }
 
 impl<M: Split> IntoReply for ListResponse<M> {
-    fn into_reply(mut self) -> Result<Reply> {
+    fn into_reply(mut self) -> Result<CallReply> {
         if self.bytes < LARGE_BYTES {
             let mut encoded = Vec::new();
             grpc::encode(&self.message, self.bytes, &mut encoded)?;
-            return Ok(Reply::Encoded(encoded));
+            return Ok(CallReply::Encoded(encoded));
         }
         let memory = take(&mut self.memory);
         let streaming = Streaming::new(|pipe| async move { self.send(&pipe).await });

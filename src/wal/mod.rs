@@ -48,6 +48,6 @@ pub use disk::{Directory, DiskDirectory, SegmentFile};
 pub use error::WalError;
 pub use log::{Wal, create};
 pub use raft::eraftpb::{Entry, EntryType, HardState};
-pub use reader::{LogContents, Reader, first_index, metadata};
+pub use reader::{LogContents, WalReader, first_index, metadata};
 pub use record::Metadata;
 pub use writer::WalSettings;

@@ -31,7 +31,7 @@ pub fn first_index(dir: &Path) -> Result<Option<u64>, WalError> {
 }
 
 /// A reader of an etcd log. It holds the same file lock as etcd until it is dropped.
-pub struct Reader {
+pub struct WalReader {
     dir: DiskDirectory,
     ids: Vec<SegmentId>,
     last: Segment,
@@ -48,13 +48,13 @@ pub struct LogContents {
     pub entries: Vec<Entry>,
 }
 
-impl Reader {
-    pub fn open(path: &Path) -> Result<Reader, WalError> {
+impl WalReader {
+    pub fn open(path: &Path) -> Result<WalReader, WalError> {
         let dir = DiskDirectory(path.to_owned());
         let ids = segment::list(&dir)?;
         let last = ids.last().ok_or_else(|| WalError::NoLog(path.to_owned()))?;
         let last = Segment::lock(&dir, *last)?;
-        Ok(Reader { dir, ids, last })
+        Ok(WalReader { dir, ids, last })
     }
 
     /// Reads the entries starting at index `from`. Skips a torn last write with a warning.
@@ -62,7 +62,7 @@ impl Reader {
         self.read_with(from, |_| true)
     }
 
-    /// Like [`Reader::read`], but saves memory by dropping the data of each entry for which
+    /// Like [`WalReader::read`], but saves memory by dropping the data of each entry for which
     /// `keep_data` returns false.
     pub fn read_with(
         &self,

@@ -143,7 +143,7 @@ fn a_new_term_replaces_entries_of_earlier_segments() {
         assert_eq!(read_all(&wal), expected[applied as usize..]);
         assert_eq!(wal.hard_state(), state(3, 2, 19));
     }
-    let reader = Reader::open(fixture.settings.dir.path()).unwrap();
+    let reader = WalReader::open(fixture.settings.dir.path()).unwrap();
     assert_eq!(reader.read(10).unwrap().entries, expected[9..]);
 }
 

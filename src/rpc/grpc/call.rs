@@ -1,6 +1,6 @@
 //! One call, from its headers to its status.
 //!
-//! A call waits for its request message, runs its method, and sends the [`Reply`]. A get
+//! A call waits for its request message, runs its method, and sends the [`CallReply`]. A get
 //! does all of that in one poll. The client's deadline can end it in any stage.
 
 use std::borrow::Cow;
@@ -15,7 +15,7 @@ use super::io::CallIo;
 use super::message::{self, MessageReader};
 use super::metadata::CallMetadata;
 use super::record::{CallRecord, Tally};
-use super::{BoxFuture, Cardinality, RawMessage, Reply, Streaming};
+use super::{BoxFuture, CallReply, Cardinality, RawMessage, Streaming};
 use crate::http::ClientInfo;
 use crate::rpc::api::{Api, RunMethod};
 use crate::rpc::caller::Caller;
@@ -37,7 +37,7 @@ pub struct ActiveCall {
 
 enum CallStage {
     Receiving(RunMethod, Caller),
-    Running(BoxFuture<Result<Reply>>),
+    Running(BoxFuture<Result<CallReply>>),
     Sending(Streaming),
     Finished,
 }
@@ -155,11 +155,11 @@ impl ActiveCall {
                     self.record
                         .answered(api.tracer.as_ref(), api.slow_request, Code::Ok);
                     match reply {
-                        Reply::Encoded(encoded) => {
+                        CallReply::Encoded(encoded) => {
                             self.send_encoded(encoded, transport, tally);
                             CallStage::Finished
                         }
-                        Reply::Streaming(mut streaming) => {
+                        CallReply::Streaming(mut streaming) => {
                             transport.begin(&[("content-type", &self.content_type)]);
                             self.memory = streaming.memory.take().map(Arc::new);
                             if let Some(memory) = &self.memory {

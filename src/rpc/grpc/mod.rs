@@ -32,7 +32,7 @@ pub use connection::{GrpcConnection, GrpcServices};
 pub(super) use leadership::Leadership;
 pub(super) use message::{RawMessage, encode, prefix};
 pub(super) use method::{Cardinality, Method};
-pub(super) use reply::{IntoReply, Reply};
+pub(super) use reply::{CallReply, IntoReply};
 #[cfg(test)]
 pub(super) use streaming::capture;
 pub(super) use streaming::{Pipe, Streaming};

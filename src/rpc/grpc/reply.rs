@@ -8,7 +8,7 @@ use tonic::Result;
 use super::{Streaming, message};
 
 /// The result of a method, ready to be sent.
-pub(in crate::rpc) enum Reply {
+pub(in crate::rpc) enum CallReply {
     /// One message with its prefix.
     Encoded(Vec<u8>),
     Streaming(Streaming),
@@ -16,7 +16,7 @@ pub(in crate::rpc) enum Reply {
 
 /// The types that a method may return.
 pub(in crate::rpc) trait IntoReply: Any + Sized {
-    fn into_reply(self) -> Result<Reply>;
+    fn into_reply(self) -> Result<CallReply>;
 
     /// The response message, for the audit log.
     fn message(&self) -> &dyn Any {
@@ -25,15 +25,15 @@ pub(in crate::rpc) trait IntoReply: Any + Sized {
 }
 
 impl<M: Message + 'static> IntoReply for M {
-    fn into_reply(self) -> Result<Reply> {
+    fn into_reply(self) -> Result<CallReply> {
         let mut encoded = Vec::new();
         message::encode(&self, self.encoded_len(), &mut encoded)?;
-        Ok(Reply::Encoded(encoded))
+        Ok(CallReply::Encoded(encoded))
     }
 }
 
 impl IntoReply for Streaming {
-    fn into_reply(self) -> Result<Reply> {
-        Ok(Reply::Streaming(self))
+    fn into_reply(self) -> Result<CallReply> {
+        Ok(CallReply::Streaming(self))
     }
 }
