@@ -5,6 +5,7 @@
 //! the files, and `citations.rs` checks references in comments and docs.
 
 mod citations;
+mod cycles;
 mod source;
 #[path = "../support/statements.rs"]
 #[allow(unreachable_pub, reason = "other test binaries share the file")]
@@ -232,8 +233,8 @@ const NO_MODULES: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "misc", "manager", "types",
 ];
 
-/// Rooms in which no two types have one name: one search finds one thing.
-const NAMED_ONCE: &[&str] = &["consensus", "machine", "storage"];
+/// Names that several types may have. By convention they are used with their module: `bolt::Error`.
+const REPEATABLE_NAMES: &[&str] = &["Error", "Result"];
 
 /// The maximum length of a file, without its unit tests.
 const MAX_LINES: usize = 600;
@@ -426,20 +427,17 @@ fn names_are_meaningful() {
     wrong.assert_none();
 }
 
+/// Types that are private to one file may have any name.
 #[test]
-fn one_search_finds_one_type() {
+fn no_two_shared_types_have_the_same_name() {
     let mut wrong = Findings::default();
-    for room in NAMED_ONCE {
-        let mut declared: HashMap<String, String> = HashMap::new();
-        for source in read_sources() {
-            if source.module() != *room {
-                continue;
-            }
-            for (line, name) in source.declared_types() {
-                if let Some(other) = declared.insert(name.to_owned(), source.path.clone()) {
-                    let what = format!("{name} is also a type of {other}");
-                    wrong.add(&source, line, what);
-                }
+    let mut declared = HashMap::new();
+    for source in read_sources() {
+        for (line, name) in source.shared_types() {
+            if let Some(other) = declared.insert(name.to_owned(), source.path.clone())
+                && !REPEATABLE_NAMES.contains(&name)
+            {
+                wrong.add(&source, line, format!("{other} also has a type {name}"));
             }
         }
     }

@@ -19,9 +19,11 @@ pub(crate) struct Source {
     test_lines: usize,
 }
 
-/// A path into the crate, without the leading `crate::`.
+/// A path in a `use` declaration or an expression.
 pub(crate) struct Import {
     pub(crate) path: String,
+    /// The last segment of the path, or its alias.
+    pub(crate) name: String,
     pub(crate) line: usize,
 }
 
@@ -68,7 +70,7 @@ fn collect(name: &'static str, root: &Path, folder: &Path, sources: &mut Vec<Sou
 }
 
 impl Source {
-    fn new(root: &'static str, path: String, text: String) -> Source {
+    pub(crate) fn new(root: &'static str, path: String, text: String) -> Source {
         let is_tests = path.ends_with("tests.rs") || path.contains("/tests/");
         let (code, test_lines) = if is_tests {
             (String::new(), text.lines().count())
@@ -124,11 +126,41 @@ impl Source {
         for at in words(&self.code, root) {
             let rest = &self.code[at + root.len()..];
             if let Some(tree) = rest.strip_prefix("::") {
-                let mut paths = Vec::new();
-                expand(tree, "", &mut paths);
-                let line = self.line_of(at);
-                imports.extend(paths.into_iter().map(|path| Import { path, line }));
+                expand(tree, "", self.line_of(at), &mut imports);
             }
+        }
+        imports
+    }
+
+    /// The file as a module, such as `src::mvcc::store` or `benches::load`.
+    pub(crate) fn module_path(&self) -> String {
+        let segments = self.path.trim_end_matches(".rs").split('/');
+        let segments = segments.filter(|name| !["mod", "lib", "main"].contains(name));
+        segments.fold(self.root.to_owned(), |path, name| path + "::" + name)
+    }
+
+    /// All imported paths in the form of [`Source::module_path`]. Other crates appear as
+    /// submodules of this file.
+    pub(crate) fn absolute_imports(&self) -> Vec<Import> {
+        let trees = words(&self.code, "use").map(|at| at + "use".len());
+        let paths = words(&self.code, "crate").chain(words(&self.code, "super"));
+        let mut imports = Vec::new();
+        for at in trees.chain(paths.filter(|&at| !self.code[..at].ends_with("::"))) {
+            expand(&self.code[at..], "", self.line_of(at), &mut imports);
+        }
+        let own = self.module_path();
+        // Each folder in `benches` is a crate.
+        let root_len = if self.root == "src" { 1 } else { 2 };
+        for import in &mut imports {
+            let mut path: Vec<&str> = own.split("::").collect();
+            for segment in import.path.split("::") {
+                match segment {
+                    "crate" => path.truncate(root_len),
+                    "super" => path.truncate(root_len.max(path.len() - 1)),
+                    _ => path.push(segment),
+                }
+            }
+            import.path = path.join("::");
         }
         imports
     }
@@ -175,9 +207,12 @@ impl Source {
         ])
     }
 
-    /// Omits type aliases, because most are associated types.
-    pub(crate) fn declared_types(&self) -> Vec<(usize, &str)> {
-        self.declared_with(&["struct", "enum", "trait"])
+    /// The types, traits and aliases that other files can use.
+    pub(crate) fn shared_types(&self) -> Vec<(usize, &str)> {
+        let lines: Vec<&str> = self.code.lines().collect();
+        let mut types = self.declared_with(&["struct", "enum", "trait", "type"]);
+        types.retain(|(line, _)| lines[line - 1].trim_start().starts_with("pub"));
+        types
     }
 
     fn declared_with(&self, keywords: &[&str]) -> Vec<(usize, &str)> {
@@ -201,7 +236,7 @@ impl Source {
 
 /// Expands a `use` tree or an expression's leading path under `prefix`. Returns the number of bytes
 /// consumed.
-fn expand(tree: &str, prefix: &str, paths: &mut Vec<String>) -> usize {
+fn expand(tree: &str, prefix: &str, line: usize, imports: &mut Vec<Import>) -> usize {
     let mut taken = 0;
     let mut path = prefix.to_owned();
     loop {
@@ -216,7 +251,7 @@ fn expand(tree: &str, prefix: &str, paths: &mut Vec<String>) -> usize {
                     Some('}') => return taken + 1,
                     Some(',') => taken += 1,
                     Some(_) => {
-                        let part = expand(&tree[taken..], &path, paths);
+                        let part = expand(&tree[taken..], &path, line, imports);
                         if part == 0 {
                             return taken;
                         }
@@ -238,12 +273,12 @@ fn expand(tree: &str, prefix: &str, paths: &mut Vec<String>) -> usize {
             taken += 2;
             continue;
         }
-        paths.push(path);
-        let alias = &tree[taken..];
-        if let Some(name) = alias.trim_start().strip_prefix("as ") {
-            let name_end = name.find(|c: char| !is_word(c)).unwrap_or(name.len());
-            taken += alias.len() - name.len() + name_end;
+        let mut name = path.rsplit("::").next().unwrap_or_default().to_owned();
+        if let Some(alias) = tree[taken..].trim_start().strip_prefix("as ") {
+            name = alias.chars().take_while(|c| is_word(*c)).collect();
+            taken = tree.len() - alias.len() + name.len();
         }
+        imports.push(Import { path, name, line });
         return taken;
     }
 }
@@ -437,6 +472,12 @@ mod tests {
         assert_eq!(source.lines_with_path_segment("thread"), [1]);
         assert_eq!(source.lines_with_path_segment("Instant"), [1, 3]);
         assert!(source.lines_with_path_segment("rand").is_empty());
+    }
+
+    #[test]
+    fn private_types_are_not_shared() {
+        let source = source("struct A;\npub(super) enum B {}\ntype C = A;\npub type D = B;");
+        assert_eq!(source.shared_types(), [(2, "B"), (4, "D")]);
     }
 
     #[test]

@@ -1,0 +1,101 @@
+//! Refuses import cycles between files.
+//!
+//! An import points to the file that defines the item, also if it goes through a re-export.
+//! Imports between a module and its own submodules do not count, because they form one unit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::is_at_or_below;
+use crate::source::{Import, Source, read_all_sources};
+
+/// Imports that may close a cycle: the importing module, the imported one, and the reason.
+/// Modules are written as `src::rpc::grpc` and include their submodules.
+const ALLOWED: &[(&str, &str, &str)] = &[];
+
+/// Pairs of an importing and an imported module.
+type Edges = BTreeSet<(String, String)>;
+
+#[test]
+fn files_do_not_import_each_other_in_a_cycle() {
+    let mut edges = only_cycles(&edges(&read_all_sources()));
+    for (importing, imported, _reason) in ALLOWED {
+        let before = edges.len();
+        edges
+            .retain(|(from, to)| !is_at_or_below(from, importing) || !is_at_or_below(to, imported));
+        assert!(
+            edges.len() < before,
+            "{importing} -> {imported} is in no cycle; remove it from ALLOWED"
+        );
+    }
+    let lines = only_cycles(&edges).into_iter();
+    let lines: String = lines
+        .map(|(from, to)| format!("\n{from} -> {to}"))
+        .collect();
+    assert!(lines.is_empty(), "these imports form cycles:{lines}");
+}
+
+fn edges(sources: &[Source]) -> Edges {
+    let mut modules: BTreeMap<String, Vec<Import>> = BTreeMap::new();
+    for source in sources {
+        let imports = modules.entry(source.module_path()).or_default();
+        imports.extend(source.absolute_imports());
+    }
+    let mut edges = Edges::new();
+    for (from, imports) in &modules {
+        for import in imports {
+            let to = defining_module(&modules, &import.path);
+            if !is_at_or_below(from, &to) && !is_at_or_below(&to, from) {
+                edges.insert((from.clone(), to));
+            }
+        }
+    }
+    edges
+}
+
+/// Finds the innermost file in `path`. If that file only imports the item, follows the import.
+fn defining_module(modules: &BTreeMap<String, Vec<Import>>, path: &str) -> String {
+    let mut path = path;
+    let mut seen = BTreeSet::new();
+    loop {
+        let (mut module, mut item) = (path, "");
+        while !modules.contains_key(module) {
+            (module, item) = module
+                .rsplit_once("::")
+                .expect("each crate has a root file");
+        }
+        match modules[module].iter().find(|import| import.name == item) {
+            Some(import) if !item.is_empty() && seen.insert(path) => path = &import.path,
+            _ => return module.to_owned(),
+        }
+    }
+}
+
+/// Keeps the edges whose target leads back to their source.
+fn only_cycles(edges: &Edges) -> Edges {
+    let leads_back = |(source, target): &&(String, String)| {
+        let (mut seen, mut pending) = (BTreeSet::new(), vec![target]);
+        while let Some(module) = pending.pop() {
+            let outgoing = edges.range((module.clone(), String::new())..);
+            let outgoing = outgoing.take_while(|(from, _)| from == module);
+            pending.extend(outgoing.map(|(_, to)| to).filter(|to| seen.insert(*to)));
+        }
+        seen.contains(source)
+    };
+    edges.iter().filter(leads_back).cloned().collect()
+}
+
+#[test]
+fn a_cycle_through_a_re_export_is_found() {
+    let files = [
+        ("lib.rs", ""),
+        ("m/mod.rs", "pub use a::A as Renamed; use d::D;"),
+        ("m/a.rs", "use super::{Error, b::B};"),
+        ("m/b.rs", "fn f() { crate::m::c::g() }"),
+        ("m/c.rs", "use super::Renamed; use super::d::D;"),
+        ("m/d.rs", "use super::Error; #[cfg(test)] use super::a;"),
+    ];
+    let sources = files.map(|(path, text)| Source::new("src", path.into(), text.into()));
+    let cycle = [("a", "b"), ("b", "c"), ("c", "a")];
+    let cycle = cycle.map(|(from, to)| (format!("src::m::{from}"), format!("src::m::{to}")));
+    assert_eq!(only_cycles(&edges(&sources)), cycle.into());
+}
