@@ -12,8 +12,8 @@ ARG GO_IMAGE=golang:1.26-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build
-# A binary in the build context, such as prebuilt/stele, to use instead of compiling one.
-# Put the output of scripts/notices.py into NOTICES then.
+# The path of a binary in the build context, such as prebuilt/stele, to use instead of compiling. If
+# you set it, also write the output of scripts/notices.py to NOTICES.
 ARG PREBUILT=
 WORKDIR /src
 # Install the build tools before copying the sources, so that this layer stays cached.
@@ -40,8 +40,8 @@ RUN mkdir /out /licences && \
     ln -s stele /out/etcd && \
     ln -s stele /out/etcdutl
 
-# etcd's own etcdctl, at the version that the tests compare with: health checks,
-# chart hooks and people call it inside the container.
+# Builds etcd's own etcdctl, at the version that the tests use. Health checks, chart hooks and
+# operators run it inside the container.
 FROM ${GO_IMAGE} AS tools
 ARG PREBUILT_ETCDCTL=
 WORKDIR /src
@@ -63,8 +63,8 @@ LABEL org.opencontainers.image.title="stele" \
     org.opencontainers.image.description="A drop-in replacement for etcd: its 3.7 API over RocksDB" \
     org.opencontainers.image.source="https://github.com/stele-db/stele" \
     org.opencontainers.image.licenses="Apache-2.0"
-# Compose files written for etcd's Alpine images check health with wget. It must be BusyBox's:
-# GNU's --spider sends HEAD, which /health refuses.
+# Compose files written for etcd's Alpine images check health with wget. Install BusyBox's wget,
+# because GNU's `wget --spider` sends a HEAD request, which /health refuses.
 RUN if ! command -v wget && command -v apt-get; then \
         apt-get update && apt-get install --yes --no-install-recommends busybox && \
         ln -s "$(command -v busybox)" /usr/bin/wget && \
@@ -87,15 +87,15 @@ RUN echo 'etcd:x:1001:' >>/etc/group && \
     stele --version && etcdctl version
 # Lets the server read ALLOW_NONE_AUTHENTICATION, ETCD_ROOT_PASSWORD and the like.
 ENV STELE_BITNAMI_VARIABLES=yes
-# No USER, as in etcd's image: static pods and compose files mount directories and keys that
-# only root may read. `--user 1001` works as well.
+# As in etcd's image, USER is not set, because static pods and compose files mount directories and
+# keys that only root may read. `--user 1001` works as well.
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380
 # On SIGTERM the server drains, flushes and exits with 0.
 STOPSIGNAL SIGTERM
-# The first check runs after one interval, and Docker before 25 has no --start-interval.
-# Thirty retries outlast an election.
+# The interval is short because the first check runs only after one interval, and Docker before 25
+# has no --start-interval. Thirty retries keep the container healthy through an election.
 HEALTHCHECK --interval=1s --timeout=10s --start-period=30s --retries=30 \
     CMD ["stele", "healthcheck", "--if-member"]
 ENTRYPOINT ["entry"]

@@ -3,8 +3,8 @@
 #   docker compose -f docker/cluster.yaml up
 #   etcdctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status --cluster -w table
 #
-# A `name:` here would give existing users new, empty volumes. For a new cluster, export
-# COMPOSE_PROJECT_NAME.
+# This file sets no `name:`, because a new project name would give existing users new, empty
+# volumes. To start a separate cluster, export COMPOSE_PROJECT_NAME.
 #
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 x-member: &member
@@ -18,17 +18,17 @@ x-member: &member
       RUNTIME_IMAGE: ${RUNTIME_IMAGE:-debian:bookworm-slim}
   user: "1001:1001"
   restart: unless-stopped
-  # A clean stop usually takes under a second. This leaves more margin than Docker's default of ten.
+  # A clean stop usually takes under a second. This leaves more margin than Docker's default 10 s.
   stop_grace_period: 30s
 
 x-environment: &environment
   ETCD_DATA_DIR: /var/lib/etcd
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
-  # The same on all members: they compute the cluster's ids from it.
+  # This must be the same on all members, because they compute the member and cluster ids from it.
   ETCD_INITIAL_CLUSTER: stele1=http://stele1:2380,stele2=http://stele2:2380,stele3=http://stele3:2380
-  # `existing` for a member that is added later or replaces a lost one. A member with data
-  # ignores it.
+  # Set this to `existing` for a member that is added later or replaces a lost one. A member that
+  # already has data ignores the setting.
   ETCD_INITIAL_CLUSTER_STATE: ${ETCD_INITIAL_CLUSTER_STATE:-new}
   ETCD_INITIAL_CLUSTER_TOKEN: stele-cluster
 

@@ -2,7 +2,8 @@
 #
 #   docker compose -f docker/single.yaml up
 #
-# A `name:` here would give existing users a new, empty volume; ../compose.yaml has one.
+# Unlike ../compose.yaml, this file sets no `name:`, because a new project name would give existing
+# users a new, empty volume.
 #
 # BUILD_IMAGE, GO_IMAGE and RUNTIME_IMAGE override the Dockerfile's base images.
 services:
@@ -28,8 +29,7 @@ services:
     volumes:
       - data:/var/lib/etcd
     restart: unless-stopped
-    # A clean stop usually takes under a second. This leaves more margin than Docker's default of
-    # ten.
+    # A clean stop usually takes under a second. This leaves more margin than Docker's default 10 s.
     stop_grace_period: 30s
 
 volumes:

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The functions that jobs written for Bitnami's image call, such as the chart's defragmentation.
+# Functions for jobs that were written for Bitnami's image, such as the chart's defragmentation job.
 
 # Prints etcdctl's flags for TLS.
 etcdctl_auth_norbac_flags() {

@@ -31,7 +31,7 @@ mkdir -p "$ETCD_SNAPSHOTS_DIR"
 new=$ETCD_SNAPSHOTS_DIR/db-$(date --utc +%F_%H-%M)
 save "$new" || fail "no snapshot could be saved from the pods of $ETCD_CLUSTER_DOMAIN"
 
-# The names sort by time. An interrupted download (.part) must not displace a complete file.
+# File names sort by time. An interrupted download (.part) does not count towards the limit.
 for file in "$ETCD_SNAPSHOTS_DIR"/db-*; do
     [[ $file == "$new" || $file == *.part ]] || printf '%s\0' "$file"
 done | head --zero-terminated --lines "-$ETCD_SNAPSHOT_HISTORY_LIMIT" | xargs --null rm -f

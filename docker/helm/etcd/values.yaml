@@ -19,7 +19,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Raising it adds members, lowering it removes those with the highest numbers.
+# Raising this number adds members. Lowering it removes the members with the highest ordinals.
 replicaCount: 1
 updateStrategy:
   type: RollingUpdate
@@ -35,7 +35,7 @@ auth:
     # Create the user root and turn authentication on at the first start.
     create: true
     allowNoneAuthentication: true
-    # If empty, it is generated at the first installation.
+    # If empty, a password is generated at the first installation.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: ""
@@ -45,7 +45,7 @@ auth:
     type: jwt
     privateKey:
       filename: jwt-token.pem
-      # If empty, it is generated at the first installation.
+      # If empty, a key is generated at the first installation.
       existingSecret: ""
     signMethod: RS256
     ttl: 10m
@@ -67,7 +67,8 @@ autoCompactionRetention: ""
 initialClusterToken: etcd-cluster-k8s
 logLevel: info
 
-# Any flag of the server: ETCD_CFG_QUOTA_BACKEND_BYTES for --quota-backend-bytes.
+# These can set any server flag. For example, ETCD_CFG_QUOTA_BACKEND_BYTES sets
+# --quota-backend-bytes.
 extraEnvVars: []
 extraEnvVarsCM: ""
 extraEnvVarsSecret: ""
