@@ -32,7 +32,7 @@ const (
 type Leadership interface {
 	// Campaign waits until the candidate leads.
 	Campaign(ctx context.Context, candidate string)
-	// Claim is the condition that holds as long as nobody else has been elected.
+	// Claim returns a condition that is true until another candidate is elected.
 	Claim() clientv3.Cmp
 	// StandStill stops all renewals without the candidate noticing, as if its process were paused.
 	StandStill()
@@ -107,7 +107,7 @@ type record struct {
 type byRecord struct {
 	client *clientv3.Client
 	key    string
-	// The revision of the record as this candidate has written it.
+	// The revision at which this candidate last wrote the record.
 	revision int64
 }
 

@@ -1,4 +1,4 @@
-// A cache that equals the store: list, then watch.
+// List, then watch: how to keep a cache in sync with the store.
 //
 // Controllers keep objects in a cache. They list everything once, in pages at one revision, and
 // then watch from the next revision. This cache does so while others write. It then disconnects

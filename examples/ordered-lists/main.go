@@ -82,8 +82,8 @@ func checkOptions(ctx context.Context, client *clientv3.Client, prefix string) {
 	support.Check(slices.IsSorted(descending), "only who asks for descending keys gets them")
 }
 
-// checkPages goes through pages of one revision while others write, and compares them with the whole
-// list of that revision.
+// checkPages reads a list page by page at one revision while other clients write. It compares the
+// result with an unpaged list at that revision.
 func checkPages(ctx context.Context, client *clientv3.Client, prefix string) {
 	var paged []string
 	var revision int64
@@ -129,7 +129,7 @@ func change(ctx context.Context, client *clientv3.Client, prefix string) (last i
 	return last
 }
 
-// collect takes the events up to a revision from the watch.
+// collect reads events from the watch until it reaches the given revision.
 func collect(watch clientv3.WatchChan, until int64) (events []*clientv3.Event) {
 	for {
 		response, open := <-watch
@@ -163,7 +163,7 @@ func (c *sortedOnArrival) Apply(event *clientv3.Event) {
 
 func (c *sortedOnArrival) List() []string { return slices.Clone(c.keys) }
 
-// sortedWhenListed is a hash table.
+// sortedWhenListed keeps the keys in a hash table and sorts them for each list.
 type sortedWhenListed struct{ keys map[string]struct{} }
 
 func (c *sortedWhenListed) Apply(event *clientv3.Event) {

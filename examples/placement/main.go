@@ -56,7 +56,7 @@ func (i Inventory) read(ctx context.Context) (provider Provider, generation int6
 	return provider, response.Kvs[0].Version
 }
 
-// change writes the provider, and an allocation beside it, if the generation is still the same.
+// change writes the provider and runs one more operation, if the generation is still the same.
 func (i Inventory) change(ctx context.Context, provider Provider, generation int64, beside clientv3.Op) error {
 	value, err := json.Marshal(provider)
 	support.Must(err)

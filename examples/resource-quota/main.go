@@ -54,7 +54,7 @@ func (n Namespace) readQuota(ctx context.Context) (quota Quota, resourceVersion 
 	return quota, response.Kvs[0].ModRevision
 }
 
-// writeQuota refuses if the quota is no longer the version that was read.
+// writeQuota fails if the quota has changed since it was read.
 func (n Namespace) writeQuota(ctx context.Context, quota Quota, resourceVersion int64) error {
 	value, err := json.Marshal(quota)
 	support.Must(err)
@@ -68,8 +68,8 @@ func (n Namespace) writeQuota(ctx context.Context, quota Quota, resourceVersion 
 	return err
 }
 
-// Create charges the quota and creates the pod. The error `between` simulates a failure after the
-// charge.
+// Create charges the quota and creates the pod. To simulate a failure between these two steps, pass
+// an error as the last argument.
 func (n Namespace) Create(ctx context.Context, pod string, between error) (conflicts int, err error) {
 	for {
 		quota, resourceVersion := n.readQuota(ctx)
@@ -94,14 +94,14 @@ func (n Namespace) Create(ctx context.Context, pod string, between error) (confl
 }
 
 // Resync is the controller that refunds charges without a pod. A pod that is still being created
-// looks the same, so it corrects only a quota that is unchanged since the last check. The time
-// between checks must be longer than a creation takes.
+// also has such a charge, so Resync corrects only a quota that is unchanged since the last check.
+// The time between checks must be longer than it takes to create a pod.
 type Resync struct {
 	namespace Namespace
 	lastSeen  int64
 }
 
-// Look returns the number of charges that it refunded.
+// Look runs one check and returns the number of charges that it refunded.
 func (r *Resync) Look(ctx context.Context) int {
 	quota, resourceVersion := r.namespace.readQuota(ctx)
 	isUntouched := resourceVersion == r.lastSeen

@@ -70,7 +70,7 @@ type Cache struct {
 	lock     sync.Mutex
 	objects  map[string]string
 	revision int64
-	// Closed, and replaced, when the revision moves.
+	// This channel is closed and replaced whenever the revision advances.
 	moved chan struct{}
 }
 

@@ -54,7 +54,7 @@ func Connect(ctx context.Context, endpoints []string) *clientv3.Client {
 	return client
 }
 
-// Must ends the program with an error, if there is one.
+// Must ends the program if err is not nil.
 func Must(err error) {
 	Check(err == nil, "%v", err)
 }
