@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Starts a server in an empty directory on a free port, runs one client program
-# against it and ends with that program's status.
+# Starts a server in an empty directory on a free port, runs one client program against it and exits
+# with that program's status.
 #
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
@@ -8,17 +8,16 @@
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
 #
-# With "secure-" the same program speaks TLS and signs in: STELE_CA is the file of the
-# authority to trust, STELE_USER and STELE_PASSWORD are those of root.
+# With the prefix "secure-", the program uses TLS and logs in. STELE_CA is the CA file, and
+# STELE_USER and STELE_PASSWORD are root's credentials.
 #
-# The program finds the server at STELE_ENDPOINT (STELE_URL has its scheme too), at each of
-# STELE_ENDPOINTS (two with a comma between them) and at the unix socket STELE_SOCKET. The
-# command in STELE_RESTART stops the server in order, starts it on the same data and returns
-# when it serves.
+# The program gets the server's address in STELE_ENDPOINT, and with a scheme in STELE_URL.
+# STELE_ENDPOINTS has two addresses, separated by a comma, and STELE_SOCKET is the Unix socket. The
+# command in STELE_RESTART restarts the server gracefully on the same data, and returns once the
+# server is ready.
 #
-# STELE_SERVER names the server's binary. It may be a real etcd: the flags are
-# the same, and every program must pass that needs neither reflection nor gRPC-Web, which
-# etcd lacks.
+# STELE_SERVER is the server's binary. It may be a real etcd, which takes the same flags. Every
+# program must pass against etcd too, unless it needs reflection or gRPC-Web, which etcd lacks.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repository=$(cd "$here/../.." && pwd)
@@ -27,9 +26,9 @@ client=${1:?which client: see the head of tests/clients/run.sh}
 is_secure=false
 [[ $client != secure-* ]] || { client=${client#secure-} && is_secure=true; }
 server=${STELE_SERVER:-$target/release/stele}
-# What the clients' own tools install and compile.
+# The clients' package managers and compilers write their output here.
 work=$target/clients
-# The server's data and log. Not below the target directory: that may be a slow or shared file system.
+# Keep the server's data and log out of the target directory, which may be on a slow or shared disk.
 scratch=$(mktemp -d)
 mkdir -p "$work"
 if ! command -v "$server" >/dev/null; then
@@ -43,7 +42,7 @@ stop() {
 }
 trap stop EXIT
 
-# A variable and a flag for the same option stop the server.
+# The server refuses to start if an option is set by both a variable and a flag.
 for name in "${!ETCD_@}"; do unset "$name"; done
 port=$("$here/../../scripts/free-ports.sh" 3)
 client_url=http://127.0.0.1:$port
@@ -51,7 +50,7 @@ options=()
 if $is_secure; then
     client_url=https://127.0.0.1:$port
     certificates=$repository/tests/data/tls
-    # Tokens end soon, for clients that get new ones.
+    # The Go client gets short-lived tokens, to test that it renews them.
     token_ttl=300
     [[ $client != go ]] || token_ttl=2
     options=(--cert-file "$certificates/server.pem" --key-file "$certificates/server.pem"
@@ -59,8 +58,8 @@ if $is_secure; then
 fi
 second=127.0.0.1:$((port + 2))
 socket=$scratch/socket
-# Where peers are listened for is of no matter to a single member. What is advertised to
-# them stays the default, so that the member's id is the one the tour shows.
+# A single member can listen for peers on any port. It advertises the default peer URL, so that its
+# id matches the one in the tour.
 printf '%s\n' "$server" --name default --data-dir "$scratch/data" \
     --listen-client-urls "$client_url,http://$second,unix://$socket" \
     --advertise-client-urls "$client_url" \
@@ -77,12 +76,12 @@ if $is_secure; then
     export ETCDCTL_CACERT=$STELE_CA ETCDCTL_USER=$STELE_USER:$STELE_PASSWORD
 fi
 export STELE_ENDPOINT=127.0.0.1:$port STELE_URL=$client_url STELE_SERVER=$server
-# A busy machine may take its time; what hangs is still noticed.
+# These timeouts are long enough for a busy machine, but still catch a hang.
 export ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s
 export STELE_ENDPOINTS=$STELE_ENDPOINT,$second STELE_SOCKET=$socket
 export STELE_RESTART="$here/server.sh restart $scratch"
 
-# again COMMAND...: for what comes over a network, which may fail once.
+# again COMMAND...: tries a command up to three times, because downloads sometimes fail.
 again() {
     local attempt
     for attempt in 1 2 3; do
@@ -104,7 +103,7 @@ run_chart() {
     (cd "$here/chart" && go build -o "$work/chart/" . helm.sh/helm/v4/cmd/helm) &&
         PATH=$work/chart:$PATH STELE_REPOSITORY=$repository "$work/chart/chart"
 }
-# run_python DIRECTORY PROGRAM: each directory has its requirements, and an environment with them.
+# run_python DIRECTORY PROGRAM: runs the program in a venv with that directory's requirements.
 run_python() {
     if ! [[ -x $work/$1/bin/python ]]; then
         python3 -m venv "$work/$1"
@@ -131,7 +130,7 @@ run_javascript() {
 run_java() {
     local project=$here/java output=$work/java said
     mkdir -p "$output/classes"
-    # Quiet as it may be, it writes what colours a terminal.
+    # Capture Maven's output, because it prints colour codes even with --quiet.
     said=$(again mvn --quiet --batch-mode --file "$project/pom.xml" dependency:copy-dependencies \
         -DoutputDirectory="$output/lib" 2>&1) || { echo "$said" >&2 && return 1; }
     javac -d "$output/classes" -cp "$output/lib/*" "$project"/*.java &&
@@ -170,7 +169,7 @@ code=0
 if ((code != 0)); then
     echo "run.sh: the end of the server's log:" >&2
     tail -n 50 "$scratch/log" >&2
-    # Whoever reads only the end of a long output has to find the reason there.
+    # Repeat the error at the end of the output, where readers look for it.
     echo "run.sh: the $client client failed with status $code, and said last:" >&2
     tail -n 40 "$scratch/complaint" >&2
 fi

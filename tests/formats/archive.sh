@@ -18,8 +18,8 @@ release() {
     fi
 }
 
-# archive NAME FILE...: leaves out preallocated space, and RocksDB's text logs, which
-# describe the machine.
+# archive NAME FILE...: packs the files into NAME.tar.gz. Leaves out preallocated space. Also leaves
+# out RocksDB's text logs, because they contain details of the machine.
 archive() {
     find . -name '*.wal' -exec truncate --size '<256K' {} +
     tar --create --gzip --file "$here/$1.tar.gz" --exclude 'LOG*' --exclude '*.tmp' \

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the directories of three killed members that disagree:
+# Creates the data directories of three members that were killed in different states:
 #
 #   m1  a deposed leader, whose log ends with the put of `lost` that no other member has
 #   m2  up to date
@@ -8,8 +8,8 @@
 #
 #   tests/formats/make-cluster.sh BINARY [PORT]
 #
-# Needs etcdctl, and PORT + 1 to PORT + 3 free. Peers use Unix sockets in the working
-# directory, so the archive names no ports.
+# Needs etcdctl, and the ports PORT + 1 to PORT + 3 must be free. Peers use Unix sockets in the
+# working directory, so the archive does not depend on any port.
 set -euo pipefail
 # shellcheck source=tests/formats/archive.sh
 source "$(dirname "$0")/archive.sh"

@@ -1,13 +1,11 @@
 #!/usr/bin/env bash
-# Makes the test data of one release: a small data directory, and that release's own
-# answers about it. The server is killed at the end, so its last writes are only in the
-# raft log.
+# Creates the test data for one release: a small data directory, and that release's responses to
+# queries on the data. The server is killed at the end, so its last writes are only in the raft log.
 #
 #   tests/formats/make.sh BINARY [PORT]
 #
-# Writes format-N.tar.gz or etcd-3.N.tar.gz beside this script. Needs etcdctl, and PORT
-# and PORT + 1 free.
-# Format 1 was made by commit 8693963, format 2 by a4abc92.
+# Writes format-N.tar.gz or etcd-3.N.tar.gz beside this script. Needs etcdctl, and the ports PORT
+# and PORT + 1 must be free. Format 1 was made by commit 8693963, format 2 by a4abc92.
 set -euo pipefail
 # shellcheck source=tests/formats/archive.sh
 source "$(dirname "$0")/archive.sh"
@@ -37,7 +35,7 @@ stop() {
     wait "$server" || true
 }
 
-# Every kind of change, on new keys below $1 and on keys that earlier rounds wrote.
+# Makes every kind of change, both to new keys under $1 and to keys that earlier rounds wrote.
 write() {
     local lease
     { echo; printf "put $1/small/%03d $1\\n" {1..100}; printf '\n\n'; } | tell txn
@@ -60,7 +58,7 @@ write compacted
 compacted=$(revision)
 write flushed
 tell compact --physical "$compacted"
-# The release of format 1 has no users.
+# The release that wrote format 1 does not support users.
 if [[ $release != format-1 ]]; then
     tell user add root:secret
     tell user grant-role root root
@@ -71,7 +69,8 @@ if [[ $release == etcd-* ]]; then
     learner=$(add_learner unix://first:1)
 fi
 stop TERM
-# etcd saves its database too often to leave much in the log, so this one is put back.
+# etcd saves its database so often that few writes are only in the log. Keep this older copy of the
+# database, and restore it at the end.
 [[ $release != etcd-* ]] || cp data/member/snap/db old.db
 
 start

@@ -52,7 +52,7 @@ class Release:
                 self.objects[key] = each
 
     def directory(self, pod: str, volume: Object | None) -> Path:
-        """Claims outlive their pod; other volumes are new. None is the pod's own claim."""
+        """Returns a volume's directory. Only claims are reused. None means the pod's own claim."""
         if volume is None:
             return self.scratch / pod
         if claim := volume.get("persistentVolumeClaim"):
@@ -122,7 +122,7 @@ class Release:
         return run("docker", "exec", self.pods[number], "etcdctl", "--user=root:secret", *arguments)
 
     def check(self, title: str) -> None:
-        """Every pod has the data, and the members are exactly the pods."""
+        """Checks that every pod has the data, and that the members are exactly the pods."""
         for number in self.pods:
             assert self.etcdctl(number, "get", "greeting") == "greeting\nhello", title
             members = self.etcdctl(number, "member", "list").splitlines()

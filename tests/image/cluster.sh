@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# docker/cluster.yaml: members are added, removed, killed, replaced and cut off.
+# Tests docker/cluster.yaml: members are added, removed, killed, replaced and partitioned.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
@@ -62,7 +62,7 @@ in_time 'member remove' through 2379 member remove "$(id_of stele4)"
 expect 'exit code of who was removed' 0 "$(timeout 30 docker wait "$container")"
 docker rm --volumes "$container" >/dev/null
 
-# One is killed and comes back.
+# A member is killed and restarted.
 docker kill "$(compose ps -q stele1)" >/dev/null
 in_time 'put with one member killed' through 22379 put greeting again
 compose up -d --no-build
@@ -70,7 +70,7 @@ wait_until_healthy "$(compose ps -q stele1)"
 expect 'get through the one that is back' $'greeting\nagain' "$(through 2379 get greeting)"
 in_time 'all hold the same' hold_the_same 3
 
-# One loses its data and is replaced.
+# A member loses its data and is replaced.
 compose rm --stop --force stele3
 docker volume rm "${COMPOSE_PROJECT_NAME}_data3" >/dev/null
 in_time 'member remove of one that is gone' through 2379 member remove "$(id_of stele3)"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The ways in which etcd's image is run: no arguments, bare flags, variables, the binary's path.
+# Runs the image as users run etcd's: with no arguments, only flags, variables or the binary's path.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 

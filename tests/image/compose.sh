@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The files of docker/compose, which are written for other images.
+# Runs our image with the files in docker/compose, which were written for other images.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 

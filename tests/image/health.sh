@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The image's health check, with members on other addresses and with other commands.
+# Tests the image's health check with non-default listen addresses and container commands.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
-# expect_check TITLE OUTPUT ARGUMENTS...: the container becomes healthy, for this reason.
+# expect_check TITLE OUTPUT ARGUMENTS...: the container must become healthy, and its health check
+# must print OUTPUT.
 expect_check() {
     start "${@:3}"
     wait_until_healthy "$container"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The scripts that Bitnami's charts call, on pods with the charts' variables. Needs no chart.
+# Tests the scripts that Bitnami's charts call. Containers with the charts' variables act as pods,
+# so no chart is needed.
 # shellcheck source=tests/image/common.sh
 source tests/image/common.sh
 
@@ -9,7 +10,7 @@ shared=(--network stele-test-pods --env ETCD_ON_K8S=yes --env ETCD_ROOT_PASSWORD
     --env MY_STS_NAME=db --env ETCD_CLUSTER_DOMAIN=pods.test)
 pods=()
 
-# start_pod NUMBER: a new pod on the volume of the previous pod with this number.
+# start_pod NUMBER: starts a pod, reusing the volume of any earlier pod with this number.
 start_pod() {
     start "${shared[@]}" --network-alias "db-$1.pods.test" --network-alias pods.test \
         --volume "$scratch/$1:/bitnami/etcd" --env "MY_POD_NAME=db-$1" --env "ETCD_NAME=db-$1" \
@@ -50,7 +51,7 @@ docker restart "${pods[1]}" >/dev/null
 timeout 60 docker wait "${pods[1]}" >/dev/null
 expect_members 'a removed pod stays out when its container restarts' db-0
 
-# The new pod's first start cannot find out that its member was removed.
+# Pause pod 0, so that the new pod 1 cannot learn at its first start that its member was removed.
 remove "${pods[1]}"
 docker pause "${pods[0]}" >/dev/null
 start_pod 1

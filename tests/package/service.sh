@@ -14,7 +14,7 @@ call kv/put '{"key":"YQ==","value":"Yg=="}'
 grep -q ETCD_LOG_FORMAT=console "/proc/$(property MainPID)/environ"
 [[ $(stat --format %u "/proc/$(property MainPID)") != 0 ]]
 
-# The way from etcd in docs/install.md: root restores, and systemd changes the owner.
+# Follow the migration in docs/install.md: restore as root, and let systemd change the files' owner.
 stele snapshot save move.db
 systemctl stop stele
 rm -r /var/lib/stele /var/lib/private/stele

@@ -24,11 +24,11 @@ async function login() {
   user.authorization = (await answer.json()).token;
 }
 
-/** Clients of gRPC-Web for the services of the descriptors. */
+/** Creates gRPC-Web clients for the services in the descriptors. */
 async function services() {
   const answer = await fetch("/descriptors.bin");
   const set = fromBinary(FileDescriptorSetSchema, new Uint8Array(await answer.arrayBuffer()));
-  // Browsers cannot stream requests, but a watch needs only one.
+  // Browsers cannot stream requests, but a watch needs only one request.
   const methods = set.file.flatMap((file) => file.service.flatMap((service) => service.method));
   methods.find((method) => method.name === "Watch").clientStreaming = false;
   const registry = createFileRegistry(set);

@@ -233,7 +233,8 @@ func (p *pods) writeSecret(path string, files map[string][]byte) {
 	}
 }
 
-// A command in a container's environment, where host names are addresses and volumes are directories.
+// Builds a command with the container's environment. Host names are replaced by addresses, and
+// volumes by directories.
 func (p *pods) process(container corev1.Container, name string, number int, program string, arguments ...string) *exec.Cmd {
 	process := exec.Command(filepath.Join(p.scratch, "bin", program), arguments...)
 	process.Env = []string{"PATH=" + p.path, "MY_POD_NAME=" + name, "STELE_BITNAMI_VARIABLES=yes",

@@ -70,13 +70,13 @@ named() {
         script+="s#$(peer_url "$member")#<peer url of m$member>#g;"
     done
     script+='s/^lease [0-9a-f]+ granted/lease <id> granted/; s/^[0-9a-f]{10,16}$/<lease>/;'
-    # Ids are padded to 16 digits, and some have fewer.
+    # etcdctl pads short ids to 16 columns, so remove the padding too.
     script+='s/cluster +[0-9a-f]{10,16}/cluster <id>/; s/ in cluster +/ in cluster /; s/^Member +/Member /;'
     script+='s/took:? [^ ]+/took <time>/; s/[ \t]+$//'
     grep -vE '^(\{"level"|\\?$|ETCD_)' | sed -E "$script" || true
 }
 # Runs etcdctl against one member. If a stream is refused before the client has sent its first
-# message, the library reports only EOF. That race also exists with etcd, so we retry.
+# message, the library reports only EOF. We retry in that case. etcd has the same race.
 said_at() {
     local said
     for _ in {1..20}; do
@@ -194,7 +194,7 @@ end_all() {
 }
 
 cluster=m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)
-# A stalled machine can cause an election. Many outputs depend on the leader, so we then start over.
+# A stalled machine can cause an election. Start over in that case, as outputs depend on the leader.
 for _ in 1 2 3; do
     found
     begun=$(term)

@@ -65,7 +65,7 @@ func main() {
 	fmt.Println("coredns: 3 of 3 passed")
 }
 
-// serve starts CoreDNS for the zone test.
+// serve starts CoreDNS for the DNS zone "test".
 func serve(address, endpoint string) {
 	host, port, err := net.SplitHostPort(address)
 	must(err)

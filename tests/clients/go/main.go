@@ -74,7 +74,8 @@ func main() {
 		steps = append(steps, step{"naming", named}, step{"grpc-proxy", proxied})
 	}
 	for _, step := range steps {
-		// Watches with the same metadata share a stream, which keeps the token it began with.
+		// Watches with the same metadata share a stream, which keeps its first token. Give each
+		// step its own metadata, so that it gets a new stream.
 		step.run(metadata.AppendToOutgoingContext(ctx, "step", step.name), client)
 		fmt.Println("ok", step.name)
 	}
@@ -270,7 +271,7 @@ func lease(ctx context.Context, client *clientv3.Client) {
 	shortest, err := client.Grant(ctx, 1)
 	must(err)
 	check(shortest.TTL == 2, "the shortest time to live: %v", shortest)
-	// Long enough to put the key, on any machine.
+	// The TTL is long enough to put the key before the lease expires, even on a slow machine.
 	const ttl = 5 * time.Second
 	watched := client.Watch(ctx, "lease/b", clientv3.WithFilterPut())
 	granted := time.Now()

@@ -51,7 +51,7 @@ equals 'the same swap again' '' "$(grep succeeded <<<"$response" || true)"
 contains 'its other branch' "\"value\": \"$(base64_of swapped)\"" "$response"
 pass 'Txn comparing mod_revision'
 
-# A watch ends only by its timeout. Retry with longer ones in case the machine is busy.
+# The watch runs until its timeout. Retry with longer timeouts in case the machine is busy.
 for seconds in 2 20 60; do
     watched=$(grpcurl -plaintext -max-time "$seconds" -d "{\"create_request\": {\"key\": \"$key\", \"start_revision\": \"$put_revision\", \"prev_kv\": true}}" \
         "$endpoint" etcdserverpb.Watch/Watch 2>&1 || true)

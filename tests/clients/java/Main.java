@@ -52,7 +52,7 @@ public final class Main {
       failure.printStackTrace();
       code = 1;
     }
-    // Threads of the library may still run.
+    // Exit explicitly, because jetcd's threads may still be running.
     System.exit(code);
   }
 

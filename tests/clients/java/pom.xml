@@ -1,7 +1,7 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <!-- Only the libraries: tests/clients/run.sh compiles and runs Main.java. -->
+  <!-- This file only lists the libraries. tests/clients/run.sh compiles and runs Main.java. -->
   <groupId>dev.stele</groupId>
   <artifactId>clients</artifactId>
   <version>1</version>
@@ -11,7 +11,7 @@
       <artifactId>jetcd-core</artifactId>
       <version>0.8.5</version>
     </dependency>
-    <!-- It would say that there is no logger. -->
+    <!-- Without this, SLF4J warns that it has no logger. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>

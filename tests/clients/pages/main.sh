@@ -14,7 +14,7 @@ finish() {
 }
 trap finish EXIT
 
-# These wrappers give a server the replacement ports if its command line names none.
+# These wrappers pass the free ports to a server whose command line sets no ports.
 mkdir "$scratch/bin"
 server() {
     cat >"$scratch/bin/$1" <<END
@@ -45,7 +45,7 @@ run_page() {
             if [[ $kind == sh ]]; then
                 commands=$block
             elif [[ $kind == text ]]; then
-                # In this shell, not in a subshell: a later block uses the servers of an earlier one.
+                # Do not use a subshell, because later blocks use the servers that this one starts.
                 set +e
                 eval "$commands" >"$scratch/output" </dev/null
                 set -e

@@ -118,7 +118,7 @@ def lease(client):
 
 @step
 def lock(client):
-    # With this TTL, the other client can get the lock only through a release.
+    # The TTL is so long that the other client gets the lock only if this one releases it.
     held = client.lock("lock", ttl=600)
     assert held.acquire(timeout=60)
     assert held.is_acquired()

@@ -26,11 +26,11 @@ while IFS= read -r line; do
             commands=${block//localhost:2379/$endpoint}
             commands=${commands//stele --name/$STELE_SERVER --name}
         elif $in_tour && [[ $kind == text ]]; then
-            # In this shell, not in a subshell: a later block uses the variables of an earlier one.
+            # Do not use a subshell, because later blocks use the variables that this one sets.
             output=$(mktemp)
             eval "$commands" >"$output" </dev/null
-            # One second may be too short for a watch on a busy machine. It changes nothing, so
-            # retry with a longer timeout.
+            # One second may be too short for a watch on a busy machine. A watch changes no data, so
+            # it is safe to retry with a longer timeout.
             if [[ $commands == 'timeout 1 '* && $(cat "$output"; echo .) != "$block." ]]; then
                 echo "REPEATED with more time: $commands" >&2
                 eval "${commands/timeout 1 /timeout 60 }" >"$output" </dev/null

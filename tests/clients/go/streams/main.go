@@ -94,11 +94,11 @@ func watchesOnOneStream(ctx context.Context, client *clientv3.Client) {
 func keptLeases(ctx context.Context, client *clientv3.Client) {
 	const (
 		leases = 8_000
-		// Renewals come every five seconds, so the machine may stall for ten.
+		// Leases are renewed every five seconds, so they survive a stall of ten seconds.
 		ttlSeconds = 15
 		// Longer than the TTL.
 		watched = 20 * time.Second
-		// Concurrent grants, which share the server's fsyncs.
+		// The number of concurrent grants. They share the server's fsyncs.
 		granters = 64
 	)
 	var next, lost atomic.Int64

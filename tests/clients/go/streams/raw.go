@@ -1,5 +1,5 @@
-// Writes HTTP/2 frames directly, because no client library lets us control how many reach the
-// server at once.
+// Writes HTTP/2 frames directly, because no client library lets us control how many frames reach
+// the server at once.
 package main
 
 import (
