@@ -1,7 +1,7 @@
 //! Finds the cause of a storage failure: a full disk, or files of another user.
 //!
-//! RocksDB and the raft log report both in their own words, and sometimes drop the
-//! system's error. So this file looks at the directory and not at the error.
+//! RocksDB and the raft log each have their own messages for these failures, and sometimes omit the
+//! OS error. So this module examines the directory instead of the error.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access, statvfs};
 use rustix::io::Errno;
 
-/// A disk with less free space counts as full. The limit is above zero because a failed
-/// flush deletes the files that it has begun.
+/// A disk with less free space than this counts as full. The limit is above zero because a failed
+/// flush deletes its partial files, which frees some space again.
 const FULL_BELOW_BYTES: u64 = 64 << 20;
 
 /// How deep the server's files are in the data directory: `member/snap/state/CURRENT`.

@@ -1,8 +1,8 @@
 //! The command line: chooses what to run, and returns the exit code.
 //!
 //! The default is to [`serve`], with etcd's options ([`crate::config`]). The subcommands
-//! ([`tools`]) work on snapshots, on data directories and on running members. Under the name
-//! `etcdutl` the program has only the subcommands, so scripts for etcdutl run unchanged.
+//! ([`tools`]) work on snapshots, on data directories and on running members. When invoked as
+//! `etcdutl`, the program offers only the subcommands, so scripts for etcdutl run unchanged.
 
 mod client;
 mod diagnosis;

@@ -1,5 +1,4 @@
-//! Texts that are generated from all commands and options: help, completions for
-//! shells, and manual pages.
+//! Generates the help text, shell completions and manual pages from the commands and options.
 
 use std::path::Path;
 
@@ -27,7 +26,7 @@ pub(super) fn help(tools: &Command) -> String {
     text + "\n" + &config::help()
 }
 
-/// The script that makes `shell` complete `stele`.
+/// Generates the completion script for the given shell.
 pub(super) fn completion(tools: &Command, shell: Shell) -> String {
     let mut text = Vec::new();
     generate(shell, &mut whole(tools), "stele", &mut text);

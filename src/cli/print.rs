@@ -3,7 +3,7 @@
 use crate::mvcc::HashKv;
 use crate::snapshot::SnapshotStatus;
 
-/// `--write-out`.
+/// The output format that `--write-out` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Simple,

@@ -15,7 +15,7 @@ use crate::config::{self, Action, Bootstrap, Config, FirstStart};
 use crate::snapshot::{self, Founding, SnapshotFile};
 use crate::storage::data_dir::{DirContent, NewDataDir};
 
-/// Leaves half of all revisions to the restored cluster.
+/// This limit leaves half of the revision range for the restored cluster's future writes.
 const MAX_BUMPED_REVISION: i64 = i64::MAX / 2;
 
 #[derive(Debug, Args)]
@@ -26,10 +26,10 @@ pub(super) struct RestoreOptions {
     /// NAME.etcd when called as etcdutl]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Accepted for etcdutl's sake: the server creates the log
+    /// Ignored, for compatibility with etcdutl: the server creates the log
     #[arg(long, hide = true)]
     wal_dir: Option<PathBuf>,
-    /// Accepted for etcdutl's sake
+    /// Ignored, for compatibility with etcdutl
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
     /// Name of this member
@@ -48,10 +48,10 @@ pub(super) struct RestoreOptions {
     /// etcd that file lacks the last acknowledged writes
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     skip_hash_check: bool,
-    /// Raise the revision by this much, so that clients do not see it fall
+    /// Raise the revision by this much, so that clients never see it decrease
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
-    /// Give up all history, so that clients start over (with --bump-revision only)
+    /// Mark all history as compacted, so that clients reload their caches (needs --bump-revision)
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     mark_compacted: bool,
 }
@@ -63,7 +63,7 @@ impl RestoreOptions {
             return Err(Failure::new(EXIT_BAD_ARGS, text));
         }
         let path = self.path.existing("snapshot restore")?;
-        // Parse them as a server's options, so that both compute the same ids.
+        // Parse these as server options, so that the restore computes the same ids as a server.
         let mut args = vec![
             format!("--name={}", self.name),
             format!("--initial-cluster={}", self.initial_cluster),
@@ -82,8 +82,8 @@ impl RestoreOptions {
         let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
             unreachable!("a new cluster is the default");
         };
-        // Scripts for the first release expect NAME.stele. A server prefers that name, so it
-        // must not hide a member in NAME.etcd.
+        // Default to NAME.stele, which scripts for the first release expect, unless NAME.etcd
+        // already has stele data. A server prefers NAME.stele and would ignore that data.
         if self.data_dir.is_none()
             && !is_called_etcdutl()
             && DirContent::of(&config.data_dir)? != DirContent::Stele

@@ -19,8 +19,8 @@ use crate::{logging, metrics};
 /// has stopped. All data is durable by then.
 const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long systemd waits for this member's cluster. The unit must not fail just because the
-/// other members have not started yet. etcd waits without a limit.
+/// How long to wait for the cluster before telling systemd that the member is ready anyway. The
+/// unit must not fail just because the other members have not started yet. etcd waits forever.
 const READY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Parses the options and serves until the process is stopped.
@@ -61,7 +61,7 @@ fn variables() -> Vec<(String, String)> {
     std::env::vars_os().filter_map(text).collect()
 }
 
-/// etcd's four lines, which scripts read, then stele's own version.
+/// The output of `--version`: etcd's four lines, which scripts parse, then stele's own version.
 fn version_text() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -122,8 +122,8 @@ fn serve(config: Config) -> ExitCode {
     code
 }
 
-/// Connections and table files each take a descriptor, and the usual soft
-/// limit of 1024 is for programs that use `select`.
+/// Each connection and each table file needs a descriptor. The usual soft limit of 1024 exists only
+/// to protect programs that use `select`, so it is safe to raise.
 fn raise_descriptor_limit() {
     match rlimit::increase_nofile_limit(u64::MAX) {
         Ok(limit) => metrics::OS_FD_LIMIT.set(i64::try_from(limit).unwrap_or(i64::MAX)),
@@ -131,7 +131,7 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// Passes the options that concern metrics to that module.
+/// Configures the metrics that depend on the options.
 fn measure_options(config: &Config) {
     metrics::set_extensive(config.has_extensive_metrics);
     // Like etcd, report "no limit" as the largest number.
@@ -199,7 +199,7 @@ async fn run_node(config: Config) -> ExitCode {
     loop {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
-            // Supervisors repeat the signal. Ignore it, because the stop has a time limit.
+            // Some supervisors repeat the signal. Ignore it, because shutdown has its own timeout.
             signal = signals.next() => info!(signal, "stopping already"),
         }
     }
@@ -239,7 +239,7 @@ async fn report_readiness(node: &Node) {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// SIGUSR1 and SIGUSR2 would end the process. Go programs ignore them.
+    /// Catches SIGUSR1 and SIGUSR2, which would otherwise kill the process. etcd ignores them too.
     _ignored: [Signal; 2],
 }
 

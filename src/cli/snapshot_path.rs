@@ -6,7 +6,8 @@ use clap::Args;
 
 use super::failure::{EXIT_BAD_ARGS, Failure, check_exists};
 
-// One file. clap accepts any number, so that a wrong number gets etcdutl's error and exit code.
+// Exactly one file is required. The command checks this itself, so that it can fail with etcdutl's
+// error and exit code.
 #[derive(Debug, Args)]
 pub(super) struct SnapshotPath {
     #[arg(hide = true, value_name = "FILE")]

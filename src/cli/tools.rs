@@ -64,7 +64,7 @@ enum Tool {
     },
     /// Checks the health of the member in this container
     Healthcheck(HealthOptions),
-    /// Prints the script that makes a shell complete commands and options
+    /// Prints the completion script for a shell
     Completion { shell: clap_complete::Shell },
     /// Prints the manual page
     Man {
@@ -84,7 +84,7 @@ enum SnapshotTool {
     /// Prints what a snapshot file holds
     #[command(override_usage = "stele snapshot status [OPTIONS] <FILE>")]
     Status(SnapshotPath),
-    /// Makes the data directory of a new cluster's member from a snapshot file
+    /// Creates a data directory from a snapshot file, for a member of a new cluster
     #[command(override_usage = "stele snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreOptions),
 }
@@ -101,8 +101,8 @@ pub(super) fn help() -> String {
     pages::help(&Tools::command())
 }
 
-/// Moves the options before the subcommand to the end. etcdutl accepts them in both places, and
-/// the Kubernetes manual uses `etcdutl --data-dir DIR snapshot restore FILE`.
+/// Moves any options that precede the subcommand to the end. etcdutl accepts them in both places,
+/// and the Kubernetes manual uses `etcdutl --data-dir DIR snapshot restore FILE`.
 fn name_first(args: Vec<OsString>) -> Vec<OsString> {
     let mut args = args.into_iter();
     let mut ordered: Vec<OsString> = args.next().into_iter().collect();
@@ -187,7 +187,7 @@ impl Tools {
     }
 }
 
-/// For the tools that have only two output formats.
+/// Whether JSON was requested. Fails for formats other than simple and JSON.
 fn is_json(form: Form, tool: &str) -> Result<bool, Failure> {
     if matches!(form, Form::Table | Form::Fields) {
         let text = format!("unsupported output format: {tool} has simple and json");

@@ -5,8 +5,8 @@
 //! `ETCD_CFG_...`, and `..._FILE` for secrets. Bitnami's image handles them in shell scripts.
 //! stele reads them itself, so it never serves clients before the password is set.
 //!
-//! They take effect only with [`SWITCH`], which stele's image sets. Elsewhere the same
-//! names may belong to a backup script, and etcd ignores them.
+//! These variables take effect only if [`SWITCH`] is set, as it is in stele's image. Outside the
+//! image, the same names may belong to a backup script, and etcd ignores them.
 //!
 //! The names, defaults and error texts are from that image's `libetcd.sh` and `etcd-env.sh`.
 
@@ -20,10 +20,11 @@ use super::source::{Variables, value_of};
 use super::value::FlagKind;
 use super::{ConfigError, Password, invalid};
 
-/// Set to `yes` in the image's environment, so it also applies to a replaced entry point.
+/// The image sets this to `yes` with `ENV`, so it applies even if the entry point is overridden.
 const SWITCH: &str = "STELE_BITNAMI_VARIABLES";
 
-/// Variables that only Bitnami's image has. Any of them selects its defaults and checks.
+/// Variables that only Bitnami's image has. Setting any of them enables Bitnami's defaults and
+/// checks.
 const OWN: &[&str] = &[
     ALLOW_NONE,
     ROOT_PASSWORD,
@@ -78,7 +79,7 @@ const DEFAULT_SNAPSHOTS_DIR: &str = "/init-snapshot";
 /// If a configuration file is mounted here, the server uses it.
 const MOUNTED_FILE: &str = "/opt/bitnami/etcd/conf/etcd.yaml";
 
-/// Prefix that sets any flag and overrides etcd's own variable for it.
+/// A variable with this prefix can set any flag. It overrides etcd's own variable for that flag.
 const ANY_FLAG: &str = "ETCD_CFG_";
 
 /// The settings for which etcd has no option.
@@ -88,8 +89,8 @@ pub(super) struct BitnamiSettings {
     pub(super) initial_snapshot: Option<PathBuf>,
 }
 
-/// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a
-/// flag is on the command line, where a default would conflict with it.
+/// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a flag is on
+/// the command line. No default is added for such a flag, because the two would conflict.
 ///
 /// # Errors
 /// If a required password or snapshot is missing, or if ignoring the variables would
@@ -140,8 +141,8 @@ fn is_own(name: &str) -> bool {
     OWN.contains(&name) || OWN.contains(&plain) || flag_of(name).is_some()
 }
 
-/// A member that ran with Bitnami's defaults has its data in `dir`. Without them it would
-/// serve an empty database from another directory.
+/// Fails if existing data would be overlooked. A member that ran with Bitnami's defaults has its
+/// data in `dir`. Without those defaults, it would serve an empty database from another directory.
 fn check_no_hidden_data(
     dir: &Path,
     variables: &Variables,
@@ -238,7 +239,8 @@ fn flag_of(name: &str) -> Option<&'static Flag> {
 /// Replaces each `ETCD_CFG_` variable with etcd's variable for its flag.
 fn take_any_flags(variables: &mut Variables) {
     let mut taken = Vec::from_iter(variables.extract_if(.., |name, _| flag_of(name).is_some()));
-    // If two variables set one flag, the shorter name wins. This keeps a certificate with its key.
+    // If two variables set one flag, the shorter name wins. That way, a certificate and its key
+    // come from the same pair of variables.
     taken.sort_by_key(|(name, _)| Reverse(name.len()));
     for (name, mut value) in taken {
         let flag = flag_of(&name).expect("only variables with a flag were taken");

@@ -20,9 +20,9 @@ pub struct Cluster {
     pub checks_reconfiguration: bool,
     /// Maximum number of learners in the cluster.
     pub max_learners: u32,
-    /// Number of applied entries between two compactions of the raft log.
+    /// Number of applied entries between two trims of the raft log.
     pub snapshot_entries: u64,
-    /// Number of entries kept for slow followers when the raft log is compacted.
+    /// Number of entries kept for slow followers when the raft log is trimmed.
     pub catch_up_entries: u64,
     /// Whether to compare hashes with the peers before serving clients.
     pub checks_corruption_first: bool,

@@ -12,7 +12,7 @@ pub fn command() -> Command {
     let mut command = Command::new("stele")
         .about("A drop-in replacement for etcd, over RocksDB")
         .version(env!("CARGO_PKG_VERSION"))
-        // The table of flags already contains both.
+        // The table of flags already contains `--help` and `--version`.
         .disable_help_flag(true)
         .disable_version_flag(true);
     for (group, heading) in Group::SHOWN {

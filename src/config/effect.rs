@@ -65,7 +65,7 @@ pub(super) fn check(values: &FlagValues, notices: &mut Vec<String>) -> Result<()
     }
     ignored.extend(obsolete);
     note_list(notices, "flags accepted without effect", ignored);
-    // As in etcd, even an ignored option must have a valid value.
+    // Reject this value as etcd does, although the option is otherwise ignored.
     if values.get(flags::DISCOVERY_FALLBACK) == "proxy" {
         return invalid(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",

@@ -16,7 +16,7 @@ pub(super) struct Flag {
     /// The name without leading dashes. The environment variable is derived from it.
     pub(super) name: &'static str,
     pub(super) kind: FlagKind,
-    /// In the syntax of the command line.
+    /// The default value, written as on the command line.
     pub(super) default: &'static str,
     pub(super) group: Group,
     pub(super) support: Support,
@@ -103,12 +103,12 @@ const fn flag(name: &'static str, default: &'static str, group: Group, help: &'s
     }
 }
 
-/// The older name of `new`, which has the same type.
+/// Declares an old name of a flag. Both names must have the same type.
 const fn renamed(name: &'static str, new: &'static str) -> Flag {
     flag(name, "", Old, "").support(Support::RenamedTo(new))
 }
 
-/// The older name of the feature gate `gate`.
+/// Declares an old flag that a feature gate has replaced.
 const fn gate(name: &'static str, gate: &'static str) -> Flag {
     flag(name, "false", Old, "").support(Support::Gate(gate))
 }
@@ -174,7 +174,7 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-/// The flag that a mistyped name most likely means: at most one letter in three differs.
+/// Suggests a flag for a mistyped name. At most one letter in three may differ.
 pub(super) fn most_similar(name: &str) -> Option<&'static Flag> {
     let name = name.to_lowercase();
     FLAGS
@@ -347,7 +347,7 @@ flags! {
     STELE_AUDIT_LOG_CLASSES: Vec<String> = flag("stele-audit-log-classes", "write,auth,admin", Stele, "Which calls to log there, of: read, write, auth (users, roles, logins), admin (members, maintenance).");
     STELE_AUDIT_LOG_PREFIXES: Vec<String> = flag("stele-audit-log-prefixes", "", Stele, "Log calls on keys only if a key has one of these prefixes.");
 
-    // Names that are gone from etcd 3.7, 3.6 or long before
+    // Flags that etcd removed in 3.7 or earlier
     _: String = flag("discovery", "", Old, "").refused(DISCOVERY_GONE);
     _: String = flag("discovery-proxy", "", Old, "").no_counterpart(DISCOVERY_GONE);
     _: u64 = renamed("experimental-bootstrap-defrag-threshold-megabytes", "bootstrap-defrag-threshold-megabytes");

@@ -218,7 +218,7 @@ fn texts(urls: &[Url]) -> Vec<String> {
 }
 
 /// The source address for connections to peers. With the gate `SetMemberLocalAddr`, it is the first
-/// advertised address that is not local (etcd's server/embed/config.go, `InferLocalAddr`).
+/// advertised IP that is not loopback or unspecified (server/embed/config.go, `InferLocalAddr`).
 pub(super) fn local_address(
     features: &[Feature],
     initial: &Initial,

@@ -8,12 +8,12 @@ use crate::http::{AllowLists, Url, listener};
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listen {
-    /// gRPC, and plain HTTP unless `client_http` has listeners of its own.
+    /// These serve gRPC. They also serve plain HTTP if `client_http` is empty.
     pub client: Vec<Url>,
     pub client_http: Vec<Url>,
     /// Metrics and probes only.
     pub metrics: Vec<Url>,
-    /// Other members.
+    /// These serve the other members.
     pub peer: Vec<Url>,
     pub sockets: listener::SocketOptions,
 }

@@ -78,7 +78,7 @@ pub struct Config {
     pub listen: Listen,
     /// The URLs that the member list shows to clients.
     pub advertise_client_urls: Vec<Url>,
-    /// Settings of connections to all listeners.
+    /// Connection settings that apply to all listeners.
     pub connections: listener::PortSettings,
     /// TLS for the client and metrics listeners. `None` if none of them uses TLS.
     pub tls: Option<crate::http::tls::ServerTls>,
@@ -113,7 +113,7 @@ pub struct Config {
     pub slow_apply: Duration,
     /// A call is logged, with its steps, if it takes longer than this.
     pub slow_request: Duration,
-    /// Whether histograms of gRPC calls are measured.
+    /// Whether to record latency histograms of gRPC calls.
     pub has_extensive_metrics: bool,
     pub features: Vec<Feature>,
     pub log: logging::LogSettings,
@@ -337,7 +337,7 @@ fn auto_compaction(values: &FlagValues) -> Result<Option<AutoCompaction>, Config
     parsed.or_else(|why| invalid(format!("--auto-compaction-retention in mode {mode}: {why}")))
 }
 
-/// etcd's default, unless the default of earlier releases has data.
+/// Returns `NAME.etcd`, as in etcd, unless `NAME.stele` from an earlier release has data.
 fn default_data_dir(name: &str) -> PathBuf {
     let earlier = PathBuf::from(format!("{name}.stele"));
     match may_have_data(&earlier) {
@@ -346,7 +346,7 @@ fn default_data_dir(name: &str) -> PathBuf {
     }
 }
 
-/// Also true for another user's directory, which cannot be read.
+/// Whether the directory has a member's data. An unreadable directory is assumed to have some.
 fn may_have_data(dir: &Path) -> bool {
     let has = |name| dir.join(name).try_exists().unwrap_or(true);
     dir.is_dir() && (has("member") || has("FORMAT"))

@@ -82,7 +82,7 @@ pub(super) fn settings(
     }))
 }
 
-/// Lists those of `flags` that differ from their defaults.
+/// Lists the given flags whose values differ from their defaults.
 fn non_default(values: &FlagValues, flags: &[&Flag]) -> Option<String> {
     let non_default = flags
         .iter()

@@ -34,7 +34,7 @@ const COMMON_AUTHORITIES: [&str; 3] = [
 
 #[derive(Debug, Args)]
 pub(super) struct ClientOptions {
-    /// The member that is asked; of several the first that can be reached
+    /// Addresses of members; the first reachable one is used
     #[arg(
         long,
         env = "ETCDCTL_ENDPOINTS",
@@ -42,27 +42,27 @@ pub(super) struct ClientOptions {
         value_delimiter = ','
     )]
     pub(super) endpoints: Vec<String>,
-    /// Certificates of the authorities that may have signed the server's
+    /// CA certificates for verifying the server's certificate
     #[arg(long, env = "ETCDCTL_CACERT")]
     cacert: Option<PathBuf>,
-    /// Certificate to identify with
+    /// Client certificate
     #[arg(long, env = "ETCDCTL_CERT", requires = "key")]
     cert: Option<PathBuf>,
-    /// Key of that certificate
+    /// Private key of the client certificate
     #[arg(long, env = "ETCDCTL_KEY", requires = "cert")]
     key: Option<PathBuf>,
     /// Do not check the server's certificate
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", action = ArgAction::SetTrue)]
     insecure_skip_tls_verify: bool,
-    /// Name, or name:password
+    /// User name, or name:password
     #[arg(long, env = "ETCDCTL_USER")]
     user: Option<String>,
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// How long connecting may take
+    /// Timeout for connecting
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s", value_parser = parse_duration)]
     dial_timeout: Duration,
-    /// How long all of it may take [default: any time]
+    /// Timeout for the whole command [default: none]
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_duration)]
     command_timeout: Option<Duration>,
 }

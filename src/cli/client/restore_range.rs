@@ -40,7 +40,7 @@ pub(in crate::cli) struct RestoreRangeOptions {
     /// The revision to reset them to
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     revision: i64,
-    /// Only say what would be done
+    /// Print the changes without making them
     #[arg(long, action = ArgAction::SetTrue)]
     dry_run: bool,
     /// Also reset keys that a client changes meanwhile

@@ -39,7 +39,7 @@ pub(in crate::cli) struct TopOptions {
     /// Levels to show below the prefix
     #[arg(long, default_value_t = 2)]
     depth: usize,
-    /// The text that ends a level
+    /// The separator between the levels of a key
     #[arg(long, default_value = "/")]
     separator: String,
     /// The order of the lines; size and growth include the history
@@ -51,7 +51,7 @@ pub(in crate::cli) struct TopOptions {
     /// Time between two measurements
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     interval: Duration,
-    /// Print one table after one interval; the default for JSON and without a terminal
+    /// Print one table after one interval and exit; implied if the output is JSON or not a terminal
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -67,7 +67,7 @@ enum TopOrder {
 
 #[derive(Serialize)]
 struct Table {
-    /// False if some children were not measured on their own.
+    /// False if the limit on children or requests was reached before all children were listed.
     is_complete: bool,
     prefixes: Vec<Line>,
 }
@@ -76,7 +76,7 @@ struct Table {
 struct Line {
     #[serde(skip)]
     name: String,
-    /// In base64.
+    /// The prefix, encoded in base64.
     prefix: String,
     keys: i64,
     bytes: i64,
@@ -115,7 +115,7 @@ impl TopOptions {
         };
         let total = client.usage(request).await?.into_inner();
         let mut lines = vec![Line::new(&root, total.usage, total.growth)];
-        // The pages to read. The one with the most bytes that are not listed yet comes first.
+        // The pages still to read. The prefix with the most unlisted bytes is read first.
         let mut pages = BinaryHeap::new();
         pages.extend((self.depth > 0).then(|| (lines[0].size(), root, Bytes::new(), self.depth)));
         let mut requests = 0;

@@ -1,8 +1,7 @@
 //! `healthcheck`: the image's health check.
 //!
-//! It needs no options of its own. [`process`] finds the member and reads its flags,
-//! variables and configuration file as the member did. [`probe`] then requests `/health`
-//! from one of its listeners.
+//! The check needs no configuration. [`process`] finds the member's process and parses its flags,
+//! variables and configuration file. [`probe`] then requests `/health` from one of its listeners.
 
 mod probe;
 mod process;

@@ -1,4 +1,4 @@
-//! Requests `/health` from a member on this machine, at a listener that its options name.
+//! Requests `/health` from a member on this machine, using a listen URL from the member's options.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::http::Url;
 use crate::http::dial::{self, DialError, Dialer};
 use crate::http::tls::{self, ClientTls, KeyPair, TlsError, Trust};
 
-/// Below the image's timeout of ten seconds, so that Docker records the reason.
+/// Shorter than the image's health check timeout of 10 s, so that Docker records our error message.
 const TIME_LIMIT: Duration = Duration::from_secs(9);
 
 /// Returns a line that says why the member passes or fails.
@@ -39,8 +39,8 @@ pub(super) fn check(config: &Config, key_pair: Option<KeyPair>) -> Result<String
         .map_err(|_| format!("{url} does not respond within {TIME_LIMIT:?}"))?
 }
 
-/// A listener that serves `/health`, without TLS if there is one. Its URL can be dialed as
-/// it is: Linux connects the unspecified address to loopback.
+/// Picks a listener that serves `/health`, preferring one without TLS. Its URL can be dialed
+/// unchanged, because Linux treats a connection to 0.0.0.0 as a connection to loopback.
 fn listener(config: &Config) -> &Url {
     let listen = &config.listen;
     let http = match listen.client_http.is_empty() {
@@ -94,11 +94,12 @@ async fn check_tls(
         cert_file: settings.cert_file.clone(),
         key_file: settings.key_file.clone(),
     });
-    // The request contains no secret, and certificates rarely name the listen address.
+    // Skip verifying the server: the request contains no secret, and certificates rarely include
+    // the listen address.
     match get_tls(url, ClientTls::new(key_pair.or(own), Trust::Anybody)).await {
         Ok(status) => verdict(url, status),
-        // The member's certificate may be valid for servers only. That is no fault of the
-        // member, which starts handshakes only once it serves clients.
+        // The member's own certificate may not be valid as a client certificate. The check passes
+        // anyway, because a member handles TLS handshakes only once it serves clients.
         Err(
             DialError::Http { .. }
             | DialError::Tls {

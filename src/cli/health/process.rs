@@ -26,7 +26,7 @@ impl Process {
         Ok(Process { pid, command })
     }
 
-    /// The processes in this control group. Those of other containers may be visible too.
+    /// The processes in our own cgroup. This excludes any visible processes of other containers.
     pub(super) fn in_container() -> io::Result<Vec<Process>> {
         let own_group = fs::read("/proc/self/cgroup")?;
         // A process may exit while it is read. It is skipped then.
@@ -55,13 +55,13 @@ impl Process {
         })
     }
 
-    /// Changes to the member's working directory, for relative paths, and reads its options.
+    /// Reads the member's options. Enters its working directory, so that relative paths resolve.
     pub(super) fn enter(&self) -> Result<Config, String> {
         let pid = self.pid;
         let environment = env::set_current_dir(format!("/proc/{pid}/cwd"))
             .and_then(|()| read_list(&format!("/proc/{pid}/environ")))
             .or_else(|error| match error.kind() {
-                // The member runs as another user. Both got the container's environment.
+                // The member runs as another user. Use our own copy of the container's environment.
                 ErrorKind::PermissionDenied => read_list("/proc/self/environ"),
                 _ => Err(error),
             })

@@ -26,9 +26,9 @@ use crate::proto::client::space::{Quota, QuotaStatus};
 
 #[derive(Debug, Args)]
 pub(super) struct InspectOptions {
-    /// A snapshot file, or a data directory that no server uses: stele's or etcd's
+    /// A snapshot file, or the data directory of a stopped stele or etcd
     path: PathBuf,
-    /// How many parts of a key, between slashes, are a prefix
+    /// Group keys by this many slash-separated levels
     #[arg(long, default_value_t = 2)]
     depth: usize,
     #[command(subcommand)]
@@ -60,7 +60,7 @@ enum View {
     },
     /// Lists the quotas of prefixes and how much of each is used
     Quotas,
-    /// Reads everything and says what is wrong
+    /// Reads all data and reports any problems
     Check,
 }
 
