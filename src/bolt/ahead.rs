@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Larger reads are not faster.
+/// The maximum read-ahead in bytes. Larger reads are not faster.
 const MAX_AHEAD: usize = 256 << 10;
 
 /// Doubles the read-ahead with each sequential read, and resets it after a jump.

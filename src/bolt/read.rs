@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 /// The possible page sizes. bbolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u32; 7] = [4096, 1024, 2048, 8192, 16384, 32768, 65536];
 
-/// No valid file is large enough for a deeper tree.
+/// The maximum depth of a tree. No valid file is large enough to exceed it.
 const MAX_DEPTH: usize = 64;
 
 /// An open database file.
@@ -94,7 +94,7 @@ impl BoltReader {
     }
 }
 
-/// Returns the newest valid meta. The offset of the second one depends on the page size.
+/// Returns the newest valid meta page. The offset of the second meta page depends on the page size.
 fn find_meta(file: &File) -> Result<Meta, Error> {
     let read = |offset| -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; meta::SPAN];
@@ -128,7 +128,7 @@ pub struct Cursor<'a> {
     file: ReadAhead<'a>,
     /// The pages from the root to the current leaf, each with the index of its next element.
     path: Vec<(Page, usize)>,
-    /// Set until the first call.
+    /// The bucket's root. The first call of `advance` takes it.
     root: Option<Root>,
     /// One bit for each page of the file.
     visited: Vec<u64>,

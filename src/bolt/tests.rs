@@ -131,7 +131,7 @@ fn truncated_files_are_refused_at_every_page() {
     let len = file.metadata().unwrap().len();
     let mut lens = Vec::from_iter((0..len).step_by(4096).chain([1, 80, 4097, len - 1]));
     lens.sort_unstable();
-    // Longest first, because growing the file again would fill it with zeros.
+    // Try the longest length first, because growing the file again would fill it with zeros.
     for len in lens.into_iter().rev() {
         file.set_len(len).unwrap();
         let error = read(&file).unwrap_err();

@@ -9,7 +9,7 @@ use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, PageKind, head};
 use std::io::{self, Write};
 
-/// bbolt's page size on nearly all machines. It can read any other.
+/// bbolt's page size on nearly all machines. bbolt can read the file on the other machines too.
 const PAGE_SIZE: usize = 4096;
 
 static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
@@ -113,7 +113,7 @@ impl<F: Write> BoltWriter<F> {
         Ok((self.file, Layout { root, pages }))
     }
 
-    /// Adds a pair except for the bytes of its value.
+    /// Adds the element and the key of a pair. The caller appends the bytes of the value.
     fn put_key(&mut self, flags: u32, key: &[u8], value_len: usize) -> io::Result<()> {
         if key.len() > MAX_KEY_LEN || value_len > MAX_VALUE_LEN {
             return Err(io::Error::other("a pair is too large for the format"));
@@ -208,8 +208,8 @@ impl OpenPage {
         HEAD_LEN + self.elements.len() * ELEMENT_LEN + self.data_len
     }
 
-    /// Whether another element with `data_len` bytes fits. The first always does,
-    /// because it can have overflow pages.
+    /// Whether another element with `data_len` bytes fits. An empty page accepts an element of any
+    /// size, by using overflow pages.
     fn has_room(&self, data_len: usize) -> bool {
         self.elements.is_empty() || self.len() + ELEMENT_LEN + data_len <= PAGE_SIZE
     }

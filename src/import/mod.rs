@@ -7,9 +7,9 @@
 //!              becomes the state │  become the new raft log      │
 //! ```
 //!
-//! Entries after the recorded commit index may have been acknowledged, or may exist on
-//! this member alone. The import does not decide: it keeps every entry with its index
-//! and term, and keeps the vote, so that raft continues as after a restart of etcd.
+//! An entry after the recorded commit index may have been acknowledged, or may exist only on this
+//! member. The import leaves that question to raft. It keeps the vote, and every entry with its
+//! index and term, so that raft continues as it would after a restart of etcd.
 //!
 //! The members of a cluster stop at different indexes. The same entry may be applied by etcd on
 //! one member and by stele on another, so [`translate`] must preserve its effect.

@@ -17,9 +17,9 @@ use crate::wal::{self, Entry, HardState};
 pub(super) struct EtcdData {
     pub(super) identity: Identity,
     pub(super) database: SnapshotFile,
-    /// The members at or before the database's index.
+    /// The membership as of the database's applied index, or as of an earlier index.
     pub(super) cluster: ImportedCluster,
-    /// The entries that bring `cluster` up to that index.
+    /// The entries that bring `cluster` up to the database's applied index.
     pub(super) member_changes: Vec<Entry>,
     pub(super) tail: Tail,
     /// Holds etcd's lock on the log.
@@ -53,7 +53,8 @@ impl EtcdData {
         let log = wal::WalReader::open(wal_dir)?;
         let (mut database, mut rows) = read_database(&snap_dir.join("db"), opened)?;
         let mut contents = log.read(rows.cluster.applied.0)?;
-        // etcd records a snapshot from the leader before it puts the database in place.
+        // etcd logs a snapshot from the leader before it renames the received database. If etcd
+        // stopped between these steps, read the received file.
         if let Some(&(index, _)) = contents.snapshots.last() {
             let received = snap_dir.join(format!("{index:016x}.snap.db"));
             if index > rows.cluster.applied.0 && received.exists() {
@@ -163,7 +164,8 @@ impl Tail {
                 ));
             }
         };
-        // A snapshot from the leader replaces entries of earlier terms, but their records stay.
+        // A snapshot from the leader supersedes entries of earlier terms, but they remain in etcd's
+        // log files. Drop them.
         if entries.first().is_some_and(|first| first.term < term) {
             entries.clear();
         }

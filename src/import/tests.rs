@@ -1,4 +1,4 @@
-//! Cases that are hard to provoke in a real etcd. `tests/formats` has the others.
+//! Tests of cases that are hard to provoke in a real etcd. The other cases are in `tests/formats`.
 
 use prost::Message as _;
 

@@ -1,4 +1,4 @@
-//! Turns an entry of etcd into an entry with the same effect on stele's machine.
+//! Translates an entry of etcd's raft log into a stele entry with the same effect.
 //!
 //! The result depends on the entry and the options, never on the state, so all members
 //! translate an entry alike. Entries without an effect become empty ones.
@@ -42,7 +42,7 @@ impl Translator {
                 Kind::Add | Kind::Promote => 0,
                 Kind::Remove => 1,
                 Kind::AddLearner => 2,
-                // raft-rs has no such change.
+                // raft-rs has no configuration change for updating a member.
                 Kind::Update => return Ok(translated),
             };
             let change = ConfChange {
@@ -63,7 +63,8 @@ impl Translator {
             problem: problem.to_string(),
         })?;
         Ok(body.map(|body| {
-            // For all other requests etcd checks the permission before it proposes them.
+            // etcd checks permissions for these requests when it applies them. It has checked all
+            // other requests before proposing them.
             let is_checked = matches!(
                 body,
                 Body::Put(_)
@@ -172,7 +173,7 @@ impl Translator {
         }))
     }
 
-    /// etcd 3.4 logs the password itself, and each member hashes it with its own salt.
+    /// etcd 3.4 writes the plain password to its raft log. Each member hashes it with its own salt.
     fn hash(&self, password: &mut String, hash: &mut String) -> Translated<()> {
         let password = std::mem::take(password);
         if hash.is_empty() && !password.is_empty() {

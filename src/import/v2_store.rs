@@ -1,4 +1,4 @@
-//! The members in etcd's `*.snap` files, which etcd 3.4 and 3.5 start from.
+//! Reads the membership from etcd's `*.snap` files, as etcd 3.4 and 3.5 do at startup.
 //!
 //! Such a file contains the store of the v2 API, a tree in JSON. Members are below
 //! `/0/members/<id>` and `/0/removed_members`, and the keys of v2 clients below `/1`.
@@ -62,7 +62,7 @@ fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Err
         let id = u64::from_str_radix(id, 16)?;
         cluster.members.push(Member {
             id,
-            // Use raft's list, because updating a learner's URLs clears the flag in the JSON.
+            // Use raft's list of learners. etcd clears the JSON flag when a learner's URLs change.
             is_learner: snapshot.metadata.conf_state.learners.contains(&id),
             ..JsonMember::deserialize(Value::Object(fields))?.into()
         });

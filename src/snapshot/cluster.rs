@@ -7,7 +7,7 @@ use crate::machine::version::Version;
 
 #[derive(Debug, Default)]
 pub struct ClusterRows {
-    /// The applied term in it is 0 before etcd 3.5.
+    /// Its applied term is 0 if the database is older than etcd 3.5.
     pub cluster: ImportedCluster,
     /// Missing before etcd 3.6.
     pub storage_version: Option<Version>,

@@ -1,7 +1,7 @@
 //! Opens and validates an etcd database.
 //!
-//! The file is a saved snapshot, which ends in a checksum, or the `member/snap/db` of a
-//! stopped etcd, which does not. Opening a [`SnapshotFile`] reads every page and row.
+//! The file is either a saved snapshot, which ends in a checksum, or the `member/snap/db` of a
+//! stopped etcd, which has no checksum. Opening a [`SnapshotFile`] reads every page and row.
 
 use super::schema;
 use crate::bolt::{self, BoltReader};
@@ -42,7 +42,7 @@ pub enum FileError {
 /// The result of parsing one row. [`visit_rows`] adds the bucket and the key to an error.
 pub(super) type RowResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-/// No store reaches this revision, and adding to it cannot overflow.
+/// The highest revision accepted. No real store reaches it, and it leaves a margin for additions.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
 /// Larger than any request, and small enough that two records fit into one row of our log column.
@@ -78,7 +78,7 @@ impl SnapshotFile {
     /// Opens a file and reads all of it. A checksum, if present, must match.
     pub fn open(path: &Path, needs_checksum: bool) -> Result<SnapshotFile, FileError> {
         let file = File::open(path)?;
-        // All page sizes are multiples of 512.
+        // A database's size is a multiple of 512, so a remainder of this length is the checksum.
         let has_checksum = file.metadata()?.len() % 512 == CHECKSUM_LEN as u64;
         if needs_checksum && !has_checksum {
             return Err(FileError::NoChecksum);
@@ -134,8 +134,8 @@ impl SnapshotFile {
         self.survey.revision.max(self.compacted_revision()).max(1)
     }
 
-    /// -1 if nothing was compacted. An unfinished compaction counts, as when etcd starts.
-    /// If later revisions are missing, the history begins after them.
+    /// The compacted revision, or -1 if there is none. As in etcd, an unfinished compaction counts.
+    /// If the history has a gap after that revision, returns the last missing revision instead.
     pub fn compacted_revision(&self) -> i64 {
         let compacted = self.survey.compacted.unwrap_or(-1);
         // Revision 1 is the empty store, which has no row.
@@ -169,8 +169,8 @@ impl SnapshotFile {
         &self,
         revision: i64,
     ) -> Result<impl Iterator<Item = (i64, u32)>, FileError> {
-        // Two hashes replace each key, to save memory. They practically never both collide, and
-        // their random seeds protect against crafted files.
+        // To save memory, identify each key by two hashes. Two keys practically never collide in
+        // both, and the random seeds protect against crafted files.
         let hashers = [RandomState::new(), RandomState::new()];
         let mut newest = FxHashMap::default();
         visit_rows(&self.reader, schema::KEY, |key, record| {
@@ -217,12 +217,12 @@ struct Survey {
     revision: i64,
     /// The position of the last change within its revision.
     sub: u32,
-    /// The highest revision that has no change although a later one has.
+    /// The last revision of the newest gap in the history.
     last_missing: i64,
     /// The revision of the last compaction, finished or not.
     compacted: Option<i64>,
     version: String,
-    /// Creations minus deletions.
+    /// An estimate of the number of live keys: creations minus deletions.
     keys_estimate: usize,
 }
 
@@ -273,7 +273,7 @@ impl Survey {
         self.changes += 1;
         if main > self.revision + 1 {
             self.last_missing = main - 1;
-            // A compaction leaves one change for each key.
+            // A gap means that the history so far is compacted, and has one change per key.
             self.keys_estimate = self.changes as usize;
         } else if is_tombstone {
             self.keys_estimate = self.keys_estimate.saturating_sub(1);

@@ -1,10 +1,10 @@
 //! Creates a data directory from a snapshot file.
 //!
 //! The changes are read in revision order. Each row of our log column also contains the key's
-//! previous change, which [`LastChanges`] finds. It takes about 30 bytes of memory for each key.
+//! previous change. [`LastChanges`] finds that change, using about 30 bytes of memory per key.
 //!
-//! A restored member has applied the first entry of a new cluster. Its raft log begins after that
-//! entry, so members that join later receive a snapshot.
+//! A restored member starts as if it had applied the first entry of a new cluster. Its raft log
+//! begins after that entry, so members that join later receive a snapshot.
 
 use super::file::{FileError, SnapshotFile, is_raised_revision, row_error, visit_rows};
 use super::index::{LastChanges, sort_by_user_key};
@@ -74,7 +74,8 @@ pub fn restore(
     let new = NewDataDir::begin(dir)?;
     let engine = Engine::open(&new.state_dir(), &Settings::default())?;
     let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
-    // Not in `load`: an import replays writes that etcd has accepted regardless of quotas.
+    // Restore quotas outside `load`, which an import calls too. An import must ignore quotas: it
+    // replays writes that etcd has already accepted.
     let mut rows = Batch::new();
     for quota in quotas(file)? {
         put_quota(&mut rows, &quota);
@@ -138,8 +139,8 @@ pub fn load(
     Ok(Restored { revision, keys })
 }
 
-/// Whether the disk is too full for sorting the keys. Sorting on disk needs little memory, but
-/// takes up to the file's size. The new state takes up to twice that size in addition.
+/// Whether the disk is too full to sort the keys on it. Such a sort needs little memory, but up to
+/// the file's size in disk space. The new state needs up to twice the file's size on top of that.
 fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
     rustix::fs::statvfs(dir)
@@ -177,7 +178,7 @@ fn read_history<'f>(
     Ok(index)
 }
 
-/// Whether two changes are adjacent. Watches from the past rely on a history without gaps.
+/// Whether two changes are adjacent. Watchers that read history rely on it having no gaps.
 fn is_next((main, sub): (i64, u32), next: (i64, u32)) -> bool {
     match next.1 {
         0 => next.0 - 1 == main,

@@ -1,7 +1,7 @@
 //! Writes a store as etcd's database.
 //!
-//! The file begins with its own size, so a dry run comes first. It needs only the lengths
-//! of the records: it reads neither large values nor the sorted records.
+//! The file's header contains the file's size, so a dry run computes the size first. The dry run
+//! needs only the lengths of the records, so it reads neither large values nor the sorted records.
 
 use super::schema::{self, JsonConfState, JsonMember, Lease};
 use crate::bolt::{BoltWriter, Layout};
@@ -35,7 +35,7 @@ impl From<StorageError> for SaveError {
 /// The number of rows between two calls of `go_on`.
 const ROWS_PER_STEP: u64 = 64;
 
-/// Writes the database to the output that `open` returns for its size in bytes.
+/// Calls `open` with the database's size in bytes, then writes the database to the returned output.
 ///
 /// `go_on` is called regularly. It may sleep to leave the processor to clients, and
 /// returns false to end the work.
@@ -141,7 +141,8 @@ fn small_buckets(changes: &Changes, contents: &Contents) -> Buckets {
     put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
     put(schema::META, schema::APPLIED_TERM, &term.to_be_bytes());
     if changes.compacted_revision() >= 0 {
-        // The file has no compacted rows, even if their removal is still running here.
+        // Mark the compaction as finished. The file never contains compacted rows, even if this
+        // store is still removing them.
         let compacted = ChangeKey::new(changes.compacted_revision(), 0, false);
         put(schema::META, schema::COMPACT_SCHEDULED, compacted.as_ref());
         put(schema::META, schema::COMPACT_FINISHED, compacted.as_ref());

@@ -16,12 +16,12 @@ const BURST_BYTES: usize = 8 * PIECE_BYTES;
 #[derive(Debug, Clone)]
 pub struct Piece {
     pub bytes: Bytes,
-    /// The bytes of the database after this piece. The checksum is not counted.
+    /// The number of database bytes that follow this piece, excluding the checksum.
     pub remaining_bytes: u64,
 }
 
-/// Passes a store to `send` as etcd's database, followed by its SHA-256. `go_on` is
-/// called regularly and may sleep. The work ends when either returns false.
+/// Encodes a store as an etcd database followed by its SHA-256, and calls `send` with each piece.
+/// `go_on` is called regularly and may sleep. Stops if either callback returns false.
 pub fn stream(
     changes: &Changes,
     go_on: impl FnMut() -> bool,

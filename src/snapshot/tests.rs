@@ -352,8 +352,8 @@ proptest! {
         }
     }
 
-    /// Without a checksum, a damaged file that is still valid is restored. Any other is refused,
-    /// and leaves no partial directory.
+    /// Without a checksum, damage that leaves the file valid goes unnoticed, and the file is
+    /// restored. An invalid file is refused, and no partial directory is left.
     #[test]
     fn damaged_files_are_refused_or_restored(
         changes in vec((any::<prop::sample::Index>(), 0..800_usize, any::<u8>()), 1..6),
