@@ -1,9 +1,9 @@
 //! stele: a drop-in replacement for etcd, over RocksDB.
 //!
-//! The modules in reading order. A request enters at [`rpc`], is ordered and
-//! made durable by [`consensus`], applied by [`machine`] to [`mvcc`], stored
-//! by [`storage`], and its changes leave through [`watch`]. `ARCHITECTURE.md`
-//! holds the code map, the invariants and the table of who may import whom.
+//! Read the modules in the order that a request passes through them. A request enters at [`rpc`],
+//! and [`consensus`] orders it and makes it durable. [`machine`] applies it to [`mvcc`],
+//! [`storage`] stores the result, and [`watch`] sends the events. `ARCHITECTURE.md` has the code
+//! map, the invariants and the table of allowed imports.
 
 pub mod proto;
 

@@ -233,7 +233,7 @@ impl Line {
             }
             return text + "\n";
         }
-        // A JSON map would sort the fields.
+        // Build the text by hand, because a JSON map would sort the fields.
         let mut text = format!(r#"{{"level":"{level}","ts":"{time}""#);
         let first = [("caller", caller.into()), ("msg", message.into())];
         for (name, value) in first.into_iter().chain(self.fields) {
@@ -251,7 +251,7 @@ impl Line {
                 value => format!("  {name}: {value}\n"),
             };
         }
-        // Text from a client must not control the terminal.
+        // Replace control characters, so that text from a client cannot control the terminal.
         text.replace(|c: char| c.is_control() && c != '\n', " ")
     }
 }
@@ -296,7 +296,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs `log` and returns its output, with zeros for the digits of the time and the caller.
+    /// Runs the closure and returns what it logs. Digits in the time and the caller become zeros.
     fn line(format: LogFormat, log: impl FnOnce()) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         let settings = LogSettings {

@@ -1,19 +1,16 @@
-//! The composition root: opens every part, wires them, starts and stops them.
+//! The composition root: opens all components, wires them together, and starts and stops them.
 //!
-//! The only place that knows everyone; each part is given the handles it
-//! needs and its own small settings, never the node. What follows from a
-//! commit (watchers, leases) is wired here too, so that the layers below need
-//! not know who listens.
+//! Only this module knows all components. Each component gets the handles and settings that it
+//! needs, never the whole node. This module also connects commits to watchers and leases, so that
+//! the lower layers need not know about them.
 //!
-//! A node starts in this order: the data directory is locked and certificates
-//! are looked at, ports for probes, the state, the port for peers, consensus.
-//! Then it waits for its cluster: clients are served once it has made itself
-//! known through the log, which takes a majority.
+//! At startup, a node locks the data directory, checks the certificates and serves the metrics
+//! ports. Next it opens the state, binds the peer port and starts consensus. It serves clients once
+//! it has published its name and URLs through the raft log, which needs a majority.
 //!
-//! A node stops in this order: leadership is handed over, clients' ports accept
-//! no more, watch streams end, running calls finish, for which the other members
-//! are still needed; then the peers' port closes, the log drains into the state,
-//! the state is flushed.
+//! At shutdown, a node hands over leadership, stops accepting clients, ends watch streams and lets
+//! running calls finish. Those calls still need the peers, so the peer port closes after them.
+//! Finally the node applies the remaining committed entries and flushes the state.
 
 mod chores;
 mod clients;
@@ -106,12 +103,12 @@ pub enum StartError {
     Interrupted(#[from] tokio::task::JoinError),
 }
 
-/// Why a node cannot go on.
+/// Why a node must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// A write or a sync has failed.
+    /// A write, a sync, a background task or a startup check has failed.
     Failed,
-    /// The cluster goes on without this member (CLU-8).
+    /// This member was removed from the cluster (CLU-8).
     Removed,
 }
 
@@ -125,12 +122,12 @@ pub struct Node {
     member_id: u64,
     hub: Arc<Hub>,
     client_addrs: Vec<SocketAddr>,
-    /// Clients are served.
+    /// Becomes true once clients are served.
     is_ready: value::Receiver<bool>,
-    /// Cancelled if this member's data differs from the others'.
+    /// Cancelled if the initial corruption check fails or the user root cannot be created.
     unfit: CancellationToken,
     chores: Chores,
-    /// Of clients and probes.
+    /// The listeners of the client and metrics ports.
     listeners: Listeners,
     peer_listeners: Listeners,
     engine: Arc<Engine>,
@@ -145,7 +142,7 @@ impl Node {
     /// which in a cluster takes a majority of its members.
     ///
     /// # Errors
-    /// As [`Node::open`], or when this member had to stop before.
+    /// Fails if [`Node::open`] or [`Node::ready`] fails.
     pub async fn start(config: Config) -> Result<Node, StartError> {
         let node = Node::open(config).await?;
         node.ready().await?;
@@ -159,8 +156,8 @@ impl Node {
     /// When a port, a certificate or the data directory cannot be used, or
     /// when the options do not fit the data or the cluster.
     pub async fn open(config: Config) -> Result<Node, StartError> {
-        // Bad certificates and ports in use stop the start before any data is converted.
-        // The directory comes first, because Unix sockets may be in it.
+        // Detect bad certificates and busy ports before any data is converted. Lock the directory
+        // before binding, because Unix sockets may be in it.
         let data_dir = lock_directory(&config).await?;
         let audit_log = open_audit_log(&config)?;
         let ports = Ports::bind(&config)?;
@@ -170,9 +167,8 @@ impl Node {
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         let opened = founding::open(&config, data_dir).await?;
-        // Not earlier: a founding member asks the other founders whether they
-        // have started, and a port that accepts and does not answer would keep
-        // them waiting for each other.
+        // Bind the peer port only after `founding::open`, in which founders query each other. A
+        // port that is bound but not yet served would make them wait for each other.
         let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
         let peer_ports = {
             let _there = peer_runtime.handle().enter();
@@ -239,7 +235,7 @@ impl Node {
     /// Resolves when clients are served.
     ///
     /// # Errors
-    /// When this member cannot go on before it comes to that.
+    /// Fails if this member fails or is removed before it serves clients.
     pub async fn ready(&self) -> Result<(), StartError> {
         let mut is_ready = self.is_ready.clone();
         tokio::select! {
@@ -250,13 +246,12 @@ impl Node {
         }
     }
 
-    /// Addresses on which clients are served, with the ports the kernel chose
-    /// where port 0 was asked for.
+    /// The addresses that serve clients. A configured port 0 appears as the port the kernel chose.
     pub fn client_addrs(&self) -> &[SocketAddr] {
         &self.client_addrs
     }
 
-    /// Resolves when this node can serve no longer. It should then be stopped.
+    /// Resolves when this node has failed or was removed. The caller should then stop it.
     pub async fn wait(&self) -> Ending {
         let removed = async {
             tokio::select! {
@@ -298,7 +293,7 @@ impl Node {
         // Requests in flight still need the peers.
         listeners.drain().await;
         chores.stop().await;
-        // Transfers hold the state open.
+        // End snapshot transfers, because they keep the store open.
         outgoing.close();
         peers.close();
         peer_listeners.shutdown.cancel();
@@ -306,7 +301,7 @@ impl Node {
         drop((peer_runtime, long_reads));
         let closing = move || {
             threads.stop();
-            // The last flush is done.
+            // Stopping the threads has flushed the state, so the engine can close.
             engine.close();
         };
         if let Err(error) = tokio::task::spawn_blocking(closing).await {
@@ -315,8 +310,8 @@ impl Node {
         drop(data_dir);
     }
 
-    /// Gives up leadership, so that the others need not miss this member first:
-    /// to the voter that has been connected for longest, as etcd does.
+    /// Transfers leadership, so that the peers need not wait for an election timeout. As in etcd,
+    /// the new leader is the voter that has been connected for longest.
     async fn hand_over(&self) {
         if !self.consensus.status().is_leader || self.consensus.has_failed() {
             return;
@@ -340,7 +335,7 @@ impl Node {
     }
 }
 
-/// How the node ends, once it does. One that was removed stays for a while.
+/// Waits until the node fails or is removed. A removed node keeps running until `stay()` resolves.
 async fn ending<S: Future<Output = ()>>(
     failed: impl Future<Output = ()>,
     removed: impl Future<Output = ()>,
@@ -357,15 +352,13 @@ async fn ending<S: Future<Output = ()>>(
     }
 }
 
-/// For how long a removed member takes part after it has heard of it. The
-/// others may learn only from its last messages that the removal is committed,
-/// and until then cannot do without its vote: one of two would be stuck for
-/// good. As etcd's `stopWithDelay`.
+/// How long a member keeps running after it learns of its removal, as in etcd's `stopWithDelay`.
+/// The peers may need its last messages to learn that the removal is committed. Until then they
+/// count it as a voter, so stopping at once could leave a two-member cluster stuck forever.
 const REMOVED_STAY: Duration = Duration::from_secs(1);
 
-/// How long handing over leadership may take when the node stops: a healthy
-/// cluster needs milliseconds, and the others would elect a leader by
-/// themselves soon after.
+/// The timeout for handing over leadership at shutdown. A healthy cluster needs milliseconds.
+/// Waiting longer gains little, because the peers can elect a leader by themselves.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// The response of `/version`.
@@ -376,7 +369,7 @@ fn versions() -> OwnVersions {
     }
 }
 
-/// Calls are logged from the first one on, or the server does not start.
+/// Opens the audit log, if enabled. An error fails the start, so that no call goes unaudited.
 fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> {
     let Some(settings) = config.audit.clone() else {
         return Ok(None);

@@ -5,7 +5,7 @@
 //! OpenTelemetry's libraries. Spans wait in a bounded queue for the [`export`] task. If the
 //! collector is too slow, new spans are dropped and counted.
 //!
-//! Without the option there is no [`Tracer`], and a call costs nothing more.
+//! If tracing is disabled, there is no [`Tracer`] and no overhead per call.
 
 mod export;
 mod otlp;
@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 pub use otlp::Span;
 use otlp::{Attribute, SpanEvent};
 
-/// The default of OpenTelemetry's SDKs. At usual sampling rates it lasts for a few seconds.
+/// The default queue size of OpenTelemetry's SDKs: a few seconds of spans at usual sampling rates.
 const QUEUE_SPANS: usize = 2048;
 
 /// The denominator of the sampling rate.
@@ -37,7 +37,7 @@ pub struct TraceSettings {
     pub sampling_rate: u32,
 }
 
-/// Begins spans. Cheap to clone; the exporter ends with the last clone.
+/// Creates spans. Cheap to clone. The exporter stops when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Tracer {
     sampling_rate: u32,

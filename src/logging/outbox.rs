@@ -1,9 +1,9 @@
 //! A queue of log lines, and the thread that writes them in order.
 //!
 //! A full pipe or a stalled disk must not block the threads that log, because one of them sends
-//! raft's heartbeats. But the process may be about to die from the error that it logs. So a caller
-//! waits until its line is written, for at most [`MAX_WAIT`]. After a timeout, lines are queued
-//! without waiting. When the queue is full, they are dropped and counted.
+//! raft's heartbeats. But a queued line is lost if the process dies right after logging an error.
+//! So a caller waits until its line is written, for at most [`MAX_WAIT`]. After a timeout, lines
+//! are queued without waiting. When the queue is full, new lines are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl Drop for Outbox {
         self.shared.state.lock().is_closed = true;
         self.shared.has_changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic was reported by the panic hook.
+            // If the thread has panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }

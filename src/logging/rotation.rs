@@ -64,7 +64,8 @@ impl RotatingFile {
             let thread = thread::Builder::new().name("stele-logs".to_owned());
             self.cleanup = Some(thread.spawn(move || {
                 if let Err(error) = clear(&path, &rotation) {
-                    // Logging would re-enter this code, and `eprintln!` panics if stderr is closed.
+                    // Write to stderr directly. Logging would re-enter this code, and `eprintln!`
+                    // panics if stderr is closed.
                     let text = format!("cannot clear old log files of {}: {error}", path.display());
                     let _ = writeln!(io::stderr(), "{text}");
                 }

@@ -15,7 +15,7 @@ pub(super) struct Spec {
 }
 
 enum Buckets {
-    /// The first bound, the factor between bounds, and their number.
+    /// The first bound, the factor between bounds, and the number of buckets.
     Exponential(f64, f64, usize),
     /// The upper bounds. Empty unless the metric is a histogram.
     Bounds(&'static [f64]),
@@ -107,7 +107,7 @@ impl Metric for HistogramVec {
     }
 }
 
-/// Creates and registers a metric. This cannot fail in a release, because a test renders all rows.
+/// Creates and registers a metric. Panics on an invalid row, but a test checks every row.
 pub(super) fn register<M: Metric>(registry: &Registry, spec: &Spec) -> M {
     let metric = M::make(spec).expect("the table's names and labels are valid");
     registry

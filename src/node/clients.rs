@@ -20,8 +20,8 @@ use crate::http::{self, Gateway, GrpcChannel, GrpcServer, Url};
 use crate::machine::Published;
 use crate::rpc;
 
-/// How long the initial corruption check waits for other members. A quorum is already
-/// reachable.
+/// How long the initial corruption check waits for other members. It can be short, because a quorum
+/// is already reachable by then.
 const FIRST_CHECK_LIMIT: Duration = Duration::from_secs(2);
 
 /// The client ports, bound but not served yet.

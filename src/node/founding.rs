@@ -19,8 +19,8 @@ use crate::rpc::SERVER_VERSION;
 use crate::storage::Engine;
 use crate::storage::data_dir::{DataDir, LockedDir};
 
-/// How long to wait for the other founders. A running one answers at once, but a proxy
-/// in front of one that has not started may accept the connection and stay silent.
+/// How long to wait for the other founders. A running founder answers at once. If a founder has not
+/// started, a proxy in front of it may accept the connection and never respond.
 const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// A member's open data.

@@ -1,14 +1,14 @@
-//! Notices that another program copies the data directory, and suspends deletions.
+//! Detects that another program is copying the data directory, and suspends file deletions.
 //!
 //! kubeadm runs `cp -r` on the directory before each upgrade, and repeats it for 30 s if
 //! a file disappears. inotify reports two signs of a copy:
 //!
 //! - `member/` is listed. Every copy begins with this. It suspends deletions in the raft log, so
-//!   that the copied log reaches back to the copied state.
+//!   that the copied log has every entry that the copied state lacks.
 //! - A marker file is opened. This suspends deletions of RocksDB's files, in time for kubeadm's
 //!   second attempt at the latest. `du` and `find` open no files, so they do not trigger it.
 //!
-//! Such a suspension is a *hold*. There is no sign for the end of a copy, so a hold ends after a
+//! Such a suspension is a *hold*. The end of a copy cannot be detected, so a hold ends after a
 //! timeout, or when the disk is nearly full.
 
 use std::io;
@@ -31,14 +31,14 @@ use crate::storage::{DataDir, Engine, HeldFiles};
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
 
-/// Further signs prolong a hold up to this many times its length, so that a program
-/// which polls the directory cannot keep files for ever.
+/// Further signs of a copy extend a hold, up to this multiple of its normal length. Without a
+/// limit, a program that polls the directory would block deletions forever.
 const MAX_LENGTHS: u32 = 4;
 
 /// The time between two holds, in which consensus deletes log segments.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A hold ends when less than this, or less than a quarter of a small disk, is free.
+/// A hold ends when free space falls below this or a quarter of the disk, whichever is smaller.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -59,7 +59,7 @@ pub(super) fn watch(
     };
     async {
         if let Err(error) = serving.await {
-            // Not a warning, because many hosts run out of inotify instances and never copy.
+            // Do not warn: many hosts run out of inotify instances, and never copy the directory.
             info!(%error, "cannot watch the data directory; a copy of it may fail under load");
         }
     }
@@ -96,7 +96,8 @@ impl Signs {
                 let event = reader.next()?;
                 if event.wd() != self.member_watch {
                     self.opened.notify_one();
-                // An event with a name is about a subfolder, which the server opens itself.
+                // Ignore events with a file name. They come from subfolders, which the server
+                // opens.
                 } else if event.file_name().is_none() {
                     self.listed.notify_one();
                 }

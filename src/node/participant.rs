@@ -183,7 +183,8 @@ struct CommitListeners {
 
 impl CommitListeners {
     fn notify(&self, effects: &Effects) {
-        // Do this first, or a denied watcher could read events from an installed snapshot.
+        // First cancel watchers that have lost their permission. Otherwise they could read events
+        // from a newly installed snapshot.
         if effects.permissions_changed {
             rpc::end_denied(&self.hub, &self.published.permissions());
         }

@@ -68,8 +68,8 @@ pub(super) fn consensus(
     }
 }
 
-/// Many manifests spell out these defaults of etcd, so they select our own defaults. etcd's are
-/// low because it keeps entries in memory. Here they would only cause more flushes.
+/// etcd's defaults. Many manifests set them explicitly, so we treat them as unset and use our own.
+/// etcd's values are low because it keeps entries in memory. Here they would cause extra flushes.
 const ETCD_SNAPSHOT_ENTRIES: u64 = 10_000;
 const ETCD_CATCH_UP_ENTRIES: u64 = 5_000;
 

@@ -37,12 +37,12 @@ pub(super) fn refresh(store: &Store) {
     show(&metrics::STELE_QUOTA_MAX_BYTES, |it, _| limit(it.max_bytes));
 }
 
-/// "Unlimited" has no series, so that alerts can divide by the limit.
+/// Returns `None` for no limit. The series is then omitted, so that alerts never divide by zero.
 fn limit(max: i64) -> Option<i64> {
     (max > 0).then_some(max)
 }
 
-/// Does not reset the gauges, because a concurrent scrape would then miss them.
+/// Sets the given series and removes all others. A reset would hide them from a concurrent scrape.
 fn replace(gauges: &IntGaugeVec, values: &HashMap<String, i64>) {
     for series in gauges.collect().iter().flat_map(MetricFamily::get_metric) {
         let prefix = series.get_label()[0].value();

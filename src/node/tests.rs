@@ -53,7 +53,7 @@ pub(super) async fn add_learner(node: &Node, peer_url: &str) -> Member {
 async fn a_removed_member_stays_for_its_last_messages() {
     let told = ending(pending(), ready(()), || ready(()));
     assert_eq!(told.await, Ending::Removed);
-    // This member keeps running after its removal, so the failure ends it.
+    // If a member fails while it keeps running after its removal, the failure is reported.
     let fails = tokio::task::yield_now();
     let staying = ending(fails, ready(()), pending);
     assert_eq!(staying.await, Ending::Failed);
@@ -111,7 +111,7 @@ async fn a_chore_that_panics_is_noticed() {
     chores.stop().await;
 }
 
-/// A proposal at a restart might reach the member inside a snapshot, and would never get a reply.
+/// A proposal at a restart would get no reply if the member caught up through a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_does_not_publish_itself_again() {
     let dir = tempfile::tempdir().unwrap();

@@ -68,7 +68,7 @@ async fn next_batch(queue: &mut mpsc::Receiver<Span>) -> Option<Vec<Span>> {
     Some(batch)
 }
 
-/// Sends one batch. `kept` holds the connection afterwards only if that succeeds.
+/// Sends one batch. On success, stores the connection in `kept` for reuse. On failure, drops it.
 pub(super) async fn export(
     settings: &TraceSettings,
     kept: &mut Option<Link<Body>>,

@@ -42,8 +42,8 @@ pub(super) async fn at_start(
 ) -> Result<(), ProposeError> {
     loop {
         let outcome = if is_published(member, published) {
-            // This is a restart, so a read barrier is enough. A proposal gets no reply if it
-            // reaches this member inside a snapshot.
+            // An earlier run has published this member, so a read barrier is enough. Avoid a
+            // proposal, which gets no reply if this member catches up through a snapshot.
             consensus.read_barrier().await
         } else {
             let seen = async {
@@ -66,7 +66,7 @@ pub(super) async fn at_start(
         };
         match outcome {
             Ok(()) if is_published(member, published) => return Ok(()),
-            // The command was applied before this member was added.
+            // The command had no effect, because this member had not been added yet. Retry.
             Ok(()) => {}
             Err(ProposeError::Stopped) => return Err(ProposeError::Stopped),
             Err(error) => warn!(%error, "this member is not known to its cluster yet, will retry"),
@@ -75,9 +75,9 @@ pub(super) async fn at_start(
     }
 }
 
-/// Publishes `member` again whenever a member's version changes, and once at the start in case one
-/// has changed meanwhile. Members of the first release do not store the versions of their peers,
-/// so they need them again after an upgrade.
+/// Publishes this member again whenever any member's version changes, and once at the start in case
+/// a change was missed. The first release does not store the versions of peers, so a member that is
+/// upgraded from it needs to receive them again.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,
