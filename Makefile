@@ -18,7 +18,7 @@ cargo := scripts/cargo.sh
 cargo_flags := --profile quick --locked
 # Lets the crash tests stop the process at named points.
 test_features := --features failpoints
-# Optimising stele and its tests takes longer than running the tests without it. Dependencies are
+# Optimising stele and its tests costs more build time than it saves in a test run. Dependencies are
 # always optimised. Use OPT_LEVEL=2 for long runs.
 OPT_LEVEL ?= 0
 # Many tests wait for timers and disks, so two run per core.
@@ -27,12 +27,12 @@ cargo_test := RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(getconf _NPROCE
 # For `stele --version`.
 git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/null)}
 server := $(target)/release/stele
-# Makes a test run the server as users get it, and real etcd.
+# These variables point a test to the release build of stele and to real etcd.
 real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
 .PHONY: help
-help: ## these lines
+help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
 .PHONY: run
@@ -44,7 +44,7 @@ run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./def
 server: prerequisites ## build the server as users get it: release/stele in the target directory
 	$(git_sha) $(cargo) build --release --locked --bin stele
 
-# Builds only if there is no server yet: after `make server`, `sudo make install` needs no Rust.
+# Builds the server only if it is missing, so `sudo make install` needs no Rust after `make server`.
 .PHONY: install
 install: ## install the server below DESTDIR and PREFIX (/usr/local)
 	@[[ -x '$(server)' ]] || $(MAKE) server
@@ -56,7 +56,7 @@ dist: server ## a tar archive, a .deb, an SBOM and checksums, in dist/ of the ta
 	scripts/dist.sh '$(server)' '$(target)/dist'
 
 .PHONY: dist-test
-dist-test: dist ## check these files and `make install`
+dist-test: dist ## check the output of `make dist` and `make install`
 	tests/package/files.sh '$(target)/dist'
 
 .PHONY: deb-test
@@ -77,7 +77,7 @@ reference: ## etcdctl and grpcurl, in reference/ of the target directory; instal
 	@scripts/build-reference.sh $(reference) etcdctl grpcurl
 
 .PHONY: etcd
-etcd: ## the same with real etcd, etcdutl and etcd's load generator, for tests and benchmarks
+etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (tests, benchmarks)
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
@@ -133,7 +133,7 @@ robustness: prerequisites ## clusters of real processes under faults; STELE_ROBU
 	    $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 --skip crash::
 
 .PHONY: robustness-short
-robustness-short: prerequisites ## six of those trials, in about two minutes
+robustness-short: prerequisites ## six robustness trials, in about two minutes
 	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
 
@@ -142,7 +142,7 @@ bench: server etcd ## a load on etcd, on stele and on a server that stores nothi
 	$(load) -- $(OPTIONS)
 
 .PHONY: bench-quick
-bench-quick: server etcd ## the same with small data and short rounds: under 10 minutes
+bench-quick: server etcd ## like `bench`, with small data and short rounds: under 10 minutes
 	$(load) -- --quick
 
 .PHONY: bench-scale

@@ -1,12 +1,12 @@
 //! Compiles `proto/` with protox, so that no protoc has to be installed.
 //!
-//! Five things come out of one set of files:
+//! It generates five outputs:
 //! - `descriptors.bin`: the public descriptors as written, for reflection;
 //! - `server/`: messages and server traits, where the fields of [`SPLICED`]
 //!   are declared `bytes`. On the wire a message field and a bytes field are
 //!   the same, so a stored record goes into a response without being decoded;
 //! - `client/`: plain messages and clients, for tests and the JSON gateway;
-//! - `peer/`: both ends of what members say to each other;
+//! - `peer/`: the client and server of the protocol between members;
 //! - `health/` and `health.bin`: gRPC's own health service.
 
 use std::error::Error;
@@ -17,7 +17,7 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
 
-/// The files clients may know about.
+/// The files of the public API.
 const PUBLIC: [&str; 6] = [
     "mvccpb/kv.proto",
     "authpb/auth.proto",
@@ -27,11 +27,10 @@ const PUBLIC: [&str; 6] = [
     "stele/space.proto",
 ];
 
-/// The log entry. It carries requests only, so it is never touched by the
-/// splicing below.
+/// The payload of raft entries. It contains only requests, so [`SPLICED`] does not affect it.
 const PRIVATE: &str = "stele/command.proto";
 
-/// What members say to each other. Its messages of etcd are the server's.
+/// The protocol between members. It reuses etcd's message types from `server/`.
 const PEER: &str = "stele/peer.proto";
 
 /// gRPC's own service, which is no part of etcd's API.
@@ -92,7 +91,7 @@ fn splice(set: &mut FileDescriptorSet) -> Result<(), Box<dyn Error>> {
 enum Side {
     Server,
     Client,
-    /// Messages of etcd's packages are the server's.
+    /// Generates a client and a server. Both reuse etcd's message types from `server/`.
     Both,
 }
 
@@ -113,7 +112,7 @@ fn generate(set: FileDescriptorSet, dir: &Path, side: Side) -> Result<(), Box<dy
                 builder.extern_path(format!(".{package}"), format!("crate::proto::{package}"));
         }
     }
-    // By its name a message's fields are looked up, when one does not fit.
+    // The codec needs type names to look up a message's fields when one has the wrong wire type.
     let mut config = prost_build::Config::new();
     config.enable_type_names();
     builder.compile_fds_with_config(set, config)?;

@@ -2,8 +2,8 @@
 # Builds RocksDB as a static library from the sources in the crate librocksdb-sys, unless
 # the user's cache has it already. Prints the folder for ROCKSDB_LIB_DIR.
 #
-# The crate compiles some 340 files one by one and spends most of that time on the same
-# headers. This script includes many files in each unit, as RocksDB's `make unity.a` does.
+# The crate's own build compiles some 340 files one by one, and spends most of its time parsing the
+# same headers. This script combines many files into each compilation unit, like `make unity.a`.
 #
 #   STELE_CACHE   where the library is kept (default: ~/.cache/stele)
 #   STELE_JOBS    compilers that run at once (default: as many as cores and memory allow)
@@ -11,7 +11,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# Fewer units need less CPU time and more memory each.
+# With fewer units, the build takes less CPU time, but each compiler needs more memory.
 UNITS=8
 UNIT_MEMORY_KB=1500000
 # Optional parts that stele never calls. A call to one of them fails at link time.
@@ -22,8 +22,8 @@ UNUSED+='transactions/(lock|optimistic|pessimistic|transaction_|write_)))'
 
 read -ra compiler <<<"${CXX:-c++}"
 machine=$("${compiler[@]}" -dumpmachine)
-# The crate's defines for Linux, except ROCKSDB_JEMALLOC: it needs the header of a jemalloc
-# that Cargo builds later. RocksDB still allocates with jemalloc, which replaces malloc.
+# The same defines as in the crate's Linux build, except ROCKSDB_JEMALLOC. That one needs jemalloc's
+# header, which Cargo generates later. RocksDB still allocates with jemalloc, which replaces malloc.
 flags=(-std=c++20 -O2 -fPIC -fno-semantic-interposition -fvisibility=hidden
     -ffunction-sections -fdata-sections -w -include cstdint
     -DNDEBUG -DLZ4 -DZSTD -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
@@ -39,7 +39,7 @@ flags+=("${extra_flags[@]}")
 
 locked_version() { sed -n "/^name = \"$1\"\$/{n;s/version = \"\(.*\)\"/\1/p}" Cargo.lock; }
 
-# The name changes with everything that goes into the library.
+# Prints the cache folder. Its name depends on all build inputs, so a changed input forces a build.
 library_folder() {
     local digest
     digest=$({
@@ -51,7 +51,7 @@ library_folder() {
     echo "${STELE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/stele}/rocksdb/$(locked_version librocksdb-sys)-${digest:0:12}"
 }
 
-# crate_folder NAME: in Cargo's registry, or among vendored sources.
+# crate_folder NAME: prints the crate's source folder, in Cargo's registry or in vendored sources.
 crate_folder() {
     grep -oE "\"manifest_path\":\"[^\"]*/$1(-[0-9][^/\"]*)?/Cargo.toml" "$work/metadata.json" |
         sed 's/^[^:]*:"//; s|/Cargo.toml$||' ||

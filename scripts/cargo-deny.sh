@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs cargo-deny, installed from crates.io into the given directory if it is not there.
+# Runs cargo-deny. If it is missing from the given directory, first installs it from crates.io.
 #
 #   scripts/cargo-deny.sh DIRECTORY check ...
 set -euo pipefail

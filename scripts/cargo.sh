@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs cargo with the RocksDB of build-rocksdb.sh, which all profiles and target folders
-# share. Set ROCKSDB_LIB_DIR to link another one.
+# Runs cargo with the RocksDB library that build-rocksdb.sh builds. All profiles and target folders
+# share that library. Set ROCKSDB_LIB_DIR to link a different one.
 set -euo pipefail
 if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
     ROCKSDB_LIB_DIR=$("$(dirname "${BASH_SOURCE[0]}")/build-rocksdb.sh")

@@ -30,7 +30,7 @@ for name in "${!ETCD_@}"; do unset "$name"; done
 start() {
     local -n port_of=$1
     port_of=$("$repository/scripts/free-ports.sh" 2)
-    # The default peer URL is advertised, so that both have the same ids.
+    # Both servers advertise the default peer URL, so that they get the same ids.
     "$2" --name default --data-dir "$scratch/$1" --listen-client-urls "http://127.0.0.1:$port_of" \
         --advertise-client-urls http://localhost:2379 \
         --listen-peer-urls "http://127.0.0.1:$((port_of + 1))" >"$scratch/$1.log" 2>&1 </dev/null &

@@ -52,7 +52,7 @@ make_deb() {
     depends=$(dpkg-shlibdeps -O deb/usr/bin/stele)
     {
         cat "$here/deb/control"
-        # For dpkg, 1.0.0~rc1 comes before 1.0.0.
+        # Use a tilde for a prerelease, because dpkg sorts 1.0.0~rc1 before 1.0.0.
         echo "Version: ${version/-/\~}"
         echo "Architecture: $architecture"
         echo "Depends: ${depends#*=}"

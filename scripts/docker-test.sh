@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the image and runs the tests in tests/image on it. If no Docker daemon runs, this
-# starts one for the time of the tests, which needs root.
+# Builds the image and runs the tests in tests/image on it. If no Docker daemon is running, this
+# script starts a temporary one, which needs root.
 #
 #   scripts/docker-test.sh            compiles inside the published base images
 #   scripts/docker-test.sh --local    needs no registry: uses a base image from debootstrap
@@ -12,8 +12,8 @@
 # Further arguments select tests: single, commands, health, compose, volume, hooks, cluster,
 # testcontainers, bitnami-chart. The last one needs helm, PyYAML and the chart in BITNAMI_CHART.
 #
-# With --local, STELE_BINARY names another build. STELE_REFERENCE_ETCD names real etcd.
-# ETCDCTL names the etcdctl to use (default: the one of `make compat`, else the path's).
+# With --local, STELE_BINARY selects a different stele binary. STELE_REFERENCE_ETCD is the path of
+# real etcd. ETCDCTL is the path of etcdctl (default: built by `make compat`, or else from PATH).
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$repository"

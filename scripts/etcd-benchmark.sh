@@ -2,7 +2,7 @@
 # Runs etcd's own load generator (tools/benchmark) against etcd and stele, as an independent check
 # of our benchmark.
 #
-#   scripts/etcd-benchmark.sh REFERENCE STELE    the directory of `make etcd`, a binary
+#   scripts/etcd-benchmark.sh REFERENCE STELE    the directory of `make etcd`, and stele's binary
 #
 # The servers get the same flags and take turns. The table shows medians. STELE_ROUNDS sets the
 # number of rounds (default 3). STELE_ONLY is an extended regular expression that selects scenarios
@@ -50,7 +50,7 @@ start() {
     exit 1
 }
 
-# run NAME ARGUMENTS: prints operations a second and the 99th percentile in milliseconds.
+# run NAME ARGUMENTS: prints operations per second, and the 99th percentile latency in milliseconds.
 run() {
     local name=$1 endpoint=http://127.0.0.1:${port[$1]}
     shift
@@ -58,7 +58,7 @@ run() {
         endpoint=https://127.0.0.1:$((${port[$name]} + 1))
         set -- "${@:2}" --cacert "$scratch/$name/fixtures/client/cert.pem"
     fi
-    # The tool waits for ever for a server that it cannot reach.
+    # Without a timeout, the tool would wait forever for an unreachable server.
     timeout 300 "$reference/benchmark" --endpoints "$endpoint" "$@" >"$scratch/output" 2>&1 || {
         tail -n 20 "$scratch/output" >&2
         exit 1

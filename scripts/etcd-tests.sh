@@ -88,9 +88,9 @@ list_tests() {
     done
 }
 
-# Sets up a namespace with only loopback. Some tests find a second local address by looking up the
-# default route, so loopback gets both. resolv.conf is emptied so that DNS lookups fail at once
-# instead of after five seconds.
+# Sets up a namespace whose only interface is loopback. Some tests find a second local address by
+# looking up the default route, so loopback gets such an address and the route. resolv.conf is
+# emptied so that DNS lookups fail at once instead of after five seconds.
 NAMESPACE='ip link set lo up
 ip address add 192.0.2.1/32 dev lo
 ip route add default dev lo src 192.0.2.1
@@ -111,8 +111,8 @@ run_one() {
         cd "$suite/tests/$package"
         # Remove default data directories left by earlier tests.
         rm -rf ./*.etcd ./*.stele
-        # test2json's markers distinguish the framework's output from the servers'. Go's timeout
-        # fires first, because it prints the stack of each goroutine.
+        # test2json's markers distinguish the framework's output from the servers'. Go's timeout is
+        # set to fire before the kill, because Go then prints the stack of each goroutine.
         TMPDIR=$scratch/tmp EXPECT_DEBUG=true isolated timeout --signal KILL $((seconds + 30)) \
             "$suite/$package.test" -test.v=test2json -test.run "^$test\$" -test.timeout "${seconds}s"
     ) >"$log" 2>&1 </dev/null || echo "ended with status $?" >>"$log"

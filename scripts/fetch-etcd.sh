@@ -14,7 +14,7 @@ shift
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# unpack SUITE: uses the host's mirror with a package list of its own.
+# unpack SUITE: unpacks etcd from a Debian suite. Uses the host's mirror but a private package list.
 unpack() {
     local mirror options=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
         -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)")

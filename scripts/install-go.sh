@@ -7,7 +7,7 @@ here=$(dirname "${BASH_SOURCE[0]}")
 source "$here/apt.sh"
 
 go_version=$(sed -n 's/^go //p' "$here/../tests/reference/go.mod")
-# A go of this version or later fetches a newer toolchain by itself.
+# From this version on, Go downloads a newer toolchain by itself.
 SWITCHING_GO=1.21
 
 command -v go >/dev/null || install_packages golang-go ca-certificates
@@ -18,7 +18,7 @@ if ! version_at_least "$have" "$go_version"; then
     if version_at_least "$have" "$SWITCHING_GO" && [[ $("$go" env GOTOOLCHAIN) != local* ]]; then
         echo "go $have will fetch the toolchain $go_version that go.mod asks for." >&2
     else
-        # Toolchains are modules too: an older go can fetch a newer one as it fetches any module.
+        # Toolchains are published as modules, so even an older Go can download one.
         module=golang.org/toolchain@v0.0.1-go$go_version.$("$go" env GOOS)-$("$go" env GOARCH)
         echo "go $have is older than $go_version: fetching $module." >&2
         root=$("$go" mod download -json "$module" | sed -n 's/^\t"Dir": "\(.*\)",\{0,1\}$/\1/p')

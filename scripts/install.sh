@@ -3,7 +3,8 @@
 #
 #   [DESTDIR=...] [PREFIX=/usr/local] scripts/install.sh BINARY
 #
-# The binary prints its own pages. For a cross build, STELE_HOST_BINARY names one that runs here.
+# This script runs the binary to generate the manual pages. For a cross build, set STELE_HOST_BINARY
+# to a stele binary that runs on this machine.
 set -euo pipefail
 repository=$(dirname "${BASH_SOURCE[0]}")/..
 binary=${1:?the binary to install}
@@ -16,7 +17,7 @@ umask 022
 write() { mkdir -p "$root/${1%/*}" && cat >"$root/$1"; }
 
 install -D "$binary" "$root/bin/stele"
-# Not in bin: a real etcd must keep working until its data is moved.
+# Keep these links out of bin, because an installed etcd must keep working until it is migrated.
 mkdir -p "$root/lib/stele/bin"
 ln -sf ../../../bin/stele "$root/lib/stele/bin/etcd"
 ln -sf ../../../bin/stele "$root/lib/stele/bin/etcdutl"

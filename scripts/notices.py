@@ -15,8 +15,8 @@ from urllib.parse import quote
 ROOT = Path(__file__).resolve().parent.parent
 LICENCE_FILE = re.compile(r"licen[cs]e|copying|copyright|notice", re.IGNORECASE)
 
-# By crate: the bundled library, the licence that stele uses it under, and its texts.
-# aws-lc-sys needs no row: its own licence file covers AWS-LC.
+# Maps a crate to its bundled library, the licence that stele uses it under, and the licence files.
+# aws-lc-sys needs no row, because its own licence file covers AWS-LC.
 BUNDLED = {
     "librocksdb-sys": ("rocksdb", "Apache-2.0 AND BSD-3-Clause", "rocksdb/LICENSE.*"),
     "lz4-sys": ("lz4", "BSD-2-Clause", "liblz4/lib/LICENSE"),
@@ -50,7 +50,7 @@ def bundled_library(crate: Component, folder: Path) -> Component:
 
 
 def linked_components() -> list[Component]:
-    """stele first, then its dependencies without those that only run at build time."""
+    """Returns stele, then its dependencies. Build-time dependencies are left out."""
     tree = run("cargo tree --locked --edges normal,no-proc-macro --prefix none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
     host = run("rustc --print host-tuple")
@@ -99,7 +99,7 @@ def sbom(stele: Component, libraries: list[Component]) -> str:
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
-        # In Cargo's registry the name stele belongs to another project.
+        # Use "generic", because on crates.io the name stele belongs to another project.
         "metadata": {"component": describe(stele, "application", "generic")},
         "components": [describe(each, "library", each.ecosystem) for each in libraries],
     }
