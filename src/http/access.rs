@@ -19,13 +19,13 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use super::ClientInfo;
 use super::response::error;
 
-/// The prefix of gRPC-Web's content types.
+/// Every gRPC-Web content type starts with this.
 pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
-/// Adds the headers of gRPC-Web libraries and etcd's metadata to [`HEADERS`].
+/// [`HEADERS`], plus the headers that gRPC-Web libraries send and etcd's metadata keys.
 const WEB_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, x-grpc-web, x-user-agent, grpc-timeout, token, \
      hasleader, client-api-version",
@@ -44,7 +44,6 @@ pub struct AllowLists {
     pub hosts: Vec<String>,
 }
 
-/// Puts both checks in front of `router`.
 pub(super) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
     router.layer(middleware::from_fn_with_state(access, check))
 }
@@ -102,7 +101,6 @@ fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == wanted)
 }
 
-/// The value of `Access-Control-Allow-Origin` for a request.
 fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
     if allows(origins, "*") {
         return Some(HeaderValue::from_static("*"));
@@ -111,7 +109,7 @@ fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue
     allows(origins, origin.to_str().ok()?).then(|| origin.clone())
 }
 
-/// Clients other than browsers send no origin.
+/// A request without an `Origin` header is not from a browser, and never counts as cross-origin.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));

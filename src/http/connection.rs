@@ -20,7 +20,7 @@ use super::socket::Accepted;
 use super::{ClientInfo, Url, http1, tls};
 use crate::h2;
 
-/// How long a TLS handshake may take. A live client needs milliseconds.
+/// How long a TLS handshake may take. A healthy client needs only milliseconds.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1), and of no HTTP request.
@@ -52,7 +52,7 @@ impl<G: GrpcServer> Port<G> {
     pub(super) async fn serve(self: Arc<Self>, accepted: Accepted, guard: ConnectionGuard) {
         let secured = tokio::select! {
             biased;
-            // Boxed, so that the task does not keep the handshake's memory.
+            // Boxed, so that the handshake's memory is freed when it completes.
             secured = Box::pin(self.secure(accepted)) => secured,
             () = guard.stopping() => None,
         };
@@ -110,7 +110,6 @@ impl<G: GrpcServer> Port<G> {
     }
 }
 
-/// Detects the HTTP version and serves the connection until it closes.
 pub(super) async fn serve_http<G: GrpcServer>(
     mut stream: Box<dyn ByteStream>,
     client: ClientInfo,
@@ -132,7 +131,7 @@ pub(super) async fn serve_http<G: GrpcServer>(
     }
 }
 
-/// Reads until the bytes contain HTTP/2's preface or differ from it.
+/// Reads until it is clear whether the connection starts with the HTTP/2 preface.
 async fn read_first_bytes(stream: &mut impl ByteStream) -> io::Result<Bytes> {
     let mut first = Vec::with_capacity(h2::PREFACE.len());
     while first.len() < h2::PREFACE.len() && h2::PREFACE.starts_with(&first) {

@@ -31,7 +31,7 @@ const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub struct DialSettings {
-    /// For `https` and `unixs`.
+    /// Used for `https` and `unixs` URLs.
     pub tls: Option<ClientTls>,
     /// The source address of connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
@@ -63,14 +63,12 @@ pub struct Dialer {
     settings: Arc<DialSettings>,
 }
 
-/// Sends requests over one connection. Cheap to clone; a request on a broken
-/// connection fails.
+/// Sends requests over one connection, and fails them once it is broken. Cheap to clone.
 pub type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Error>;
 
 /// Drives a connection until it closes. Dropping the future closes the connection.
 pub type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
 
-/// The bounds that hyper puts on a request body.
 pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
 impl<B> SendableBody for B where B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
@@ -151,7 +149,7 @@ impl Dialer {
             let mut parts = std::mem::take(request.uri_mut()).into_parts();
             parts.scheme = Some(scheme.clone());
             parts.authority = Some(authority.clone());
-            // A request without a path asks for the root.
+            // A request without a path is sent to `/`.
             *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
             request.headers_mut().extend(HeaderMap::clone(&headers));
             requests.send_request(request)

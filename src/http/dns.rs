@@ -25,12 +25,11 @@ const DATAGRAM_BYTES: usize = 4096;
 
 type DnsRecord = RData<'static>;
 
-/// One host of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SrvRecord {
-    /// Lower values come first.
+    /// Hosts with a lower value are preferred.
     pub priority: u16,
-    /// Has no trailing dot.
+    /// The host name, without a trailing dot.
     pub host: String,
     pub port: u16,
 }
@@ -80,7 +79,7 @@ impl Resolver {
         })
     }
 
-    /// Sends each query once, to `server`.
+    /// Creates a resolver that queries only `server` and does not retry.
     pub fn of_server(server: SocketAddr, timeout: Duration) -> Resolver {
         Resolver {
             hosts: String::new(),
@@ -110,7 +109,7 @@ impl Resolver {
         Err(DnsError::NotFound(name))
     }
 
-    /// All names of an address: those in the hosts file or, if it has none, in DNS.
+    /// Looks up all names of an address in the hosts file, and falls back to DNS if it finds none.
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
         let local = names_in_hosts(&self.hosts, address);
         if !local.is_empty() {
@@ -231,7 +230,6 @@ fn reverse_name(address: IpAddr) -> String {
     }
 }
 
-/// All names and aliases of an address in the text of a hosts file.
 fn names_in_hosts(hosts: &str, address: IpAddr) -> Vec<String> {
     let lines = hosts.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
@@ -250,7 +248,7 @@ mod tests {
 
     const NAME: &str = "_etcd-server._tcp.example.com";
 
-    /// Responds for a zone with two members.
+    /// Answers a DNS query from a fake zone that lists two members.
     fn answer(query: &[u8], is_cut: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
         let qname = &query.questions[0].qname;
@@ -280,7 +278,7 @@ mod tests {
         answer.build_bytes_vec().unwrap()
     }
 
-    /// Starts a name server. If `is_cut`, it truncates its UDP responses.
+    /// Starts a fake name server, which truncates its UDP responses if `is_cut` is true.
     async fn resolver(is_cut: bool) -> Resolver {
         // Find a port that is free for both TCP and UDP.
         let (streams, datagrams) = loop {

@@ -8,17 +8,17 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// How long running calls may take once the server stops. Services end their endless streams
-/// themselves, and writes time out within a few seconds.
+/// How long running calls get to finish at shutdown. This is enough because the services end
+/// long-lived streams themselves, and writes time out within a few seconds.
 pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// A connection is served at least this long, because its first request may be on the way.
+/// Shutdown waits until a connection is this old, because its first request may be in flight.
 const MIN_AGE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct OpenConnections {
     stop: CancellationToken,
-    /// Each guard holds a receiver.
+    /// Each guard holds a receiver, so the channel closes when the last connection ends.
     guards: watch::Sender<()>,
 }
 
@@ -27,7 +27,7 @@ impl OpenConnections {
         ConnectionGuard {
             slot: Arc::new(slot),
             _open: self.guards.subscribe(),
-            // Polling a token takes its lock, so connections do not share one.
+            // Polling a token takes its lock, so each connection gets its own child token.
             stop: self.stop.child_token(),
             accepted_at: Instant::now(),
             bytes_read: Arc::default(),
@@ -40,14 +40,14 @@ impl OpenConnections {
     }
 }
 
-/// Counts a connection as open. A WebSocket holds a clone, since it outlives its request.
+/// Marks a connection as open. A WebSocket outlives its HTTP request, so it holds a clone.
 #[derive(Clone)]
 pub(super) struct ConnectionGuard {
     slot: Arc<OwnedSemaphorePermit>,
     _open: watch::Receiver<()>,
     stop: CancellationToken,
     accepted_at: Instant,
-    /// `http1` counts the bytes that it reads, and a WebSocket subtracts its complete messages.
+    /// `http1` adds every byte read. A WebSocket uses the count to detect an incomplete message.
     pub(super) bytes_read: Arc<AtomicUsize>,
 }
 
@@ -58,7 +58,7 @@ impl ConnectionGuard {
         sleep_until(self.accepted_at + MIN_AGE).await;
     }
 
-    /// Lets the listener stop, while the socket still counts against the connection limit.
+    /// Keeps only the connection's slot, so that shutdown does not wait for this connection.
     pub(super) fn into_slot(self) -> Arc<OwnedSemaphorePermit> {
         self.slot
     }

@@ -1,4 +1,4 @@
-//! The extensions of requests and responses that the ports share with the gRPC services.
+//! Request and response extensions that carry data between the ports and the gRPC services.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientInfo {
     pub is_tls: bool,
-    /// The common name in the client's certificate, if certificates name users
-    /// (`--client-cert-auth`). Empty if the certificate has none.
+    /// The common name in the client's certificate, or an empty string if it has none. Set only if
+    /// certificates authenticate users (`--client-cert-auth`).
     pub common_name: Option<Box<str>>,
     /// `None` on a Unix socket.
     pub remote: Option<SocketAddr>,

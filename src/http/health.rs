@@ -1,9 +1,8 @@
 //! The health probes `/health`, `/livez` and `/readyz`.
 //!
-//! `/health` is etcd's older probe and returns JSON. `/livez` and `/readyz` run named checks,
-//! each of which also has its own path. Every check fails while the member is starting; a
-//! metrics port is served before the store is open. Paths, texts and status codes follow etcd's
-//! `etcdhttp/health.go`.
+//! `/health` is etcd's older probe and returns JSON. `/livez` and `/readyz` run named checks, each
+//! of which also has its own path. Metrics ports open before the store does, and every check fails
+//! until the member has started. Paths, texts and status codes follow etcd's `etcdhttp/health.go`.
 
 use axum::Router;
 use axum::extract::{Query, State};

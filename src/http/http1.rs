@@ -34,7 +34,7 @@ use crate::h2::{ConnectionError, MAX_HEADER_BYTES};
 /// How long a client may take to send the headers of a request, as in etcd.
 pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
 
-/// hyper reserves 64 bytes for each possible line while it parses a request.
+/// Bounded because hyper reserves 64 bytes per allowed header line when it parses a request.
 const MAX_HEADER_LINES: usize = 4096;
 
 /// How long to wait for the client to close its side. grpc-go waits as long.
@@ -78,7 +78,7 @@ pub(super) async fn serve(
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let result = tokio::select! {
-        // Read the requests that have arrived before closing.
+        // Poll the connection first, so that requests already received are served.
         biased;
         result = &mut connection => result,
         () = guard.stopping() => {
@@ -133,8 +133,7 @@ impl AsRef<[u8]> for ReservedChunk {
     }
 }
 
-/// A stream whose blocked writes fail after `stall_limit`, or at the deadline of a large
-/// response.
+/// A stream whose blocked writes fail after `stall_limit`, or at a large response's deadline.
 struct TimedStream<S> {
     stream: S,
     /// The bytes that were read to detect the protocol.

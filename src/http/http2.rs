@@ -1,4 +1,4 @@
-//! Routes the streams of an HTTP/2 connection. A gRPC call passes only this file of `http`.
+//! Routes the streams of an HTTP/2 connection. gRPC calls bypass the HTTP routes and middleware.
 //!
 //! As in etcd, every stream of a connection without TLS is a gRPC call, and with TLS the
 //! content type decides. gRPC-Web and CORS preflights are exceptions: proxies forward them
@@ -51,7 +51,7 @@ impl<S> Dispatcher<S> {
         if content_type.starts_with(GRPC_WEB) {
             false
         } else if self.http.client.is_tls {
-            // etcd looks for the name anywhere in the value.
+            // Like etcd, accept `application/grpc` anywhere in the content type.
             content_type.windows(GRPC.len()).any(|part| part == GRPC)
         } else {
             head.method() != b"OPTIONS" || head.get(header::ACCESS_CONTROL_REQUEST_METHOD).is_none()
@@ -94,7 +94,7 @@ pub struct RouterBridge {
     client: Arc<ClientInfo>,
 }
 
-/// The peer port serves tonic's services this way.
+/// Lets the peer port serve tonic's services through an axum router.
 impl GrpcServer for Router {
     type Service = RouterBridge;
 
@@ -118,7 +118,7 @@ impl h2::Service for RouterBridge {
                     deadline,
                 });
             }
-            // etcd sends a date over HTTP/2 only with TLS.
+            // Over HTTP/2, etcd sends the `Date` header only on TLS connections.
             if is_tls {
                 response.headers_mut().insert(header::DATE, date());
             }

@@ -21,20 +21,19 @@ use crate::h2;
 /// A listener that cannot accept connections logs this at most once per interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Calls that a member may have open to another one: raft messages, and client
-/// requests that only the leader can answer. Further calls wait at the caller.
+/// The limit on concurrent calls from one peer. They carry raft messages and client requests that
+/// only the leader can answer. Further calls wait on the calling member.
 const PEER_STREAMS: u32 = 4096;
 
-/// Members stream entries and snapshots, which a client's smaller window would slow down.
+/// Peers get a larger flow-control window than clients, to stream entries and snapshots quickly.
 const PEER_WINDOW_BYTES: usize = 1 << 20;
 
-/// The least time that a member gets to answer a ping, as etcd's `--raft-read-timeout`.
-/// On a slow link a ping waits for seconds behind the entries already in the socket.
+/// The minimum ping timeout for peers, equal to etcd's default `--raft-read-timeout`. On a slow
+/// link, a ping can wait for seconds behind entries that are already queued in the socket.
 const MIN_PEER_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PEER: &str = "peer";
 
-/// The settings of a port's connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortSettings {
     /// The kind of port: "client" or "peer".
@@ -130,7 +129,7 @@ async fn accept_all<G: GrpcServer>(
         loop {
             match socket.accept().await {
                 Ok(stream) => {
-                    // The slot is taken second: an idle listener must not hold one.
+                    // Take the slot after accepting, so that an idle listener does not hold one.
                     if let Some(slot) = slots.try_take() {
                         spawn(stream, slot);
                         continue;

@@ -1,4 +1,4 @@
-//! The view of the member that the HTTP paths report.
+//! The information about this member that the HTTP endpoints report.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,8 +12,7 @@ pub trait MemberProbe: Send + Sync + 'static {
     /// The active alarms, in any order.
     fn alarms(&self) -> Vec<Alarm>;
 
-    /// Reads one key of this member's own state. The error is shown to
-    /// the client that probes.
+    /// Reads one key locally, without a barrier. The error text appears in the probe's response.
     fn read_local(&self) -> Result<(), String>;
 
     /// Waits for a read barrier, then reads one key.
@@ -27,8 +26,7 @@ pub trait MemberProbe: Send + Sync + 'static {
     /// The cluster version, such as `3.7.0`, or `None` until it is decided.
     fn cluster_version(&self) -> Option<String>;
 
-    /// Updates the gauges that are not set as things change (sizes, revisions,
-    /// counts). Called before each scrape.
+    /// Called before each scrape to update the sampled gauges: sizes, revisions and counts.
     fn refresh_metrics(&self);
 }
 
@@ -66,7 +64,6 @@ pub struct ClusterMember {
     pub client_urls: Vec<String>,
 }
 
-/// The kinds of alarms that probes distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alarm {
     NoSpace,
@@ -77,8 +74,7 @@ pub enum Alarm {
 /// This member's own versions, for `/version`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnVersions {
-    /// Version of the API that is served, such as `3.7.3`. Clients split it
-    /// at the dots and read integers.
+    /// The served API version, such as `3.7.3`. Clients parse each part as an integer.
     pub server: String,
     /// etcd's storage version, such as `3.7.0`.
     pub storage: String,

@@ -1,6 +1,6 @@
-//! Normalises paths like Go's `ServeMux`, which is etcd's router. A path with empty segments or
-//! dots is redirected to its clean form; probes with a doubled slash rely on that. Letters may
-//! be percent-encoded.
+//! Normalises paths like Go's `ServeMux`, which is etcd's router. A path with empty, `.` or `..`
+//! segments is redirected to its clean form, so a probe of `//health` works. Percent-encoded
+//! letters are decoded before routing.
 
 use axum::Router;
 use axum::extract::Request;
@@ -8,7 +8,6 @@ use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse as _, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 
-/// Adds the redirects and the decoding to `router`.
 pub(super) fn normalize(router: Router) -> Router {
     let routed = Router::new().fallback_service(router);
     routed.layer(middleware::from_fn(redirect_or_decode))
@@ -25,7 +24,6 @@ async fn redirect_or_decode(mut request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Redirects to another path of this server.
 pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> Response {
     let location = with_query(escape(path), query);
     let Ok(value) = HeaderValue::try_from(&location) else {
@@ -41,7 +39,7 @@ pub(super) fn redirection(method: &Method, path: &str, query: Option<&str>) -> R
     (status, headers, Html(text)).into_response()
 }
 
-/// The path without empty segments, `.` and `..`. A slash at the end stays.
+/// Resolves `.` and `..` and removes empty segments. A trailing slash is kept.
 fn clean(path: &str) -> String {
     let mut segments: Vec<&str> = Vec::new();
     for segment in path.split('/') {

@@ -31,7 +31,6 @@ pub fn router(state: RouteState, access: Arc<AllowLists>, gateway: Option<Gatewa
     access::guard(access, paths::normalize(router))
 }
 
-/// The paths of a metrics listener: metrics and probes, nothing else.
 pub fn metrics_router(state: RouteState) -> Router {
     paths::normalize(probes().fallback(async || not_found()).with_state(state))
 }
@@ -86,7 +85,7 @@ async fn scrape(State(state): State<RouteState>, method: Method) -> Response {
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
 
-/// A few variables of the process, under the names Go programs publish.
+/// Reports a few process variables, under the names that etcd publishes with Go's `expvar`.
 async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
     let status = state.member().map(MemberProbe::status).unwrap_or_default();
     let body = serde_json::json!({

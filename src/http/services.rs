@@ -21,11 +21,10 @@ use crate::h2;
 pub trait GrpcServer: Clone + Send + Sync + 'static {
     type Service: h2::Service<Call: Send> + Send;
 
-    /// Creates the service of one connection.
     fn connect(&self, client: Arc<ClientInfo>) -> Self::Service;
 }
 
-/// The same calls as a tower service, for the JSON gateway and gRPC-Web.
+/// The gRPC services wrapped as a tower service, for the JSON gateway and gRPC-Web.
 pub type GrpcChannel =
     BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
 
@@ -36,7 +35,6 @@ pub struct PortServices<G> {
 }
 
 impl<G: GrpcServer> PortServices<G> {
-    /// Sends gRPC calls to `grpc` and all other requests to `routes`.
     pub fn new(grpc: G, routes: Router) -> PortServices<G> {
         PortServices {
             grpc,
@@ -60,7 +58,6 @@ impl<G: GrpcServer> PortServices<G> {
 }
 
 impl PortServices<Router> {
-    /// Sends every request to `router`.
     pub fn from_router(router: Router) -> PortServices<Router> {
         PortServices::new(router.clone(), router)
     }
@@ -71,7 +68,7 @@ impl PortServices<Router> {
 pub(super) struct HttpServices {
     routes: Router,
     grpc_web: Option<Router>,
-    /// How long a client may pause while it holds memory.
+    /// How long a client may stall while its request or response occupies server memory.
     pub(super) stall_limit: Duration,
 }
 
@@ -92,7 +89,7 @@ impl HttpServices {
         request.extensions_mut().insert(Arc::clone(client));
         match &self.grpc_web {
             Some(web) if access::is_grpc_web(&request) || access::is_preflight(&request) => {
-                // gRPC-Web has no client streams, so a body has no reason to pause.
+                // gRPC-Web has no client streaming, so the stall limit covers the whole body.
                 let request = request.map(|body| fail_on_stall(body, self.stall_limit));
                 web.clone().call(request)
             }

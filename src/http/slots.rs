@@ -17,13 +17,13 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Clients get this many slots even under a limit that is too low for the table.
+/// Clients get at least this many slots, even if the division above leaves fewer.
 const MIN_CLIENTS: usize = 16;
 
-/// Higher limits, "unlimited" among them, count as this one.
+/// A higher descriptor limit, including "unlimited", is capped at this value.
 const MAX_DESCRIPTORS: u64 = 1 << 24;
 
-/// Divided when the first port is bound; the soft limit has been raised by then.
+/// Computed when the first port is bound, which is after startup has raised the soft limit.
 static OF_PROCESS: LazyLock<SlotsByPort> = LazyLock::new(|| {
     let limit = rlimit::Resource::NOFILE.get_soft().unwrap_or(1024);
     SlotsByPort::of(limit.min(MAX_DESCRIPTORS) as usize)

@@ -14,7 +14,7 @@ use tracing::{debug, info};
 
 use super::{Slots, Url};
 
-/// Connections that wait to be accepted; the kernel lowers it to its own limit.
+/// The length of the accept queue. The kernel caps it at `somaxconn`.
 const BACKLOG: u32 = 4096;
 
 /// Idle time before the kernel probes whether the other side is alive.
@@ -51,7 +51,6 @@ pub(super) enum Socket {
     Unix(UnixListener, SocketFile),
 }
 
-/// An accepted connection.
 pub(super) enum Accepted {
     Tcp(TcpStream, SocketAddr),
     Unix(UnixStream),
@@ -99,7 +98,7 @@ impl Socket {
     }
 }
 
-/// The file of a Unix socket, removed with it.
+/// Removes a Unix socket's file on drop.
 #[derive(Debug)]
 pub(super) struct SocketFile(PathBuf);
 
@@ -116,8 +115,8 @@ impl Listener {
         Listener::bind_among(url, &[], options)
     }
 
-    /// If `urls` name the same port with another host, as in `0.0.0.0:2379,[::1]:2379`,
-    /// a socket for both IP versions would collide with that one.
+    /// Binds `url`. A wildcard address gets a dual-stack socket, unless that would collide with
+    /// another of `urls` on the same port, as in `0.0.0.0:2379,[::1]:2379`.
     fn bind_among(url: &Url, urls: &[Url], options: &SocketOptions) -> Result<Listener, BindError> {
         let socket = match url.host_and_port() {
             Some((host, port)) => {
@@ -152,7 +151,7 @@ impl Listener {
         Ok(listeners)
     }
 
-    /// Counts its connections against `slots` instead of the clients' slots.
+    /// Makes this listener use `slots` instead of the client ports' slots.
     pub fn with_slots(self, slots: Slots) -> Listener {
         Listener { slots, ..self }
     }
@@ -161,8 +160,7 @@ impl Listener {
         &self.urls
     }
 
-    /// The bound address, with the port that the kernel chose for port 0. `None` for a socket
-    /// file.
+    /// The bound address, including the port chosen for port 0. `None` for a Unix socket.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
@@ -175,7 +173,7 @@ impl Listener {
 pub(super) fn tune(stream: &TcpStream) {
     let keepalive = socket2::TcpKeepalive::new().with_time(TCP_KEEPALIVE);
     let socket = socket2::SockRef::from(stream);
-    // Without these the connection still works.
+    // A failure is not fatal, because the connection works without these options.
     let tuned = stream
         .set_nodelay(true)
         .and_then(|()| socket.set_tcp_keepalive(&keepalive))

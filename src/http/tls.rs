@@ -5,13 +5,13 @@
 //! costs little compared with the handshake. Sessions are not resumed, because a resumed
 //! session would outlive a revocation.
 //!
-//! An invalid file fails the start. Later it fails handshakes until it is repaired.
+//! An invalid file prevents startup. On a running member, handshakes fail until it is repaired.
 //!
 //! | file | owns |
 //! |---|---|
 //! | `client_auth` | verification of client certificates |
 //! | `dialing` | verification of server certificates |
-//! | `authorities` | the CA file, and certificates that are in it themselves |
+//! | `authorities` | the CA file, and leaf certificates that it lists directly |
 //! | `purpose` | extended key usage |
 //! | `version1` | X.509 versions that rustls cannot parse |
 //! | `revocation` | revocation lists |
@@ -67,7 +67,7 @@ const ML_DSA: [SignatureScheme; 3] = [
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerTls {
-    /// The server's chain, its own certificate first, in PEM.
+    /// The server's certificate chain in PEM, leaf first.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
     /// Set if clients must present a certificate.
@@ -76,7 +76,7 @@ pub struct ServerTls {
     /// alternative names always match.
     pub checks_origin: bool,
     pub min_version: Version,
-    /// Not below `min_version`.
+    /// Must be at least `min_version`.
     pub max_version: Version,
     /// The IANA names of the TLS 1.2 suites to offer. Empty means all.
     pub cipher_suites: Vec<String>,
@@ -145,7 +145,7 @@ impl From<io::Error> for TlsError {
 }
 
 impl ServerTls {
-    /// Reads the files, so that an invalid one fails the start.
+    /// Reads the files, so that an invalid one is detected at startup.
     pub fn check(&self) -> Result<(), TlsError> {
         self.server_config().map(drop)
     }
@@ -192,8 +192,7 @@ impl ServerTls {
     }
 }
 
-/// Loads our own chain and key. Any X.509 version is allowed; the other side decides which it
-/// accepts.
+/// Loads our chain and key. We allow any X.509 version and leave that check to the other side.
 fn certified_key(
     cert_file: &Path,
     key_file: &Path,

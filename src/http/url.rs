@@ -1,4 +1,4 @@
-//! The listen and advertise URLs of the options.
+//! Parses the listen and advertise URLs in the configuration.
 //!
 //! A URL here is a scheme followed by a host and port, or by the path of a socket file. Only
 //! the scheme is normalised, because member ids are computed from the text and clients see it.
@@ -117,7 +117,7 @@ impl Url {
         self.scheme.is_unix().then(|| rest.into())
     }
 
-    /// Requires an IP address or `localhost`. The address of any other name could change.
+    /// Requires an IP address or `localhost`, because other names can change their address.
     pub fn check_bindable(&self) -> Result<(), UrlError> {
         match self.host_and_port() {
             Some((host, _)) if host != "localhost" && host.parse::<IpAddr>().is_err() => {
@@ -135,8 +135,7 @@ impl Url {
         }
     }
 
-    /// Whether both URLs name the same endpoint. Blocks on the system's resolver if the hosts
-    /// differ.
+    /// Whether both URLs point to the same endpoint. Blocks on DNS if the host names differ.
     pub fn is_same_place(&self, other: &Url) -> bool {
         let (Some(ours), Some(theirs)) = (self.host_and_port(), other.host_and_port()) else {
             return self == other;

@@ -1,7 +1,7 @@
 //! Converts one message from or to JSON, and picks the thread for it.
 //!
-//! Short messages are converted in place. Long ones go to the pool for blocking
-//! work, so that the threads that serve calls stay free for other clients.
+//! Short messages are converted on the calling thread. Long ones go to the blocking pool, so that
+//! the serving threads stay free for other clients.
 
 use std::num::NonZero;
 use std::sync::LazyLock;
@@ -16,16 +16,16 @@ use super::{json, writer};
 /// gRPC's prefix of a message: a compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// From these sizes on, a conversion can take more than a millisecond or two.
+/// Converting a message of at least this size can take more than a millisecond or two.
 const LONG_REQUEST_BYTES: usize = 64 << 10;
 const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Long requests are read before any token is checked, so only one per processor runs at a
-/// time. The services' memory budget already limits long responses.
+/// Allows one long request per processor to be parsed at a time, because parsing happens before
+/// authentication. Long responses are already limited by the services' memory budget.
 static READERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 
-/// Encodes a request, with gRPC's prefix.
+/// Converts a JSON request to protobuf, preceded by gRPC's message prefix.
 pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Result<Bytes> {
     let is_long = text.len() >= LONG_REQUEST_BYTES;
     let permit = if is_long {
@@ -34,7 +34,7 @@ pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Re
         None
     };
     let read = move || {
-        // The work continues if the client leaves, so it holds the permit.
+        // The closure owns the permit, because it keeps running if the client disconnects.
         let _permit = permit;
         let mut encoded = Vec::with_capacity(PREFIX_BYTES + text.len());
         encoded.resize(PREFIX_BYTES, 0);
@@ -48,7 +48,7 @@ pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Re
     run(is_long, read).await
 }
 
-/// Writes a response. In a stream it is wrapped in `result` and ends with a newline.
+/// Converts a response to JSON. A streamed one is wrapped in `result` and ends with a newline.
 pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> Result<Bytes> {
     let is_long = message.len() >= LONG_RESPONSE_BYTES;
     let (before, after) = if method.is_server_streaming {
@@ -57,7 +57,7 @@ pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> R
         ("", "")
     };
     let write = move || {
-        // Base64 adds a third, and field names about as much again.
+        // Base64 adds a third to the size, and field names add about another third.
         let mut text = Vec::with_capacity(before.len() + 2 * message.len() + 64);
         text.extend_from_slice(before.as_bytes());
         writer::write(&method.output, &message, &mut text)

@@ -46,7 +46,7 @@ fn respond(status: &Status, body: String) -> Response {
     response
 }
 
-/// The mapping of `google.rpc.Code`.
+/// Maps a gRPC code to the HTTP status that `google.rpc.Code` specifies.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

@@ -1,8 +1,8 @@
-//! Encodes requests directly from their JSON text.
+//! Converts JSON requests directly to protobuf's wire format.
 //!
-//! The rules and error texts are those of Go's `protojson` in etcd, which no Rust library has.
-//! Fields may have their `.proto` names or camel case. Unknown fields and unknown enum names
-//! are ignored. `writer` does the opposite conversion.
+//! The rules and error texts match Go's `protojson`, which etcd uses; no Rust library matches them.
+//! Field names may be spelled as in the `.proto` file or in camel case. Unknown fields and unknown
+//! enum names are ignored. `writer` does the opposite conversion.
 
 mod scalars;
 mod tokens;
@@ -18,11 +18,11 @@ use scalars::integer;
 use tokens::{Lexer, SyntaxError, Token};
 pub(super) use values::ValueSplitter;
 
-/// Bounds the recursion, in open brackets. The deepest transaction that the services accept
-/// (TXN-28) stays below it, with three brackets per level.
+/// The maximum number of nested brackets, which bounds the recursion. A transaction needs three per
+/// nesting level, so the deepest one that the services accept (TXN-28) still fits.
 const MAX_DEPTH: usize = 200;
 
-/// The first string is the position, as `line:column`.
+/// In `Token` and `Field`, the first string is the error's position, as `line:column`.
 #[derive(Debug, Error)]
 pub(super) enum JsonError {
     #[error(transparent)]
@@ -35,8 +35,7 @@ pub(super) enum JsonError {
     TooDeep,
 }
 
-/// Encodes the first value of `text` and appends it to `encoded`. An empty text is the empty
-/// message.
+/// Appends the first JSON value in `text` to `encoded` as protobuf. Empty input counts as `{}`.
 pub(super) fn read(
     descriptor: &MessageDescriptor,
     text: &[u8],
@@ -50,7 +49,7 @@ pub(super) fn read(
     if !text.is_empty() {
         let first = reader.tokens.next()?;
         let outcome = reader.message(descriptor, first);
-        // Bad JSON is reported first, even if it comes after a bad field.
+        // Scan the rest, because a syntax error takes precedence over an earlier field error.
         while !matches!(outcome, Err(JsonError::Syntax(_))) && reader.tokens.depth() > 0 {
             reader.tokens.next()?;
         }
@@ -79,7 +78,7 @@ impl<'a> JsonReader<'a> {
         let (mut numbers, mut oneofs) = (Vec::new(), Vec::new());
         loop {
             let key = self.tokens.next()?;
-            // Only the closing bracket is not a string here.
+            // The token is either a field name or the closing brace.
             let Some(name) = self.string(key)? else {
                 return Ok(());
             };
@@ -129,7 +128,7 @@ impl<'a> JsonReader<'a> {
             encode_key(field.number(), WireType::LengthDelimited, self.encoded);
             let start = self.encoded.len();
             self.message(descriptor, first)?;
-            // The length is known only now, and belongs before the fields.
+            // The length must precede the fields, so append it and rotate it to the front.
             let end = self.encoded.len();
             encode_varint((end - start) as u64, self.encoded);
             self.encoded[start..].rotate_left(end - start);
@@ -156,8 +155,8 @@ impl<'a> JsonReader<'a> {
         Ok(())
     }
 
-    /// Encodes a scalar token. `string` is its content if it is a string. Returns `None` if the
-    /// token is invalid for the field. A test checks that requests have only these kinds.
+    /// Encodes a scalar token, or returns `None` if it is invalid for the field. For a string
+    /// token, `string` is the unescaped text. A test checks that requests use no other kinds.
     fn scalar(
         &mut self,
         number: u32,
@@ -205,7 +204,6 @@ impl<'a> JsonReader<'a> {
         }
     }
 
-    /// The content of a token, if it is a string.
     fn string(&self, token: Token<'a>) -> Result<Option<Cow<'a, str>>, JsonError> {
         if !token.text.starts_with(b"\"") {
             return Ok(None);
@@ -243,7 +241,7 @@ mod tests {
     use super::super::writer::write;
     use super::*;
 
-    /// Reads a path's request and writes it as JSON again.
+    /// Parses `text` as a request to `path`, and converts the result back to JSON.
     fn request(path: &str, text: &str) -> String {
         let (input, mut written) = (&methods::find(path).unwrap().input, Vec::new());
         write(input, &encode(path, text).unwrap(), &mut written).unwrap();

@@ -12,7 +12,7 @@ use crate::http::CallTimeout;
 /// Headers with this prefix become metadata, without the prefix.
 const PREFIX: &str = "grpc-metadata-";
 
-/// The services take these fields as a description of the transport, so clients cannot set them.
+/// Clients may not set this metadata, because the services read it as transport headers.
 const RESERVED: [&str; 4] = ["content-type", "grpc-encoding", "grpc-timeout", "host"];
 
 pub(super) fn from_headers(headers: &HeaderMap) -> Result<HeaderMap> {
@@ -49,8 +49,7 @@ fn check_base64(name: &str, value: &HeaderValue) -> Result<()> {
     Ok(())
 }
 
-/// Unlike in gRPC, zero means no timeout, and the number may be negative or longer than eight
-/// digits.
+/// Unlike in gRPC, zero means no timeout, and the number may be negative or exceed eight digits.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>> {
     let value = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
     let text = String::from_utf8_lossy(value.unwrap_or_default());

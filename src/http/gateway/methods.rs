@@ -111,7 +111,7 @@ mod tests {
     fn paths_are_those_of_etcd() {
         let mut expected = BTreeSet::new();
         for line in include_str!("../../../tests/data/api.tsv").lines() {
-            // An rpc has its name in the second cell, and each path as `POST /v3/kv/put body=*`.
+            // An RPC's row has its name in column 2, and paths like `POST /v3/kv/put body=*`.
             for rule in line.split("POST /v3/").skip(1) {
                 let (path, _) = rule.split_once(" body=*").unwrap();
                 expected.insert((path, format!("/{}", line.split('\t').nth(1).unwrap())));

@@ -4,9 +4,9 @@
 //! POST /v3/kv/put {"key":"Zm9v"}  ──>  /etcdserverpb.KV/Put  ──>  {"header":{...}}
 //! ```
 //!
-//! The gateway translates by the protobuf descriptors and has no code for single methods. It
-//! calls the gRPC services, so their checks, metrics and limits apply here too. The behaviour
-//! is that of grpc-gateway as etcd configures it in `embed/serve.go`.
+//! The translation is driven by the protobuf descriptors, so there is no per-method code. The
+//! gateway calls the gRPC services, so their checks, metrics and limits apply here too. It behaves
+//! like grpc-gateway as etcd configures it in `embed/serve.go`.
 //!
 //! | file | translates |
 //! |---|---|
@@ -40,8 +40,8 @@ use super::{ClientInfo, GrpcChannel};
 use crate::h2::STALL_LIMIT;
 use methods::GatewayMethod;
 
-/// Added to the size limit of JSON. The services then see requests that are slightly too
-/// large, and refuse them with etcd's own error.
+/// Slack in the size limit of a JSON request. It lets slightly oversized requests reach the
+/// services, which refuse them with etcd's own error.
 const TEXT_OVERHEAD_BYTES: usize = 1 << 20;
 
 /// Cheap to clone.
@@ -59,7 +59,7 @@ impl Gateway {
     pub fn new(channel: GrpcChannel, max_request_bytes: usize) -> Gateway {
         Gateway {
             channel,
-            // Base64 adds a third, and field names add more.
+            // JSON is larger than protobuf: base64 adds a third, and field names add more.
             max_text_bytes: max_request_bytes
                 .saturating_mul(2)
                 .saturating_add(TEXT_OVERHEAD_BYTES),

@@ -17,7 +17,7 @@ use super::json::ValueSplitter;
 use super::methods::GatewayMethod;
 use super::{Gateway, convert};
 
-/// One chunk may hold thousands of messages. After this many, the task lets others run.
+/// The task yields after this many messages, because one chunk may hold thousands.
 const YIELD_MESSAGES: usize = 64;
 
 /// Returns the body of the call, or an error if the first message is invalid.
@@ -45,7 +45,7 @@ pub(super) async fn to_grpc(
         if count.is_multiple_of(YIELD_MESSAGES) {
             tokio::task::yield_now().await;
         }
-        // As in etcd, the call continues with the messages that it has.
+        // As in etcd, an invalid message ends the request stream but not the call.
         let log = |status| debug!(%status, "an invalid request ends a stream of requests");
         let message = reader.next_message().await.map_err(log).ok()??;
         Some((message, (reader, count + 1)))
@@ -90,7 +90,7 @@ impl RequestReader {
         }
     }
 
-    /// A stream may pause between its messages for any time, since it buffers nothing then.
+    /// The stall limit does not apply between a stream's messages, when nothing is buffered.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
         let chunk = if self.method.is_client_streaming && self.values.len() == 0 {
             // Frees the buffer of earlier messages.

@@ -18,11 +18,11 @@ use super::errors;
 use super::methods::GatewayMethod;
 use crate::http::response;
 
-/// As in etcd, a longer line sends its newline in a separate chunk. nginx holds back
-/// the end of a chunk that exceeds its buffer until more bytes arrive.
+/// As in etcd, the newline after a longer line is sent as a separate chunk. If a chunk exceeds
+/// nginx's buffer, nginx holds back its end until more bytes arrive.
 const MAX_WHOLE_LINE_BYTES: usize = 2048;
 
-/// After copying this much of a long message, the task lets others run.
+/// The task yields after copying this many bytes of a long message.
 const YIELD_BYTES: usize = 256 << 10;
 
 pub(super) async fn from_grpc(
@@ -40,7 +40,7 @@ pub(super) async fn from_grpc(
         true => streaming(messages).await.unwrap_or_else(errors::streaming),
         false => unary(messages).await.unwrap_or_else(errors::unary),
     };
-    // The memory reserved for the message now covers its JSON.
+    // Move the message's memory reservation to the JSON response.
     *response.extensions_mut() = head.extensions;
     response
 }
@@ -75,7 +75,7 @@ fn success(body: Body) -> Response {
     (headers, response::json(StatusCode::OK, body)).into_response()
 }
 
-/// Assembles messages, which the services send in pieces if they are long.
+/// Reassembles response messages, because the services send long ones in pieces.
 struct ResponseReader {
     method: &'static GatewayMethod,
     body: GrpcBody,

@@ -30,7 +30,6 @@ use crate::proto::client::mvccpb::KeyValue;
 
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
-/// The size of a fake watch response.
 const LARGE_BYTES: usize = 100 << 10;
 
 pub(in crate::http) fn gateway() -> Gateway {
@@ -43,8 +42,8 @@ pub(in crate::http) fn fake_channel() -> GrpcChannel {
     }))
 }
 
-/// `LeaseKeepAlive` echoes each request. `Watch` responds to each request, and once more when
-/// the requests end. Every other method is `Range`.
+/// `LeaseKeepAlive` echoes each request. `Watch` responds to each request, and once more when the
+/// requests end. Every other method is treated as `Range`.
 async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
     match call.uri().path() {
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
@@ -100,7 +99,6 @@ fn respond(body: Body, status: Status) -> Response<GrpcBody> {
     Response::new(GrpcBody::new(body))
 }
 
-/// Returns the response's status and body.
 async fn post(path: &str, body: &str) -> (u16, Value) {
     let request = Request::post(path).header("authorization", "a.1");
     let request = request.body(Body::from(body.to_owned())).unwrap();
@@ -159,7 +157,7 @@ async fn a_body_may_pause_only_between_the_messages_of_a_stream() {
     ] {
         let first = stream::iter([parts[0]]);
         let second = stream::once(async move {
-            // Two timers, so that even on a stalled machine the gateway's fires first.
+            // Sleep twice, so that the gateway's timer fires first even under load.
             for _ in 0..2 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -256,7 +254,7 @@ async fn a_websocket_carries_one_request_or_response_per_message() {
         socket.send("{}").await.unwrap();
         assert_eq!(document(&mut socket).await["result"]["watch_id"], watch_id);
     }
-    // A stop closes the socket, although hyper has handed the connection over.
+    // Shutdown closes the WebSocket, even though hyper does not own the upgraded connection.
     shutdown.cancel();
     assert_eq!(socket.receive().await.unwrap(), Frame::Close(1001));
 }

@@ -27,10 +27,10 @@ use super::Gateway;
 use super::methods::GatewayMethod;
 use crate::http::drain::{ConnectionGuard, DRAIN_LIMIT};
 
-/// Requests that may wait for the call. More than one saves wake-ups.
+/// The capacity of the queue from the socket to the call. More than one slot saves wake-ups.
 const QUEUED_REQUESTS: usize = 4;
 
-/// The header and mask of a client's ping or pong.
+/// The size of the header and mask in a client's ping or pong frame.
 const CONTROL_HEADER_BYTES: usize = 6;
 
 const BEARER: &str = "Bearer";
@@ -62,7 +62,7 @@ pub(super) async fn upgrade(
     let (requests, queue) = mpsc::channel(QUEUED_REQUESTS);
     let mut body = ReceiverStream::new(queue).take(max_requests).peekable();
     let respond = async move {
-        // A page may open the socket long before it sends, so the call's timers start here.
+        // Start the call and its timers on the first message, which may come much later.
         Pin::new(&mut body).peek().await;
         let body = Body::from_stream(body.map(Ok::<_, Infallible>));
         gateway.call(method, Request::from_parts(head, body)).await
@@ -87,8 +87,9 @@ pub(super) async fn upgrade(
 /// Forwards the client's messages until it closes the socket, or pauses inside a message for a
 /// whole `stall_limit`.
 ///
-/// The library hides incomplete messages, so `pending_bytes` counts the input since the last
-/// complete one. It misses only bytes that came with that message, which fit the read buffer.
+/// The WebSocket library hides incomplete messages, so we detect them with `pending_bytes`: the
+/// bytes read since the last complete message. Bytes that arrived in the same read as that message
+/// are not counted, but the read buffer bounds them.
 async fn receive(
     incoming: &mut SplitStream<WebSocket>,
     requests: mpsc::Sender<Bytes>,
@@ -102,7 +103,7 @@ async fn receive(
         match next {
             Err(_) if pending > 0 && pending == before => return close_code::POLICY,
             Err(_) => {}
-            // These may arrive between the fragments of a message.
+            // Pings and pongs may arrive inside a fragmented message, but are not part of it.
             Ok(Some(Ok(Message::Ping(data) | Message::Pong(data)))) => {
                 let rest = pending.saturating_sub(CONTROL_HEADER_BYTES + data.len());
                 pending_bytes.store(rest, Relaxed);
@@ -110,7 +111,7 @@ async fn receive(
             Ok(Some(Ok(Message::Close(_))) | None) => return close_code::NORMAL,
             Ok(Some(Ok(message))) => {
                 pending_bytes.store(0, Relaxed);
-                // A message is ignored if the call accepts no more.
+                // The message is dropped if the call has stopped reading requests.
                 _ = requests.send(message.into_data()).await;
             }
             Ok(Some(Err(error))) => {
@@ -121,7 +122,6 @@ async fn receive(
     }
 }
 
-/// Sends each line of the response as a message.
 async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) -> CloseCode {
     // The head holds the response's memory reservation.
     let (_head, body) = response.into_parts();
@@ -138,8 +138,8 @@ async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) 
     close_code::NORMAL
 }
 
-/// Closes the socket and waits for the client to do the same. If we dropped the connection
-/// while the client still sends, it could lose the last messages.
+/// Sends a close frame and waits for the client's. If we dropped the connection while the client is
+/// still sending, the client could lose our last messages.
 async fn close(
     mut outgoing: SplitSink<WebSocket, Message>,
     mut incoming: SplitStream<WebSocket>,

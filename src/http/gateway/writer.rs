@@ -1,5 +1,4 @@
-//! Writes JSON directly from protobuf's encoding. A list of a million keys is never built as a
-//! tree.
+//! Converts encoded protobuf directly to JSON, without building a tree of a large response.
 //!
 //! The mapping is protobuf's, with etcd's options: fields have their `.proto` names, 64-bit
 //! integers are strings, bytes are base64, and enums are names. The writer relies on two
@@ -25,7 +24,7 @@ pub(super) fn write(
     text: &mut Vec<u8>,
 ) -> Result<(), BoxError> {
     text.push(b'{');
-    // The repeated field whose list is open.
+    // The repeated field whose JSON array has not been closed yet.
     let mut list = None;
     while message.has_remaining() {
         let (number, wire_type) = decode_key(&mut message)?;
@@ -60,7 +59,6 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Appends the next value of `message`.
 fn write_value(
     field: &FieldDescriptor,
     wire_type: WireType,

@@ -18,7 +18,7 @@ use super::gateway::tests::{fake_channel, gateway};
 use super::listener::{Listener, PortServices, SocketOptions};
 use super::*;
 
-/// Only a test that hangs reaches this.
+/// Long enough that only a hung test reaches it.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(50);
 
 pub(super) const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -47,7 +47,6 @@ pub(super) async fn send(address: impl tokio::net::ToSocketAddrs, request: &str)
     stream
 }
 
-/// Sends a GET over HTTP/1.1 and returns the whole response.
 pub(super) async fn http1(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     path: &str,
@@ -60,7 +59,7 @@ pub(super) async fn http1(
     Ok(response)
 }
 
-/// Serves a connection in memory, where no kernel buffers data or times out.
+/// Serves an in-memory connection, so that kernel buffers and TCP timeouts play no part.
 async fn serve_pipe(
     pipe: DuplexStream,
     services: PortServices<Router>,

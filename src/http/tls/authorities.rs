@@ -45,8 +45,8 @@ impl Authorities {
         })
     }
 
-    /// Accepts a chain that rustls has refused with `error` if Go would accept it. Otherwise
-    /// explains the error. Does not check host names.
+    /// Takes a chain that rustls rejected with `error`, and accepts it if Go would. Otherwise
+    /// returns a clearer error. Does not check host names.
     pub(super) fn reconsider(
         &self,
         error: Error,

@@ -23,7 +23,6 @@ use super::{TlsError, names, version1};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAuth {
     pub ca_file: PathBuf,
-    /// Revoked certificates.
     pub crl_file: Option<PathBuf>,
     /// Unless this is empty, a certificate must have one of these host names.
     pub allowed_hostnames: Vec<String>,
@@ -34,7 +33,6 @@ pub struct ClientAuth {
 }
 
 impl ClientAuth {
-    /// Reads the authorities and the revocation lists.
     pub(super) fn verifier(
         &self,
         provider: &Arc<CryptoProvider>,

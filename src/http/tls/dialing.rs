@@ -25,7 +25,6 @@ use super::purpose::Purpose;
 use super::rejection::check_key;
 use super::{TlsError, Version, certified_key, names, provider, version1, versions};
 
-/// The TLS settings of outgoing connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
     /// Presented if the server asks for a certificate.
@@ -35,26 +34,24 @@ pub struct ClientTls {
     pub allowed_hostnames: Vec<String>,
     pub allowed_common_names: Vec<String>,
     pub min_version: Version,
-    /// Not below `min_version`.
+    /// Must be at least `min_version`.
     pub max_version: Version,
     /// The IANA names of the TLS 1.2 suites to offer. Empty means all.
     pub cipher_suites: Vec<String>,
 }
 
-/// Which server certificates are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
     /// Certificates that an authority in this file has signed for the dialed host.
     Authorities(PathBuf),
-    /// Any certificate. This protects against eavesdropping, but not against an active
-    /// attacker.
+    /// Any certificate. This protects against eavesdropping, but not against active attacks.
     Anybody,
 }
 
-/// Files in PEM.
+/// The paths of a certificate and its private key, both in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPair {
-    /// The chain, its own certificate first.
+    /// The certificate chain, leaf first.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
 }
@@ -73,12 +70,11 @@ impl ClientTls {
         }
     }
 
-    /// Reads the files, so that an invalid one fails the start.
+    /// Reads the files, so that an invalid one is detected at startup.
     pub fn check(&self) -> Result<(), TlsError> {
         self.client_config().map(drop)
     }
 
-    /// Performs the client's handshake with `host`.
     pub(in crate::http) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         host: &str,
@@ -121,10 +117,9 @@ impl ClientTls {
     }
 }
 
-/// Accepts valid certificates that have an allowed name.
 #[derive(Debug)]
 struct ServerVerifier {
-    /// `None` accepts any certificate whose key the server has.
+    /// If `None`, any certificate is accepted, provided that the server has its private key.
     authorities: Option<Authorities>,
     algorithms: WebPkiSupportedAlgorithms,
     settings: ClientTls,

@@ -16,7 +16,7 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 /// The ASN.1 string types that are valid UTF-8.
 const TEXTS: [Tag; 3] = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
 
-/// Requires one of `hosts` and one of the common `names`. An empty list allows every name.
+/// Requires a host name from `hosts` and a common name from `names`. An empty list allows any.
 pub(super) fn check(
     der: &CertificateDer<'_>,
     hosts: &[String],
@@ -88,7 +88,7 @@ mod tests {
         }
     }
 
-    /// These functions parse certificates before their signature is verified.
+    /// The fuzzed functions see untrusted input, because they run before the signature check.
     #[test]
     fn fuzzed_certificates_cause_no_panic() {
         let known = [

@@ -43,8 +43,7 @@ pub(super) async fn check(der: &[u8], remote: IpAddr) -> Result<(), TlsError> {
     Err(TlsError::Refused(Rejection(message)))
 }
 
-/// Succeeds if the address has one of these names. The error contains the last failed look-up,
-/// if any.
+/// Succeeds if `remote` belongs to one of `hosts`. The error holds the last look-up failure.
 async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String>> {
     let is_listed = |name: &String| hosts.iter().any(|host| is_name(host, name));
     let mut failure = None;
@@ -66,7 +65,7 @@ async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String
             Err(error) => failure = Some(format!("lookup {}: {error}", rejection::cut(host))),
         }
     }
-    // The system returns only the first name; a pod behind two Services has two.
+    // The system resolver returns only one name, but a pod behind two Services has two.
     if has_name {
         match all_names(remote).await {
             Ok(names) if names.iter().any(is_listed) => return Ok(()),
@@ -82,7 +81,7 @@ async fn all_names(address: IpAddr) -> Result<Vec<String>, BoxError> {
     Ok(resolver.names(address).await?)
 }
 
-/// Whether a reverse name matches `host`, which may be a wildcard.
+/// Whether `name`, the result of a reverse look-up, matches `host`, which may be a wildcard.
 fn is_name(host: &str, name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     match host.strip_prefix('*') {

@@ -16,7 +16,7 @@ const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 const SERVER: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const CLIENT: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
 
-/// The side of a connection that shows the certificate.
+/// The side of a connection that presents the certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Client,
@@ -24,7 +24,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// Whether a certificate allows this purpose. One without usages allows all.
+    /// A certificate without the extended key usage extension allows every purpose.
     pub(super) fn is_allowed_by(self, certificate: &Certificate) -> bool {
         match certificate.tbs_certificate.get::<ExtendedKeyUsage>() {
             Ok(Some((_, ExtendedKeyUsage(usages)))) => {
@@ -35,7 +35,6 @@ impl Purpose {
         }
     }
 
-    /// The usages that allow this purpose.
     fn usages(self) -> [ObjectIdentifier; 2] {
         match self {
             Purpose::Client => [CLIENT, ANY],

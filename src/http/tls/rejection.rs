@@ -34,7 +34,7 @@ impl From<Rejection> for Error {
 }
 
 impl Rejection {
-    /// `problem` continues a sentence whose subject is the certificate.
+    /// Builds the message "the certificate of {subject} {problem}".
     pub(super) fn of(certificate: &Certificate, problem: &str) -> Rejection {
         let signed = &certificate.tbs_certificate;
         let subject = match &*signed.subject.to_string() {
@@ -44,7 +44,6 @@ impl Rejection {
         Rejection(format!("the certificate of {subject} {problem}"))
     }
 
-    /// Extracts the rejection from the error of a handshake.
     pub(super) fn from_io(error: &std::io::Error) -> Option<Rejection> {
         match error.get_ref()?.downcast_ref()? {
             Error::InvalidCertificate(CertificateError::Other(own)) => {
@@ -55,7 +54,6 @@ impl Rejection {
     }
 }
 
-/// Parses a certificate that the other side has presented.
 pub(super) fn parse(der: &[u8]) -> Result<Certificate, Error> {
     Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
 }
@@ -64,7 +62,7 @@ pub(super) fn cut(name: &str) -> String {
     name.chars().take(MAX_NAME_CHARS).collect()
 }
 
-/// As `openssl x509 -serial` writes it.
+/// Formats a serial number like `openssl x509 -serial`.
 pub(super) fn serial(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
@@ -107,7 +105,6 @@ pub(super) fn check_key(end_entity: &CertificateDer<'_>) -> Result<(), Rejection
     }
 }
 
-/// Whether a certificate has CA:TRUE.
 pub(super) fn is_authority(certificate: &Certificate) -> bool {
     let constraints = certificate.tbs_certificate.get::<BasicConstraints>();
     matches!(constraints, Ok(Some((_, constraints))) if constraints.ca)
@@ -157,7 +154,6 @@ fn signature_problem(algorithm: &AlgorithmIdentifierOwned) -> Option<String> {
     ))
 }
 
-/// The IP addresses and host names in a certificate.
 pub(super) fn alternative_names(certificate: &Certificate) -> (Vec<IpAddr>, Vec<String>) {
     let mut addresses = Vec::new();
     let mut hosts = Vec::new();

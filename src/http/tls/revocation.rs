@@ -20,7 +20,7 @@ use x509_cert::name::Name;
 use super::rejection::{self, Rejection};
 use super::{TlsError, unreadable};
 
-/// The issuer of each list, with its serial numbers without leading zeros.
+/// For each list: its issuer and the revoked serial numbers, stripped of leading zeros.
 #[derive(Debug)]
 pub(super) struct RevocationLists(Vec<(Name, HashSet<Vec<u8>>)>);
 
@@ -32,7 +32,6 @@ impl RevocationLists {
         lists.map_err(|problem| TlsError::RevocationList { path, problem })
     }
 
-    /// Refuses a revoked certificate.
     pub(super) fn check(&self, der: &[u8]) -> Result<(), rustls::Error> {
         let certificate = rejection::parse(der)?;
         let signed = &certificate.tbs_certificate;

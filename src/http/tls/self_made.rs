@@ -21,7 +21,6 @@ use tracing::warn;
 /// A year, as etcd counts it.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Describes the certificate and key to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelfMade {
     pub directory: PathBuf,
@@ -39,7 +38,7 @@ pub enum SelfMadeError {
 }
 
 impl SelfMade {
-    /// The year of expiry must have four digits (RFC 5280, section 4.1.2.5).
+    /// Keeps the expiry year within four digits (RFC 5280, section 4.1.2.5).
     pub const MAX_VALIDITY_YEARS: u32 = 1000;
 
     pub fn cert_file(&self) -> PathBuf {
@@ -50,7 +49,6 @@ impl SelfMade {
         self.directory.join("key.pem")
     }
 
-    /// Creates the files unless both exist.
     pub fn make_if_missing(&self) -> Result<(), SelfMadeError> {
         let (cert_file, key_file) = (self.cert_file(), self.key_file());
         if cert_file.exists() && key_file.exists() {

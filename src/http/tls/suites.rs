@@ -44,8 +44,8 @@ pub fn is_cipher_suite(name: &str) -> bool {
             .any(|suite| is_named(suite, name))
 }
 
-/// Go also knows two suites by names without their hash, and writes the names
-/// of TLS 1.3 without the version.
+/// Matches a suite against its Go name. Go writes `TLS_` where rustls writes `TLS13_`, and also
+/// accepts two suites without their hash suffix.
 fn is_named(suite: &SupportedCipherSuite, name: &str) -> bool {
     let own_name = suite
         .suite()
@@ -56,7 +56,7 @@ fn is_named(suite: &SupportedCipherSuite, name: &str) -> bool {
         || (name.ends_with("_POLY1305") && own_name.strip_suffix("_SHA256") == Some(name))
 }
 
-/// Suites of TLS 1.2 that Go has and rustls leaves out for their weakness.
+/// TLS 1.2 suites that Go supports but rustls omits because they are weak.
 const WEAK_SUITES: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",

@@ -1,4 +1,4 @@
-//! Handshakes with generated certificates. Obsolete kinds come from `tests/data/tls`.
+//! Handshake tests. Certificates are generated, except for obsolete kinds in `tests/data/tls`.
 
 mod clients;
 mod dialing;
@@ -25,7 +25,6 @@ use super::super::listener::{Listener, SocketOptions};
 use super::super::tests::{GET, TIME_LIMIT, bind, http1, spawn};
 use super::*;
 
-/// An authority, and a folder with the files of a server.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
@@ -56,7 +55,7 @@ impl Authority {
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 
-    /// Gives the server another certificate, in the same files.
+    /// Overwrites the server's files with a new certificate and key.
     fn renew_server(&self) -> CertificateDer<'static> {
         let (certificate, key) = self.issue(params("server", &["localhost"]));
         self.write("server.pem", certificate.pem());
@@ -68,7 +67,7 @@ impl Authority {
         std::fs::write(self.file(name), content).unwrap();
     }
 
-    /// The server requires client certificates.
+    /// Settings for a server that requires client certificates.
     fn settings(&self) -> ServerTls {
         ServerTls {
             cert_file: self.file("server.pem"),
@@ -107,7 +106,6 @@ impl Authority {
         own(vec![certificate.into()], &key)
     }
 
-    /// A client that trusts this authority.
     fn client(&self, own: Option<&CertifiedKey>) -> TlsConnector {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
@@ -122,7 +120,7 @@ impl Authority {
         TlsConnector::from(Arc::new(config))
     }
 
-    /// The server's result of a handshake with a client that appears to be at 192.0.2.1.
+    /// Runs a handshake with a client that appears to be at 192.0.2.1. Returns the server's result.
     async fn admit(&self, settings: &ServerTls, own: &CertifiedKey) -> Result<(), String> {
         let (near, far) = tokio::io::duplex(1 << 20);
         let name = ServerName::try_from("localhost").unwrap();
@@ -166,7 +164,6 @@ fn assert_fails(outcome: Result<(), impl ToString>, reason: &str) {
     assert!(error.contains(reason), "{error}");
 }
 
-/// A client's chain and key.
 fn own(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> CertifiedKey {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key).unwrap())
@@ -178,7 +175,6 @@ fn serve(settings: ServerTls) -> SocketAddr {
     spawn(bind("https://127.0.0.1:0"), router, Some(settings)).0
 }
 
-/// Sends a request and returns the server's certificate.
 async fn ask(client: &TlsConnector, address: SocketAddr) -> io::Result<CertificateDer<'static>> {
     let stream = connect(client, address).await?;
     let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();

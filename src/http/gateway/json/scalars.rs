@@ -14,17 +14,17 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 static STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 static URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// The content of a string token, or what is wrong with it.
+/// Unquotes and unescapes a string token.
 pub(super) fn string(token: &[u8]) -> Result<Cow<'_, str>, &'static str> {
     let token = str::from_utf8(token).map_err(|_| "invalid UTF-8 in string")?;
     if !token.contains('\\') {
         return Ok(token[1..token.len() - 1].into());
     }
-    // The grammar has been checked: only half a surrogate pair can fail here.
+    // The lexer has checked the syntax, so only an unpaired surrogate can fail here.
     serde_json::from_str(token).map_err(|_| "invalid escape code in string")
 }
 
-/// A JSON number whose exact value is an integer that fits `T`: `10`, `1e1`, `10.0`.
+/// Parses a JSON number whose exact value is an integer that fits `T`: `10`, `1e1`, `10.0`.
 pub(super) fn integer<T: TryFrom<i128>>(text: &[u8]) -> Option<T> {
     let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
     if let Ok(plain) = text.parse::<i128>() {
@@ -45,8 +45,8 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &[u8]) -> Option<T> {
     value.try_into().ok()
 }
 
-/// Base64 in either alphabet, with all of its padding or none. Go skips line
-/// breaks, but counts them when it decides whether to expect padding.
+/// Decodes standard or URL-safe base64, either fully padded or unpadded. As in Go, line breaks are
+/// skipped, but count towards the length that decides whether padding is expected.
 pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     let expects_padding = text.len().is_multiple_of(4);
     let mut text = Cow::from(text);

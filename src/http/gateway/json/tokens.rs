@@ -1,18 +1,18 @@
-//! JSON text as tokens, with their positions.
+//! Splits JSON text into tokens and tracks their positions.
 //!
-//! Checks the grammar (RFC 8259) and reports faults in the words of Go's
-//! `encoding/json`, which reads a body first in etcd. Nothing here recurses.
+//! The lexer checks the grammar (RFC 8259) without recursion. Its error messages match Go's
+//! `encoding/json`, because that is the first parser to see a request body in etcd.
 
 use thiserror::Error;
 
-/// Brackets that may be open at once, as in Go.
+/// The maximum nesting depth, the same as in Go.
 const MAX_DEPTH: usize = 10_000;
 
 #[derive(Debug, Error)]
 pub(crate) enum SyntaxError {
     #[error("unexpected EOF")]
     End,
-    /// The byte, and its context in the grammar.
+    /// The unexpected byte, and a description of what was being parsed.
     #[error("invalid character '{}' {}", escaped(*.0), .1)]
     Character(u8, String),
 }
@@ -46,7 +46,7 @@ enum Last {
 pub(super) struct Lexer<'a> {
     text: &'a [u8],
     offset: usize,
-    /// The closing bracket for each one that is open.
+    /// A stack of the closing brackets that are still expected.
     open: Vec<u8>,
     last: Last,
 }
@@ -61,7 +61,6 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// The number of open brackets.
     pub(super) fn depth(&self) -> usize {
         self.open.len()
     }
@@ -169,8 +168,8 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// Long values are most of a body, so blocks are tested without a branch per
-    /// byte, which lets the compiler use vector instructions.
+    /// Skips ordinary characters in a string. Long strings make up most of a body, so this tests
+    /// whole blocks without branching, which lets the compiler use vector instructions.
     fn skip_plain_text(&mut self) {
         const BLOCK_BYTES: usize = 32;
         let is_plain = |byte| (byte >= b' ') & (byte != b'"') & (byte != b'\\');
@@ -222,7 +221,6 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// Whether `text` is one JSON number and nothing else.
 pub(super) fn is_number(text: &[u8]) -> bool {
     let mut tokens = Lexer::new(text);
     tokens.number().is_ok() && tokens.peek().is_none()

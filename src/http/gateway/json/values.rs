@@ -7,7 +7,7 @@ pub(crate) struct ValueSplitter {
     text: BytesMut,
     /// How many bytes of `text` have been scanned.
     seen: usize,
-    /// The number of open brackets at that position.
+    /// The number of unclosed brackets in the scanned bytes.
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
@@ -18,7 +18,7 @@ impl ValueSplitter {
         self.text.extend_from_slice(text);
     }
 
-    /// Bytes of the value that is not complete yet.
+    /// The number of buffered bytes that have not been returned as a value yet.
     pub(crate) fn len(&self) -> usize {
         self.text.len()
     }

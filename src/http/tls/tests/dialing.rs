@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Whether a server with these settings is trusted under a name.
+/// Whether a client that dials the host `name` accepts this server's certificate.
 async fn is_trusted(server: &ServerTls, trust: &Trust, name: &str) -> bool {
     let (near, far) = tokio::io::duplex(1 << 20);
     let serving = Arc::new(server.clone()).accept(far, None);

@@ -1,12 +1,12 @@
-//! Both sides show a certificate and verify the other's, as members do.
+//! Both sides present a certificate and verify the other's, as members do.
 
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning, ServerAuth};
 use rcgen::{ExtendedKeyUsagePurpose, PKCS_ML_DSA_44, PKCS_ML_DSA_65, PKCS_ML_DSA_87};
 
 use super::*;
 
-/// Performs a handshake in which each side presents its authority's `server.pem` and trusts
-/// `trusted`. Returns the error of the side that rejects it.
+/// Runs a handshake in which each side presents its own `server.pem`, and both use the CA file of
+/// `trusted`. Returns the error of the side that rejects the handshake.
 async fn handshake(
     trusted: &Authority,
     server: &Authority,
@@ -28,7 +28,7 @@ async fn handshake(
     }
 }
 
-/// An authority whose `server.pem` is a chain through an intermediate, with these usages.
+/// Makes `server.pem` a chain of a leaf and an intermediate, each with the given key usages.
 fn chain(intermediate: &[ExtendedKeyUsagePurpose], own: &[ExtendedKeyUsagePurpose]) -> Authority {
     let authority = Authority::new();
     let mut params = ca_params("intermediate");

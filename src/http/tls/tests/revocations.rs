@@ -1,4 +1,4 @@
-//! Lists of revoked certificates, as files.
+//! Tests of certificate revocation list files.
 
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 
@@ -24,7 +24,7 @@ impl Authority {
         params.signed_by(&self.issuer).unwrap()
     }
 
-    /// A server with the list in `crl.file`.
+    /// Writes `list` to a file, and returns server settings that use it as the revocation list.
     fn with_list(&self, list: &[u8]) -> ServerTls {
         std::fs::write(self.file("crl.file"), list).unwrap();
         self.settings_with(|auth| auth.crl_file = Some(self.file("crl.file")))
@@ -84,7 +84,7 @@ fn an_invalid_list_fails_the_start() {
     }
 }
 
-/// Each certificate that is shown is looked up, as in etcd.
+/// As in etcd, every certificate in the presented chain is checked for revocation.
 #[tokio::test]
 async fn clients_of_a_revoked_intermediate_are_refused() {
     let root = Authority::new();
