@@ -131,7 +131,7 @@ methods! {
 }
 
 /// The services of one member, and the state that all calls share.
-// The alignment keeps the fields off the cache line of the `Arc`'s count.
+// The alignment keeps the fields off the cache line that holds the `Arc`'s reference count.
 #[repr(align(128))]
 pub(super) struct Api {
     pub(super) kv: Arc<KvService>,
@@ -156,8 +156,8 @@ pub(super) struct Api {
 }
 
 impl Api {
-    /// Decodes a request, checks the permission, calls `function`, and writes the audit line.
-    /// A bidirectional method gets an empty request, and reads and audits the real ones itself.
+    /// Decodes a request, checks the permission, calls `function`, and writes the audit line. A
+    /// bidirectional method gets a placeholder request, and must read and audit its stream itself.
     async fn run<In, Out, Running>(
         &self,
         right: Right,

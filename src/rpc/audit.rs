@@ -37,24 +37,22 @@ fn class(path: &str) -> AuditClass {
     }
 }
 
-/// The state that all logged methods share.
 #[derive(Clone)]
 pub(super) struct Auditor {
     pub(super) log: Arc<AuditLog>,
-    /// Resolves a caller to a user name.
     pub(super) authorizer: Arc<Authorizer>,
 }
 
 impl Auditor {
-    /// Starts the record of a call, or returns `None` if the call is not logged. The box keeps
-    /// such calls small.
+    /// Starts a call's audit entry, or returns `None` if the call is not audited. The entry is
+    /// boxed to keep the futures of unaudited calls small.
     pub(super) fn begin(
         &self,
         path: &'static str,
         caller: &Caller,
         message: &dyn Any,
     ) -> Option<Box<AuditEntry>> {
-        // Health and reflection show no data.
+        // Health and reflection calls expose no stored data, so they are not audited.
         if path.starts_with("/grpc.") || !self.log.has_class(class(path)) {
             return None;
         }
@@ -76,7 +74,7 @@ impl Auditor {
     }
 }
 
-/// The record of a running call. If it is dropped unfinished, the client has cancelled.
+/// The audit entry of a running call. If dropped unfinished, it logs the call as cancelled.
 pub(super) struct AuditEntry {
     auditor: Auditor,
     line: Line,
@@ -94,7 +92,7 @@ impl Drop for AuditEntry {
     fn drop(&mut self) {
         let line = &mut self.line;
         if line.user.is_none() {
-            // This member may not have applied the login when the call arrived.
+            // Look again: this member may have applied the login only after the call arrived.
             line.user = self.auditor.authorizer.name(&self.caller);
         }
         line.ts = timestamp();
@@ -105,7 +103,7 @@ impl Drop for AuditEntry {
     }
 }
 
-/// A line of the log, in the order of its fields.
+/// One audit log line. Fields are written in declaration order.
 #[derive(Default, Serialize)]
 struct Line {
     ts: String,
@@ -139,8 +137,7 @@ struct AuditedKeys {
     range_end: Bytes,
 }
 
-/// Formats a key. Bytes that are invalid UTF-8 are escaped like `\xff`, and backslashes are
-/// doubled.
+/// Formats a key. Invalid UTF-8 bytes are escaped like `\xff`, and backslashes are doubled.
 fn as_text<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     let mut text = String::with_capacity(key.len());
     for chunk in key.utf8_chunks() {
@@ -257,7 +254,6 @@ fn describe(message: &dyn Any, line: &mut Line) {
     }
 }
 
-/// The revision in a response's header.
 fn revision(reply: &dyn Any) -> Option<i64> {
     macro_rules! header_of {
         ($($type:ty),*) => { None$(.or_else(|| reply.downcast_ref::<$type>()?.header))* };

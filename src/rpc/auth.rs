@@ -225,7 +225,7 @@ impl AuthService {
         }
     }
 
-    /// Hashing is expensive, so this checks for root first instead of leaving that to the machine.
+    /// Hashing is expensive, so non-root callers are refused here and not only at apply time.
     async fn hash(&self, caller: &Caller, password: Zeroizing<String>) -> Result<String> {
         Passwords::check_length(&password)?;
         self.authorizer.require(Right::Root, caller).await?;

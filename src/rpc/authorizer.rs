@@ -1,9 +1,9 @@
 //! Identifies callers and checks their permissions.
 //!
-//! A token or a certificate names a user, and `auth` checks the request against the
-//! published permissions. Commands only get their user's name here: the machine checks
-//! them when they are applied, in the same way on every member. With authentication off,
-//! all of this costs one load of the published permissions.
+//! A token or a certificate identifies a user, and `auth` checks the request against the published
+//! permissions. Commands are only tagged with their user here. The machine authorizes them when it
+//! applies them, so every member decides alike. With authentication off, the only cost is one
+//! atomic load of the published permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,23 +18,23 @@ use crate::consensus::Consensus;
 use crate::machine::Published;
 use crate::machine::command::{Origin, Request};
 
-/// The permission that a method needs while authentication is on. The first three are
-/// checked before the method runs.
+/// The permission that a method needs while authentication is on. `Anybody`, `User` and `Root` are
+/// decided before the method runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Right {
-    /// None (AUT-38).
+    /// No credentials are needed (AUT-38).
     Anybody,
-    /// Any login (AUT-39).
+    /// Any authenticated user (AUT-39).
     User,
-    /// The role root (AUT-40).
+    /// The `root` role (AUT-40).
     Root,
     /// Access to the keys that the request touches. Reads are checked after their barrier,
     /// and writes when they are applied.
     Keys,
-    /// The role root, checked when the command is applied.
+    /// The `root` role, checked when the command is applied.
     RootAtApply,
-    /// The method checks, because the rule depends on the request or etcd reports another
-    /// error first.
+    /// The method does its own check, because the rule depends on the request or because etcd
+    /// reports another error first.
     InMethod,
 }
 
@@ -71,7 +71,7 @@ impl Authorizer {
             let signed = Box::pin(self.tokens.identify(token, revision)).await;
             identity = Some(signed.ok_or(status::INVALID_AUTH_TOKEN)?);
         }
-        // Loaded again, since identifying the token may have waited.
+        // Reload the permissions, which may have changed while we waited for the token check.
         let permissions = self.permissions();
         if let Some(name) = caller.common_name() {
             identity.get_or_insert_with(|| AuthInfo {
@@ -94,7 +94,6 @@ impl Authorizer {
         }
     }
 
-    /// The current permissions.
     pub fn permissions(&self) -> Arc<Permissions> {
         Arc::clone(&self.published.permissions())
     }
@@ -116,7 +115,7 @@ impl Authorizer {
         Ok(known.identity.map_or(Origin::Anybody, Origin::User))
     }
 
-    /// Proposes a command on the caller's behalf, and measures it as `kind`.
+    /// Proposes a command on the caller's behalf, and records its duration under the label `kind`.
     pub(super) async fn propose<R: Request>(
         &self,
         caller: &Caller,
@@ -131,8 +130,8 @@ impl Authorizer {
         Ok(reply)
     }
 
-    /// Refuses a caller without `right`. A grant through another member counts, even if it
-    /// is not applied here yet.
+    /// Refuses a caller that lacks `right`. Before refusing, waits for a read barrier and checks
+    /// again, because the permission may just have been granted through another member.
     pub(super) async fn require(&self, right: Right, caller: &Caller) -> Result<(), Refusal> {
         if !matches!(right, Right::User | Right::Root) {
             return Ok(());
@@ -148,12 +147,12 @@ impl Authorizer {
     }
 }
 
-/// A recognised caller, with the permissions of that moment. Empty while authentication
-/// is off, and then it passes every check.
+/// An identified caller, with the permissions in force when it was identified. While authentication
+/// is off, it holds `None` and passes every check.
 pub struct Principal(Option<Box<Recognised>>);
 
 struct Recognised {
-    /// `None`: anonymous.
+    /// `None` for an anonymous caller.
     identity: Option<AuthInfo>,
     permissions: Arc<Permissions>,
     published: Arc<Published>,
@@ -166,7 +165,6 @@ impl Principal {
         Some(Arc::clone(&identity.user))
     }
 
-    /// Refuses a caller without `right`.
     pub(super) fn require(&self, right: Right) -> Result<(), Denied> {
         self.check(|check| match right {
             Right::Anybody | Right::Keys | Right::RootAtApply | Right::InMethod => Ok(()),

@@ -35,7 +35,7 @@ where
     async { task.await.map_err(|_| status::STOPPED)? }
 }
 
-/// Waits for a turn and keeps it until the work ends, even if the caller gives up.
+/// Runs `work` with a permit from `turn`, held until the work ends even if the caller gives up.
 pub(super) async fn in_turn<T: Send + 'static>(
     turn: &Arc<Semaphore>,
     work: impl FnOnce() -> Result<T> + Send + 'static,

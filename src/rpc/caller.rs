@@ -17,15 +17,14 @@ pub struct Call<T> {
 /// The credentials of a call. The default is anonymous.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    /// With or without `Bearer ` before it (GEN-21).
+    /// The raw token, which may have the prefix `Bearer ` (GEN-21).
     pub(super) token: Option<Box<[u8]>>,
     pub(super) connection: Option<Arc<ClientInfo>>,
-    /// A proxy forwards the request, so the certificate is the proxy's.
+    /// True if a proxy forwarded the request. The certificate then identifies only the proxy.
     pub(super) is_proxied: bool,
 }
 
 impl Caller {
-    /// A caller that has only a token.
     pub fn with_token(token: impl AsRef<[u8]>) -> Caller {
         Caller {
             token: Some(token.as_ref().into()),
@@ -33,7 +32,7 @@ impl Caller {
         }
     }
 
-    /// A token that is not UTF-8 becomes empty, and so invalid.
+    /// A token that is not UTF-8 is returned as an empty string, which fails authentication.
     pub(super) fn token(&self) -> Option<&str> {
         let token = str::from_utf8(self.token.as_ref()?).unwrap_or_default();
         Some(token.strip_prefix("Bearer ").unwrap_or(token))

@@ -38,7 +38,6 @@ const ACKNOWLEDGEMENT_LIMIT: Duration = Duration::from_millis(250);
 /// How long to wait before asking the leader again after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Serves both clients and peers.
 pub(super) struct ClusterService {
     pub(super) consensus: Consensus,
     pub(super) published: Arc<Published>,
@@ -118,8 +117,8 @@ impl ClusterService {
         Ok(MemberUpdateResponse { header, members })
     }
 
-    /// The leader proposes the promotion in its own name. This member has already checked that the
-    /// caller is root.
+    /// The leader proposes the promotion without the caller's identity. This member has already
+    /// checked that the caller is root.
     pub(super) async fn member_promote(
         &self,
         call: Call<MemberPromoteRequest>,
@@ -186,9 +185,9 @@ impl ClusterService {
         Ok(members)
     }
 
-    /// Promotes a learner automatically, which has stricter conditions. The learner must be
-    /// healthy, and the healthy voters alone must be a quorum of the enlarged cluster. A cluster
-    /// with one voter can never meet the second condition and is exempt from it.
+    /// Automatic promotion, which is stricter than a requested one. The learner must be healthy,
+    /// and the healthy voters alone must be a quorum of the enlarged cluster. A cluster with one
+    /// voter can never meet the second condition and is exempt from it.
     pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>> {
         refuse_if(!self.is_connected(id), status::UNHEALTHY)?;
         self.check_health_for_growth()?;
@@ -224,7 +223,7 @@ impl ClusterService {
         if !may_remove_voter(&voters, id) {
             return Err(status::MEMBER_NOT_ENOUGH_STARTED);
         }
-        // Removing a member that is down cannot cost the quorum.
+        // Removing a member that is already down cannot break the quorum.
         let is_up = id == self.header.member_id || self.peers.is_connected(id).is_some();
         let rest: Vec<Member> = voters.into_iter().filter(|each| each.id != id).collect();
         let loses_quorum = is_up && self.connected(&rest) < quorum(rest.len());
@@ -282,8 +281,8 @@ fn started(voters: &[Member]) -> usize {
     voters.iter().filter(|each| !each.name.is_empty()).count()
 }
 
-/// The started voters must remain a quorum after an unstarted one is added. The second voter is
-/// exempt, because a single member could not grow otherwise.
+/// The started voters must remain a quorum after an unstarted one is added. Adding the second voter
+/// is exempt, because a one-member cluster could not grow otherwise.
 fn may_add_voter(voters: &[Member]) -> bool {
     let is_second = voters.len() == 1 && started(voters) == 1;
     is_second || started(voters) >= quorum(voters.len() + 1)

@@ -1,4 +1,4 @@
-//! The queue of keys behind the Lock and Election services.
+//! The queue of keys that implements the Lock and Election services.
 //!
 //! A contender puts a key under the lock's or election's name and attaches it to a lease. The
 //! oldest key under that name wins. etcd's clients (client/v3/concurrency) use the same keys, so
@@ -38,7 +38,7 @@ use crate::proto::mvccpb::event::EventType;
 /// TTL of the lease that we grant when the caller passes none (LCK-4).
 const LEASE_SECONDS: i64 = 60;
 
-/// Attempts to delete the key of a disconnected caller. If all fail, the key ends with its lease.
+/// The number of attempts to delete a disconnected caller's key. Lease expiry is the fallback.
 const REMOVALS: usize = 10;
 const REMOVAL_RETRY: Duration = Duration::from_secs(1);
 
@@ -65,13 +65,13 @@ pub(super) struct Contender {
     pub(super) previous: Option<Bytes>,
     /// Header of the transaction that created or found the key.
     pub(super) header: Option<ResponseHeader>,
-    /// Proposed on drop. `None` at the head of the queue, and once the wait is over.
+    /// Deletes the key on drop. `None` if the caller did not have to wait, or has finished waiting.
     removal: Option<(Consensus, TxnRequest)>,
 }
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // Without a runtime the server is shutting down, and the key will end with its lease.
+        // There is no runtime during shutdown. The key is then deleted when its lease expires.
         if let Some((consensus, txn)) = self.removal.take()
             && let Ok(runtime) = Handle::try_current()
         {
@@ -80,7 +80,7 @@ impl Drop for Contender {
     }
 }
 
-/// Proposes in the member's own name, because the caller's credentials may have expired.
+/// Proposes the deletion as the member, because the caller's credentials may have expired.
 async fn remove(consensus: Consensus, txn: TxnRequest) {
     for _ in 0..REMOVALS {
         match consensus.propose(Origin::Member, txn.clone()).await {
@@ -91,8 +91,9 @@ async fn remove(consensus: Consensus, txn: TxnRequest) {
     }
 }
 
-/// If the key `was_there`, another call with the same lease created it and may hold the lock by
-/// now. Such a key is deleted only if an older key still exists.
+/// Builds the transaction that deletes a contender's key. If `was_there` is true, another call with
+/// the same lease created the key and may hold the lock by now. In that case the key is deleted
+/// only if an older key still exists.
 fn removal(name: &Bytes, key: &Bytes, created: i64, was_there: bool) -> TxnRequest {
     let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
     match was_there {
@@ -162,7 +163,7 @@ impl Contenders {
     }
 
     /// Waits until the contender's key is the oldest, and returns the header of the response that
-    /// showed this.
+    /// confirmed it.
     ///
     /// # Errors
     /// Returns `gone` if the key has been deleted.
@@ -193,7 +194,7 @@ impl Contenders {
         own: &Contender,
     ) -> Result<Option<ResponseHeader>> {
         loop {
-            // Check our key and find its predecessor in one transaction, at the same revision.
+            // Check our key and find the key ahead of it in one transaction, at one revision.
             let predecessor = Op::RequestRange(last_before(name, own.created));
             let read = if_created_at(&own.key, own.created, predecessor);
             let reply = self.read(caller, read).await?;

@@ -19,8 +19,7 @@ use crate::proto::v3electionpb::{
 };
 
 impl Contenders {
-    /// Returns once the caller is elected. A caller that is already queued updates its value
-    /// (ELE-2).
+    /// Returns once the caller is elected. If it is already queued, its value is updated (ELE-2).
     pub(super) async fn campaign(
         self: &Arc<Self>,
         call: Call<CampaignRequest>,

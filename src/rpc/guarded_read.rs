@@ -1,8 +1,8 @@
-//! The steps around every read of keys, in their order (GEN-25): read barrier,
-//! permission check, read, confirmation.
+//! The fixed steps of every key read (GEN-25): wait at the read barrier, check the permission,
+//! read, and confirm that the permissions have not changed.
 //!
-//! The KV service and the simulation both call [`guarded_read`], so the simulation
-//! tests the order that clients get. The caller supplies the read itself.
+//! The KV service and the simulator both call [`guarded_read`], so the simulator tests the same
+//! sequence that runs in production. The caller supplies the read itself.
 
 use tonic::Status;
 
@@ -29,7 +29,7 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
         passed.map_err(ReadRefusal::Barrier)?;
         CallStep::LeaderConfirmed.done();
     }
-    // After the barrier, so that every acknowledged change of permissions counts.
+    // Check after the barrier, so that every acknowledged permission change is visible.
     let recognised = authorizer.recognise(caller).await;
     let principal = recognised.map_err(ReadRefusal::Token)?;
     let checked = principal.check(|check| request.check(check));
@@ -41,12 +41,11 @@ pub async fn guarded_read<R: ReadRequest, Reading: Future>(
     Ok((outcome, principal))
 }
 
-/// A request that only reads keys.
 pub trait ReadRequest {
     /// Whether the read skips the barrier.
     fn is_serializable(&self) -> bool;
 
-    /// Requires the permission for every key that it may read.
+    /// Requires read permission for every key that the request may read.
     fn check(&self, check: &Check<'_>) -> Result<(), Denied>;
 }
 

@@ -7,7 +7,6 @@ use crate::consensus::Consensus;
 use crate::mvcc::Store;
 use crate::proto::etcdserverpb::ResponseHeader;
 
-/// Provides the header fields that describe this member.
 #[derive(Clone)]
 pub(super) struct HeaderSource {
     pub(super) cluster_id: u64,
@@ -17,7 +16,7 @@ pub(super) struct HeaderSource {
 }
 
 impl HeaderSource {
-    /// Completes the header of a reply. A revision that the operation has set stays (GEN-1, GEN-2).
+    /// Completes a reply's header. Keeps the revision if the operation set one (GEN-1, GEN-2).
     pub(super) fn fill(&self, header: &mut Option<ResponseHeader>) {
         *header = match header.map_or(0, |header| header.revision) {
             0 => self.current(),

@@ -1,5 +1,5 @@
-//! gRPC's health service. As in etcd, the server is serving whenever it can be asked, and
-//! single services have no status.
+//! gRPC's health service. As in etcd, a reachable server always reports `SERVING`, and individual
+//! services have no status.
 
 use tokio_util::sync::CancellationToken;
 use tonic::{Result, Status};
@@ -12,7 +12,7 @@ use crate::proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
 
-/// The name of the whole server.
+/// The empty service name refers to the whole server.
 const SERVER: &str = "";
 
 pub(super) struct HealthService {

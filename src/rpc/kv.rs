@@ -57,7 +57,7 @@ impl KvService {
     pub(super) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
-        // The stream reads later, and confirms the principal for each chunk.
+        // Only authorize here. The stream does the reading, and rechecks before each chunk.
         let (message, principal) =
             guarded_read(&self.consensus, &self.authorizer, &caller, message, ready).await?;
         range_stream::start(self.reader.clone(), message, principal, self.chunk_bytes).await
@@ -99,8 +99,8 @@ impl KvService {
     pub(super) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
-            // The quota's error comes first (GEN-24). An invalid transaction may have a
-            // million operations, so it is measured and dropped on another thread.
+            // A quota error takes precedence (GEN-24). An invalid transaction may have a million
+            // operations, so another thread computes its cost and frees it.
             let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
             self.quota.admit(cost).await?;
             return Err(refusal.into());

@@ -35,7 +35,7 @@ pub(super) struct LeaseService {
     pub(super) quota: Arc<Quota>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) memory: Arc<MemoryBudget>,
-    /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals need no turn.
+    /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals are not limited.
     pub(super) list_turns: Arc<Semaphore>,
 }
 
@@ -48,7 +48,7 @@ impl LeaseService {
         self.quota.admit(quota::LEASE_BYTES).await?;
         self.authorizer.require(Right::User, &caller).await?;
         while request.id == 0 {
-            // Positive, 63 bits (LEA-1).
+            // Generated ids are positive 63-bit numbers (LEA-1).
             request.id = rand::random::<i64>() & i64::MAX;
         }
         request.ttl = request.ttl.max(self.lessor.min_ttl_seconds());
@@ -144,8 +144,8 @@ impl LeaseService {
             .await
     }
 
-    /// Requires a login. If keys must be checked for this user, passes a read barrier:
-    /// a key may just have been attached through another member.
+    /// Requires a login. If the user's key permissions must be checked, waits for a read barrier,
+    /// because a key may just have been attached to the lease through another member.
     async fn recognise(&self, caller: &Caller) -> Result<Principal> {
         let principal = self.authorizer.recognise(caller).await?;
         principal.require(Right::User)?;

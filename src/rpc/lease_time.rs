@@ -14,8 +14,8 @@
 //! - A grant through another member is applied by then too, so an unknown lease is looked up again
 //!   after a barrier.
 //!
-//! etcd runs such a round only if it has seen no recent heartbeats (`ensureLeadership`). Otherwise
-//! it trusts its clock.
+//! etcd confirms its leadership only if it has seen no recent heartbeats (`ensureLeadership`).
+//! Otherwise it trusts its clock.
 
 use std::num::NonZero;
 use std::pin::pin;
@@ -80,7 +80,7 @@ impl LeaseTimes {
         loop {
             let consensus = self.consensus.status();
             let attempt = async {
-                // `None`: ask again.
+                // The attempt returns `None` if it should be retried.
                 if consensus.is_leader {
                     return match here().await {
                         Err(error) if error.message() == status::NOT_LEADER.text => None,
@@ -98,12 +98,12 @@ impl LeaseTimes {
             };
             let attempt = async { timeout_at(deadline, pin!(attempt)).await };
             tokio::select! {
-                // An attempt that succeeds at once registers no waker.
+                // Poll the attempt first, so that an immediate success registers no wakers.
                 biased;
                 answer = attempt => if let Some(Some(outcome)) = answer {
                     return outcome;
                 },
-                // A call to a leader that has gone silent would hang for seconds.
+                // Retry on a leader change, or a call to a dead leader would hang for seconds.
                 () = self.consensus.leader_changed(consensus.leader) => {}
                 () = self.consensus.stopped() => return Err(status::STOPPED.into()),
             }
@@ -190,7 +190,7 @@ impl LeaseTimes {
         Ok(response)
     }
 
-    /// Returns the current term if this member leads, and tells the lessor about its role.
+    /// Tells the lessor whether this member is the leader, and returns the term if it is.
     fn lead(&self) -> Result<u64> {
         let consensus = self.consensus.status();
         if !consensus.is_leader {
@@ -210,7 +210,7 @@ impl LeaseTimes {
     }
 }
 
-/// After a failed round, this member cannot prove that it leads.
+/// If consensus fails to confirm the leadership, the member responds as if it had lost it.
 fn not_leader(_: ProposeError) -> Status {
     status::NOT_LEADER.into()
 }

@@ -1,9 +1,9 @@
 //! Responses that may be long, because they contain a list.
 //!
-//! A short one is encoded at once. A long one is split into parts: some fields, a list of
-//! records that are already encoded, more fields. The records are copied as the client
-//! reads, so the response is never in memory twice. Large values may even stay in the
-//! store until their turn, since their stubs give the length of the message.
+//! A short response is encoded at once. A long one is split into leading fields, a list of already
+//! encoded records, and trailing fields. The records are copied as the client reads, so the
+//! response is never in memory twice. Large values can stay in the store until they are sent,
+//! because their stubs are enough to compute the message's length.
 
 use std::any::Any;
 use std::mem::take;
@@ -36,8 +36,8 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// A serving thread sums the sizes of at most this many records, in far less than a millisecond.
 const QUICK_RECORDS: usize = 32_000;
 
-/// A view keeps the store from removing old data. It is released when a client needs
-/// longer than this for one block or chunk.
+/// An open view keeps the store from removing old data. The view is therefore released if the
+/// client takes longer than this to read one block or chunk.
 pub(super) const MAX_VIEW_WAIT: Duration =
     Duration::from_millis(if cfg!(test) { 10 } else { 5000 });
 
@@ -49,7 +49,7 @@ pub(super) struct ListResponse<M> {
     deferred: Option<Box<Deferred>>,
 }
 
-/// The records of a message's only list, still in the store.
+/// List records that are read from the store only when sent. The message has no other list.
 struct Deferred {
     unread: Unread,
     long_reads: Handle,
@@ -65,7 +65,7 @@ impl<M: Message> ListResponse<M> {
         }
     }
 
-    /// A response whose `list` comes from `unread`. Visits every record, so it blocks.
+    /// Builds a response whose list is filled from `unread`. Blocks while it sums the record sizes.
     pub(super) fn with_unread(
         mut message: M,
         list: fn(&mut M) -> &mut Vec<Bytes>,
@@ -96,12 +96,12 @@ impl ListResponse<RangeResponse> {
 }
 
 impl<M: Split> ListResponse<M> {
-    /// Like [`ListResponse::new`], but leaves the serving thread if there are many records.
+    /// Like [`ListResponse::new`], but runs in the blocking pool if there are many records.
     pub(super) fn measure(message: M) -> impl Future<Output = Result<Self>> {
         visit_records(message.records(), || ListResponse::new(message))
     }
 
-    /// Sends the message, and keeps its memory until the connection has taken it.
+    /// Sends the message, and holds the reservation until the connection has accepted all bytes.
     pub(super) async fn send(self, pipe: &Pipe) -> Result<()> {
         if self.bytes < LARGE_BYTES {
             pipe.write_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;
@@ -131,7 +131,7 @@ impl<M: Split> IntoReply for ListResponse<M> {
     }
 }
 
-/// Runs `work`, which visits this many records. It leaves the serving thread if they are many.
+/// Runs `work` inline, or in the blocking pool if the number of `records` it visits is large.
 pub(super) async fn visit_records<T: Send + 'static>(
     records: usize,
     work: impl FnOnce() -> T + Send + 'static,
@@ -149,7 +149,7 @@ async fn send_long(
     pipe: &Pipe,
 ) -> Result<()> {
     let (records, fields) = (message.records(), pipe.begin_long_message(bytes)?);
-    // Splitting measures the nested messages.
+    // Splitting can be slow, because it computes the size of every nested message.
     let split = || {
         let lists = Vec::new();
         let mut parts = Parts { lists, fields };
@@ -160,7 +160,7 @@ async fn send_long(
     parts.send(deferred, pipe).await
 }
 
-/// An encoded message: lists with the fields before each, then the remaining fields.
+/// An encoded message in pieces: each list with the fields that precede it, then the last fields.
 pub(super) struct Parts {
     lists: Vec<List>,
     fields: Vec<u8>,
@@ -173,7 +173,7 @@ struct List {
 }
 
 impl Parts {
-    /// Appends the fields of `before`, then `records` as elements of `field`.
+    /// Encodes the message `before`, then appends `records` as the repeated field number `field`.
     fn list(
         &mut self,
         field: u32,
@@ -198,7 +198,7 @@ impl Parts {
         for list in self.lists {
             slice.extend(list.fields_before);
             for record in list.records {
-                // A little more, for the head of the last record.
+                // The 8 extra bytes leave room for the last record's tag and length.
                 slice.reserve_exact((SLICE_BYTES + 8).saturating_sub(slice.len()));
                 put_field_head(&mut slice, list.field, record.len());
                 let fits = record.len().min(SLICE_BYTES.saturating_sub(slice.len()));
@@ -224,8 +224,8 @@ impl Parts {
 }
 
 impl Deferred {
-    /// Reads ahead by one block. For a slow client it reads all the rest, to release the
-    /// view. The response has reserved the memory for that.
+    /// Sends the records, reading one block ahead. If the client is slow, reads all remaining
+    /// blocks so that the view can be released. The response's reservation covers them.
     async fn send(self, field: u32, pipe: &Pipe) -> Result<()> {
         let read = |unread| spawn_on(&self.long_reads, move || read_block(unread, field));
         let mut next = Some(read(self.unread));
@@ -268,16 +268,17 @@ fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
 
 /// A message that consists mostly of lists.
 pub(super) trait Split: Message + 'static {
-    /// Appends its fields to `parts`, in the order of their numbers.
+    /// Appends the message's fields to `parts`, in field number order.
     fn split(self, parts: &mut Parts);
 
-    /// The number of records. Messages that are measured by the thread that reads them return 0.
+    /// The number of records, which decides whether sizing needs the blocking pool. Messages that
+    /// are sized by the thread that reads them return 0.
     fn records(&self) -> usize {
         0
     }
 }
 
-/// For messages whose last field is the list.
+/// Implements `Split` for messages whose last field is the list.
 macro_rules! split_last_field {
     ($($message:ident.$list:ident = $field:literal;)*) => {$(
         impl Split for $message {

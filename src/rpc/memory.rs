@@ -1,8 +1,8 @@
 //! The memory budget for large responses (`--stele-max-inflight-bytes`).
 //!
-//! A large read waits for a turn, then for as much memory as it will probably need. Its
-//! response keeps the reservation until the last byte has left or the client stops
-//! reading. A read that holds memory never waits for more, so there is no deadlock.
+//! A large read waits for a turn (a concurrency permit), then reserves its estimated size. The
+//! response keeps the reservation until its last byte is sent or the client stops reading. A read
+//! never waits for memory while it holds a reservation, so there is no deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +57,8 @@ impl MemoryBudget {
         Some(Reservation(Some(held.ok()?)))
     }
 
-    /// Reserves the memory of a response without waiting. If there is none, drops the
-    /// response and returns its size.
+    /// Reserves memory for a response without waiting. If too little is free, drops the response
+    /// and returns its size.
     pub(super) fn try_hold<M>(
         &self,
         mut response: ListResponse<M>,
@@ -104,8 +104,8 @@ impl MemoryBudget {
         }
     }
 
-    /// For the response to a write, which can be neither refused nor repeated. If it does
-    /// not fit, it takes all that is left.
+    /// Reserves memory for a write's response, which cannot be refused or produced again. If too
+    /// little is free, reserves all that is left.
     pub(super) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
         if response.bytes >= LARGE_BYTES {
             let (portion, permits) = self.portion(response.bytes);
@@ -114,8 +114,8 @@ impl MemoryBudget {
         response
     }
 
-    /// Shrinks a response's reservation to its size. If it is too small, releases all of
-    /// it and returns false: two responses that wait to grow could wait for each other.
+    /// Shrinks the reservation to the response's size. If the reservation is too small, releases it
+    /// and returns false, because two responses that waited to grow theirs could deadlock.
     fn fit<M>(&self, response: &mut ListResponse<M>) -> bool {
         let held = response.memory.0.take();
         if response.bytes < LARGE_BYTES {
@@ -132,7 +132,7 @@ impl MemoryBudget {
         Ok(Reservation(Some(self.in_time(waiting).await?)))
     }
 
-    /// Also returns the permits needed. A response larger than its portion takes all of it.
+    /// Picks the portion for a response, and the permits it needs, capped at the whole portion.
     fn portion(&self, bytes: usize) -> (&Portion, usize) {
         let portion = match bytes {
             ..=MEDIUM_BYTES => &self.medium,

@@ -1,7 +1,7 @@
 //! Read-only transactions that stop when they have read too much.
 //!
-//! A request does not tell the size of its values, so the reads are counted while they
-//! run. [`super::reader`] sets the limits and decides where to try again.
+//! A request does not reveal how large the values are, so bytes are counted as they are read.
+//! [`super::reader`] sets the limits and picks the thread for a retry.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -17,12 +17,11 @@ use crate::proto::mvccpb::KeyValue;
 /// Finding a record takes about as long as copying this many bytes.
 const RECORD_COST_BYTES: usize = 256;
 
-/// What a transaction has read so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// The records of its ranges, which stay in memory.
+    /// The size of the records that the ranges have returned so far, which stay in memory.
     pub(super) held_bytes: usize,
-    /// A measure of time: includes compared values and a fixed cost for each record.
+    /// Approximates the time spent. Also counts compared values and a fixed cost per record.
     pub(super) work_bytes: usize,
 }
 
@@ -49,7 +48,7 @@ pub(super) fn read_txn(
     };
     let outcome = txn::read_only(&view, request);
     Ok(match view.stopped_at.get() {
-        // Discard the outcome, even an error: it may come from the wrong branch.
+        // The view hid keys once it stopped, so the outcome is unreliable, even if it is an error.
         Some(usage) => Err(usage),
         None => Ok(outcome?),
     })

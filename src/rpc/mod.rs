@@ -97,17 +97,16 @@ use watch::WatchService;
 use watches::Watches;
 pub use watches::end_denied;
 
-/// The version of etcd that this server behaves like. Clients choose features by it
-/// (CLI-5, CLI-18).
+/// The etcd version that we report. Clients enable features based on it (CLI-5, CLI-18).
 pub const SERVER_VERSION: &str = "3.7.4";
 
 pub use crate::snapshot::STORAGE_VERSION;
 
-/// A message may exceed the request limit by this much. It then gets etcd's error and not
-/// gRPC's (LIM-2).
+/// gRPC's size limit exceeds the request limit by this much, so that a slightly oversized request
+/// gets etcd's error instead of gRPC's (LIM-2).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// How long a request waits for a leader, besides two election timeouts.
+/// A request waits for a leader this long, plus two election timeouts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
 //! RangeStream: a range at one revision, sent in chunks.
 //!
-//! Each chunk is read off the serving threads while the previous one is sent, and reserves
-//! its own size in the memory budget. The stream of a client that stops reading keeps one
-//! chunk and no view. Reading ends when the client leaves (RNG-27).
+//! Each chunk is read in a blocking pool while the previous one is sent, and has its own memory
+//! reservation. If the client stalls, the stream releases its view and keeps only one chunk.
+//! Reading stops when the client disconnects (RNG-27).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::proto::mvccpb::KeyValue;
 
-/// As in etcd (RST-5).
+/// The number of keys in the first chunk, as in etcd (RST-5).
 const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// Only the last chunk has a header.
 type Chunk = ListResponse<RangeStreamResponse>;
 
-/// Reads the first chunk. The sizes of later ones tend towards `target_bytes`.
+/// Reads the first chunk and starts the stream. Later chunks aim for a size of `target_bytes`.
 pub(super) async fn start(
     reader: KvReader,
     request: RangeRequest,
@@ -56,7 +56,7 @@ pub(super) async fn start(
     };
     let first = cursor.wait_and_read().await?;
     let send = |pipe| cursor.send_all(first, principal, pipe);
-    // The chunks have their own reservations.
+    // The empty reservation only enables the stall limit. Each chunk reserves its own memory.
     Ok(Streaming::new(send).holding(Reservation::default()))
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn start(
 #[derive(Clone)]
 struct RangeCursor {
     reader: KvReader,
-    /// Without it, chunks are read from the history, which is slower.
+    /// Released after a long wait. Chunks are then read from the history, which is slower.
     view: Option<Arc<View>>,
     /// The store's revision when the stream began, for the header (GEN-7).
     store_revision: i64,
@@ -78,7 +78,7 @@ struct RangeCursor {
 impl RangeCursor {
     async fn send_all(mut self, mut chunk: Chunk, principal: Principal, pipe: Pipe) -> Result<()> {
         loop {
-            // etcd checks only at the end, but the permission may be gone already.
+            // Recheck for each chunk, as access may be revoked. etcd does so only at the end.
             principal.confirm()?;
             match &chunk.message.range_response {
                 Some(range) if range.header.is_none() => self.advance(range)?,
@@ -109,7 +109,7 @@ impl RangeCursor {
         chunk.send(&pipe).await
     }
 
-    /// A stream that has begun is not refused. It waits for memory until its client leaves.
+    /// Waits for memory without a time limit, so that overload does not fail a started stream.
     async fn resume(&mut self) -> Result<Chunk> {
         loop {
             match self.wait_and_read().await {
@@ -123,7 +123,7 @@ impl RangeCursor {
         let read = || async {
             let cursor = self.clone();
             match self.sent_keys {
-                // Short streams must not queue behind long reads.
+                // The first chunk uses the normal pool, so short streams skip the long-read queue.
                 0 => run_blocking(move || cursor.read()).await,
                 _ => spawn_on(&self.reader.long_reads, move || cursor.read()).await,
             }
@@ -166,10 +166,10 @@ impl RangeCursor {
         Ok(to_chunk(range))
     }
 
-    /// Reads again with fewer keys if the chunk is too large: large values may follow
-    /// thousands of small ones.
+    /// Reads a chunk, and retries with fewer keys if it is too large. That can happen when large
+    /// values follow thousands of small ones.
     fn read_bounded(&self) -> Result<RangeResult, ReadError> {
-        // The first chunk has ten keys, even of the largest size (RST-5).
+        // The limit must fit the first chunk's ten keys, even with maximum-size values (RST-5).
         let max_bytes = self.target_bytes.saturating_mul(FIRST_CHUNK_KEYS as usize);
         let mut request = self.rest.clone();
         request.revision = self.revision();

@@ -1,4 +1,4 @@
-//! Chooses the thread for a read, by what the read has cost so far.
+//! Chooses the thread for a read. A read that proves too expensive is retried in another pool.
 //!
 //! | attempt | thread | gives up at |
 //! |---|---|---|
@@ -6,7 +6,7 @@
 //! | 2 | the blocking pool | [`IN_POOL`] |
 //! | 3, once it has its memory | the low-priority pool for long reads | the largest message |
 //!
-//! An attempt that gives up leaves an estimate of the size for the next one.
+//! An attempt that gives up passes its estimate of the response size to the next attempt.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,19 +27,18 @@ use crate::proto::codec::MAX_MESSAGE_BYTES;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 
-/// This many cached keys are read in a millisecond at worst.
+/// Reading this many cached keys takes at most a millisecond.
 const SHORT_RANGE_KEYS: i64 = 1000;
 
-/// A single key is read in place up to this many revisions back. Each of them may cost
-/// a look-up of some microseconds.
+/// A single-key read stays on the serving thread if it goes back at most this many revisions. Each
+/// revision may cost a look-up of a few microseconds.
 const SHORT_HISTORY_REVISIONS: i64 = 200;
 
 /// The size of a transaction's range is estimated from this many records.
 const SAMPLE_RECORDS: usize = 64;
 
-/// The limits of an attempt.
 struct ReadLimits {
-    /// After this much, the size is estimated and memory must be reserved.
+    /// An attempt may read this much before it must estimate its size and reserve memory.
     free_bytes: usize,
     bytes: usize,
 }
@@ -55,7 +54,7 @@ const IN_POOL: ReadLimits = ReadLimits {
     bytes: 4 << 20,
 };
 
-/// A response with its memory, or the expected size in bytes.
+/// `Ok` is a response with its memory reserved. `Err` is the estimated size, for the next attempt.
 type Attempt<M> = Result<ListResponse<M>, usize>;
 
 #[derive(Clone)]
@@ -147,7 +146,7 @@ impl KvReader {
         self.memory.hold(expected_bytes, reading).await
     }
 
-    /// Reads all but the large values. Stops at `max_bytes`, or when the caller gives up.
+    /// Reads a range, deferring large values. Stops at `max_bytes`, or when the caller gives up.
     async fn long_range(
         &self,
         request: RangeRequest,
@@ -170,7 +169,7 @@ impl KvReader {
         spawn_on(&self.long_reads, read).await
     }
 
-    /// `None`: it gave up before the size was known.
+    /// Returns `None` if the attempt reached its limit before the response size was known.
     fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>> {
         let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
         let reply = read_txn(&self.store, request, is_too_much)?.ok();
@@ -216,8 +215,8 @@ impl KvReader {
     }
 }
 
-/// Whether a range touches few keys, as far as the request tells. At an old
-/// revision even the count of a short range may take reading the whole range.
+/// Whether a range touches few keys, judging by the request alone. At an old revision a small limit
+/// does not help, because computing `count` may require reading the whole range.
 fn is_short(request: &RangeRequest, store_revision: impl FnOnce() -> i64) -> bool {
     if request.revision > 0 {
         let is_recent = store_revision() - request.revision <= SHORT_HISTORY_REVISIONS;
@@ -236,7 +235,8 @@ fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_order == 0 && request.sort_target == 0 && !request.has_filters()
 }
 
-/// A read at an old revision never counts as short here, since there may be many of them.
+/// Whether a transaction reads few keys. Any read at an old revision counts as long here, because a
+/// transaction may contain many of them.
 fn is_short_txn(request: &TxnRequest) -> bool {
     let mut compares = request.compare.iter();
     let mut ranges = ranges(&request.success).chain(ranges(&request.failure));
@@ -251,7 +251,7 @@ fn ranges(ops: &[RequestOp]) -> impl Iterator<Item = &RangeRequest> {
     })
 }
 
-/// Estimates the larger branch from the first records of each range, as they are now.
+/// Estimates the larger branch's response size by sampling each range at the current revision.
 fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, ReadError> {
     let of_range = |range: &RangeRequest| {
         let range = RangeRequest {
@@ -273,7 +273,7 @@ fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, Read
     Ok(of_branch(&request.success)?.max(of_branch(&request.failure)?))
 }
 
-/// Multiplies the mean size so far by the current number of keys.
+/// Estimates the response size as the mean record size so far times the current key count.
 fn expected_bytes(
     store: &Store,
     request: &RangeRequest,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Smaller responses are not counted. Each connection limits how many of them may wait.
+/// Smaller responses need no reservation, because each connection limits how many it queues.
 pub(super) const LARGE_BYTES: usize = 64 << 10;
 
 /// A part of the budget, released on drop. The default is empty.
@@ -23,7 +23,7 @@ pub(super) fn take_up_to(free: &Arc<Semaphore>, mut permits: usize) -> OwnedSema
     loop {
         match Arc::clone(free).try_acquire_many_owned(permits as u32) {
             Ok(held) => return held,
-            // Asking for none always succeeds.
+            // The loop ends, because acquiring zero permits always succeeds.
             Err(_) => permits = (permits - 1).min(free.available_permits()),
         }
     }

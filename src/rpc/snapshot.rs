@@ -1,4 +1,4 @@
-//! `Maintenance.Snapshot`: the store as etcd's database, piece by piece (MNT-24).
+//! `Maintenance.Snapshot`: streams the store in etcd's database format (MNT-24).
 //!
 //! A few snapshots run at a time, and further callers wait. Each shows one revision while
 //! writes continue. A snapshot is aborted if the client leaves or is too slow (see
@@ -57,11 +57,11 @@ impl Snapshots {
         let turn = self.shutdown.run_until_cancelled(waiting).await;
         let turn = turn.and_then(Result::ok).ok_or(status::STOPPED)?;
         let (responses, stream) = mpsc::channel(PIECES_AHEAD + 1);
-        // Reserve a slot for the error, or a failure with a full queue would end with OK.
+        // Reserve a queue slot for an error. Otherwise a failed stream could end with OK.
         let failure = responses.clone().try_reserve_owned();
         let failure = failure.expect("the queue is empty");
         let (snapshots, runtime) = (self.clone(), Handle::current());
-        // Not a blocking task, because the runtime would wait for that when it stops.
+        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
         let work = move || {
             let _turn = turn;
             if let Err(status) = snapshots.send(&responses, &runtime) {
@@ -124,8 +124,8 @@ impl Snapshots {
     }
 }
 
-/// How long a client may take for the next piece. While a turn is free, that is
-/// [`STALL_LIMIT`]. Otherwise it shrinks as the client falls behind the minimum rate.
+/// The client's timeout for the next piece. It is [`STALL_LIMIT`] as long as another snapshot could
+/// still start. Otherwise it shrinks as the client falls behind the minimum rate.
 fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
     match has_free_turn {
         true => STALL_LIMIT,
@@ -133,8 +133,8 @@ fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Durati
     }
 }
 
-/// Pauses the snapshot regularly to leave the processor to clients. It measures elapsed time,
-/// so on a busy machine the pauses grow along with the work.
+/// Pauses the snapshot regularly to leave CPU time for clients. Pauses are based on the wall-clock
+/// time spent working, so they get longer on a busy machine.
 struct CpuThrottle {
     working_since: Instant,
     /// The number of reads and writes so far, and when it last changed.
@@ -142,7 +142,7 @@ struct CpuThrottle {
 }
 
 impl CpuThrottle {
-    /// Too short for clients to notice.
+    /// How long the snapshot works between pauses. This is too short for clients to notice.
     const WORK: Duration = Duration::from_millis(2);
 
     /// Without a read or write for this long, the snapshot runs at full speed.

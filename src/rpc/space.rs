@@ -26,10 +26,10 @@ use crate::proto::space::{
 use crate::storage::StorageError;
 use growth::GrowthSamples;
 
-/// A quota's prefix stays in memory and is a label of metrics.
+/// Limited because a quota's prefix is kept in memory and used as a metric label.
 const MAX_QUOTA_PREFIX_BYTES: usize = 1024;
 
-/// The separator is compared at every position of a key.
+/// Limited because the separator is compared at every position of a key.
 const MAX_SEPARATOR_BYTES: usize = 16;
 
 pub(super) struct SpaceService {

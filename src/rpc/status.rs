@@ -15,7 +15,6 @@ use crate::mvcc::{QuotaError, ReadError};
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
 use crate::storage::StorageError;
 
-/// A refusal with a fixed code and text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
     pub code: Code,

@@ -1,5 +1,5 @@
-//! Tests the services in process, on a member that is a learner, has no leader, or adds
-//! members. The other members never run.
+//! Tests the services in process. Only one member runs, even in the tests of learners, leader loss
+//! and membership changes.
 
 mod interrupted;
 mod large_calls;
@@ -33,7 +33,7 @@ use crate::proto::client::v3lockpb::lock_client::LockClient;
 use crate::proto::etcdserverpb::{self as server, Member};
 use crate::storage;
 
-/// Short, so that a test of waiting for a leader takes seconds.
+/// Kept short, so that tests that wait for a leader finish in seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct Fixture {
@@ -62,7 +62,6 @@ pub(super) fn filled_store(keys: usize, value_bytes: usize) -> (tempfile::TempDi
     (dir, store)
 }
 
-/// Requests the keys of [`filled_store`].
 pub(super) fn filled_range(limit: i64) -> server::RangeRequest {
     server::RangeRequest {
         key: "k".into(),
@@ -88,7 +87,6 @@ impl Fixture {
         Fixture::new(&[member(1, false)])
     }
 
-    /// Starts member 1 of a cluster with these members.
     fn new(members: &[Member]) -> Fixture {
         Fixture::with_audit_log(members, None)
     }
@@ -205,7 +203,6 @@ impl Fixture {
         MaintenanceClient::new(self.services.clone())
     }
 
-    /// Sends one keep-alive and returns the TTL.
     async fn keep_alive(&self, id: i64) -> Result<i64> {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
         let answers = self.lease().lease_keep_alive(requests).await?;
@@ -431,7 +428,7 @@ async fn lock(services: GrpcServices, lease: i64) -> Result<Vec<u8>> {
     Ok(locked.into_inner().key.to_vec())
 }
 
-/// A client keeps its lock if it requests it again and cancels that call.
+/// If a lock's holder calls Lock again and cancels that call, it still holds the lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_a_second_call_keeps_a_held_lock() {
     let fixture = Fixture::alone();

@@ -1,8 +1,7 @@
-//! How long calls take: their steps, for traces and the slow-request log, and the
-//! duration histograms.
+//! Times calls and their steps, for traces, the slow-request log and the duration histograms.
 //!
-//! All of them share one reading of the clock per poll. Work that takes time within a
-//! poll calls [`read_clock`] when it ends.
+//! The clock is read once per poll, and all measurements share that reading. Slow work within a
+//! poll calls [`read_clock`] afterwards to refresh it.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -13,7 +12,7 @@ use prometheus::Histogram;
 
 use crate::metrics;
 
-/// Later steps of a call are not recorded.
+/// Only this many steps of a call are recorded.
 const MAX_STEPS: usize = 6;
 
 thread_local! {
@@ -50,13 +49,12 @@ impl CallStep {
     }
 }
 
-/// The steps of one call so far.
 #[derive(Clone, Copy)]
 pub(super) struct Steps {
     pub(super) began: Instant,
     /// The last reading of the clock.
     now: Instant,
-    /// Each with the nanoseconds from `began` to its end.
+    /// The finished steps, each with its end time in nanoseconds since `began`.
     done: [Option<(CallStep, u64)>; MAX_STEPS],
 }
 
@@ -89,7 +87,7 @@ impl Steps {
     }
 }
 
-/// `leader confirmed 12ms, read 300ms`: each step with its own duration.
+/// Lists each step with its own duration, as in `leader confirmed 12ms, read 300ms`.
 impl fmt::Display for Steps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mut separator, mut before) = ("", Duration::ZERO);

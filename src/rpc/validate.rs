@@ -33,8 +33,8 @@ pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
     refuse_if(!is_known, status::INVALID_SORT_OPTION)
 }
 
-/// A stream is cut into chunks in key order, so it can neither sort nor filter
-/// (RST-3). Order NONE with a target other than KEY passes, as in etcd (RST-4).
+/// A stream is sent in key order, so sorting and filtering are refused (RST-3). As in etcd, the
+/// sort order NONE is accepted with any sort target (RST-4).
 pub fn range_stream(request: &RangeRequest) -> Result<(), Refusal> {
     range(request)?;
     match (request.sort_order(), request.sort_target()) {
@@ -103,8 +103,8 @@ fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), R
 #[derive(Default)]
 struct Footprint<'a> {
     puts: BTreeSet<&'a Bytes>,
-    /// The range end `\0` is an ordinary key here and does not mean "open". This copies a bug in
-    /// etcd's check, where a delete of an open range never collides (TXN-24).
+    /// The range end `\0` is treated as an ordinary key here, not as "no upper bound". This copies
+    /// a bug in etcd's check, where an open-ended delete never collides (TXN-24).
     deletes: RangeSet<Bytes>,
 }
 

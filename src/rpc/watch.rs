@@ -1,8 +1,8 @@
 //! The Watch service: translates between the wire and the hub.
 //!
-//! A stream runs three loops in its connection's task: one passes requests to the hub, one
-//! asks for regular progress, and one sends the hub's responses. Watchers live on after the
-//! client closes its sending side (WAT-16). `watches` checks the permissions.
+//! A stream runs three loops in its connection's task: one passes requests to the hub, one triggers
+//! periodic progress notifications, and one sends the hub's responses. Watchers stay active after
+//! the client closes its sending side (WAT-16). `watches` checks the permissions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,12 +23,12 @@ use crate::watch::{self, Body, NO_WATCHER, Responses, StreamHandle};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Regular progress at shorter intervals is not worth its cost.
+/// More frequent progress notifications would not be worth their cost.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
-/// One in this many responses of a kind is timed. Reading the clock for all of them would
-/// be a large part of an event's cost.
+/// Only every nth response of each kind is timed. Reading the clock for all of them would be a
+/// large part of an event's cost.
 const MEASURED_EACH: u8 = 16;
 
 pub(super) struct WatchService {
@@ -56,7 +56,7 @@ impl WatchService {
                 std::future::pending().await
             };
             tokio::select! {
-                // Sending comes last, so a request is answered in the same poll.
+                // Poll the send loop last, so a request is answered in the same poll.
                 biased;
                 never = receiving => never,
                 never = service.tick(&handle) => never,
@@ -107,7 +107,7 @@ impl WatchService {
             let response = responses.recv().await.map_err(end_status)?;
             let may_cut = matches!(response.body, Body::Events { fragment: true, .. });
             let kind = match response.body {
-                // etcd sends a compaction on the channel for events.
+                // etcd's metrics count a compaction notice as an event response.
                 Body::Events { .. } | Body::Compacted { .. } => SendKind::Events,
                 Body::Progress => SendKind::Progress,
                 _ => SendKind::Control,
@@ -191,8 +191,8 @@ fn to_wire(response: watch::Response, header: Option<ResponseHeader>) -> WatchRe
     wire
 }
 
-/// Cuts a response into fragments below `limit_bytes`, each with at least one event
-/// (WAT-31, WAT-32).
+/// Splits a response into non-empty fragments smaller than `limit_bytes` (WAT-31, WAT-32). A single
+/// event is never split, even if it is larger.
 fn cut(mut response: WatchResponse, limit_bytes: usize) -> Vec<WatchResponse> {
     if response.events.len() < 2 || response.encoded_len() < limit_bytes {
         return vec![response];

@@ -21,8 +21,8 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::{Event, KeyValue, event::EventType};
 use crate::watch::{Body, CreateRequest, Filters, Hub, Responses, StreamEnd, StreamHandle};
 
-/// A watch waits this many ticks for a lost permission to return. That is long enough for a script
-/// to replace a role.
+/// A watch that loses its permission is cancelled after this many ticks, unless the permission is
+/// restored. That is long enough for a script to replace a role.
 const GRACE_TICKS: u32 = 3;
 const GRACE_TICK: Duration = Duration::from_secs(1);
 
@@ -32,7 +32,6 @@ const LOGIN_REQUIRED: Refusal = Refusal {
     text: "stele: authentication was enabled; log in and watch again",
 };
 
-/// Access to the hub with permission checks.
 #[derive(Clone)]
 pub(super) struct Watches {
     pub(super) hub: Arc<Hub>,
@@ -55,7 +54,7 @@ impl Watches {
             ..WatchCreateRequest::default()
         };
         if let Err(refusal) = self.create(&handle, caller, request).await {
-            // `RangeWatch::next` reports it.
+            // `RangeWatch::next` returns this refusal to the caller.
             handle.refuse(reason(refusal));
         }
         RangeWatch {
@@ -78,17 +77,17 @@ impl Watches {
             return Ok(());
         }
         let principal = self.authorizer.recognise(caller).await?;
-        // The empty key means `\0`, the smallest one.
+        // The empty key is treated as `\0`, the smallest valid key.
         let key = std::cmp::max(&request.key[..], b"\0");
         principal.check(|check| check.keys(Access::Read, key, &request.range_end))?;
-        // A certificate names its user even before authentication is on.
+        // Record the certificate's user, in case authentication is enabled later.
         let certified = || caller.common_name().map(Arc::from);
         request.owner = principal.user().or_else(certified);
         handle.create(request);
         // The permission may have been revoked between the check and the watcher's creation.
         if self.authorizer.has_changed_since(&principal) {
-            // Loaded under the hub's lock: older permissions could resume a watcher
-            // that the apply thread has just suspended.
+            // Load the permissions under the hub's lock. Stale ones could resume a watcher that the
+            // apply thread has just suspended.
             self.hub.review(&|user, key, range_end| {
                 may_watch(&self.authorizer.permissions(), user, key, range_end)
             });
@@ -104,12 +103,12 @@ pub(super) fn reason(refusal: Refusal) -> Arc<str> {
 }
 
 /// Suspends the watches that these permissions forbid. They are cancelled a few seconds later
-/// unless the permission returns. Called by the apply thread.
+/// unless the permission is restored. Called by the apply thread.
 pub fn end_denied(hub: &Hub, permissions: &Permissions) {
     hub.review(&|user, key, range_end| may_watch(permissions, user, key, range_end));
 }
 
-/// Cancels watches whose permission has not returned in time. Ends with the hub.
+/// Cancels watches whose permission was not restored in time. Runs until the hub is dropped.
 pub(super) async fn cancel_suspended(hub: Weak<Hub>) {
     loop {
         tokio::time::sleep(GRACE_TICK).await;
@@ -141,7 +140,7 @@ pub(super) struct RangeWatch {
 }
 
 impl RangeWatch {
-    /// Waits for an event of this type and returns its record. `None`: the history is compacted.
+    /// Waits for an event of this type and returns its record, or `None` if the watch is compacted.
     pub(super) async fn find(mut self, kind: EventType) -> Result<Option<KeyValue>> {
         while let Some((_, events)) = self.next().await? {
             if let Some(event) = events.into_iter().find(|event| event.r#type() == kind) {
@@ -151,14 +150,14 @@ impl RangeWatch {
         Ok(None)
     }
 
-    /// Returns a revision and all new events up to it. `None`: the history is compacted.
+    /// Returns a revision and all new events up to it, or `None` if the watch is compacted.
     ///
     /// # Errors
     /// Fails if the caller may not read the range, or the server stops.
     pub(super) async fn next(&mut self) -> Result<Option<(i64, Vec<Event>)>> {
         loop {
             let response = self.responses.recv().await.map_err(|end| match end {
-                // Clients resume watches, but not Lock or Campaign calls.
+                // Clients do not resume Lock or Campaign calls, so return a final error.
                 StreamEnd::LoginRequired => status::PERMISSION_DENIED.into(),
                 end => end_status(end),
             })?;

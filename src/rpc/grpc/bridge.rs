@@ -1,7 +1,7 @@
-//! gRPC calls as a tower service, for the JSON gateway, WebSockets and gRPC-Web.
+//! Exposes the gRPC API as a tower service, for the JSON gateway, WebSockets and gRPC-Web.
 //!
-//! The response future drives the call until it has headers, and then the response body
-//! does. Dropping either cancels the call.
+//! The response future polls the call until the headers are ready. After that, the response body
+//! polls it. Dropping either one cancels the call.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -143,7 +143,7 @@ struct Buffers {
     head: Option<Response<()>>,
     frames: VecDeque<Result<Frame<Bytes>>>,
     is_finished: bool,
-    /// The gateway holds a response twice while it converts it to text.
+    /// Reserves memory for the second copy that the gateway makes when it converts to JSON.
     second_copy: Reservation,
 }
 

@@ -1,7 +1,7 @@
 //! One call, from its headers to its status.
 //!
-//! A call waits for its request message, runs its method, and sends the [`CallReply`]. A get
-//! does all of that in one poll. The client's deadline can end it in any stage.
+//! A call waits for its request message, runs its method, and sends the [`CallReply`]. A single-key
+//! read can do all of that in one poll. The client's deadline can end a call at any stage.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ pub struct ActiveCall {
     reader: MessageReader,
     content_type: Cow<'static, [u8]>,
     deadline: Option<Instant>,
-    /// For streams that require a leader (GEN-19).
+    /// Resolves when the leader is lost. Set only for streams that require a leader (GEN-19).
     leader_lost: Option<BoxFuture<()>>,
-    /// Released when the last byte has left.
+    /// The response's reservation, released once its last byte is sent.
     memory: Option<Arc<Reservation>>,
 }
 
@@ -54,7 +54,7 @@ impl ActiveCall {
         let content_type = metadata.response_type();
         let (method, run) = match metadata.check() {
             Ok(row) => row,
-            // As in etcd, no metric counts these.
+            // As in etcd, these refusals are not counted in any metric.
             Err((http_status, status)) => {
                 refuse(transport, http_status, &content_type, &status);
                 return None;
@@ -91,7 +91,7 @@ impl ActiveCall {
         })
     }
 
-    /// The call must be polled at this time.
+    /// The call has no timer, so its owner must poll it when this deadline passes.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -177,7 +177,7 @@ impl ActiveCall {
         }
     }
 
-    /// As in grpc-go, a response is compressed only if the request may be.
+    /// As in grpc-go, the response is compressed only if the request declared gzip encoding.
     fn send_encoded(&self, mut encoded: Vec<u8>, transport: &mut impl CallIo, tally: &mut Tally) {
         let content_type = ("content-type", &*self.content_type);
         if self.reader.is_gzip {

@@ -1,7 +1,7 @@
 //! The gRPC calls of one HTTP/2 connection.
 //!
-//! At the end of each pass, the calls' proposals and read barriers go to consensus
-//! together, and their counts go to the metrics.
+//! At the end of each pass, the proposals and read barriers of all calls are submitted to consensus
+//! as one batch, and the metrics are updated.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -20,7 +20,6 @@ use crate::http::ClientInfo;
 use crate::rpc::api::Api;
 use crate::rpc::reservation::Reservation;
 
-/// Answers the gRPC calls of one connection.
 pub struct GrpcConnection {
     api: Arc<Api>,
     connection: Arc<ClientInfo>,
@@ -35,7 +34,6 @@ pub struct GrpcServices {
 }
 
 impl GrpcServices {
-    /// Returns the service for a new connection.
     pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
         GrpcConnection {
             api: Arc::clone(&self.api),
@@ -47,7 +45,7 @@ impl GrpcServices {
 }
 
 impl Service for GrpcConnection {
-    /// `None`: refused because of its headers.
+    /// `None` if the call was refused when its headers arrived.
     type Call = Option<ActiveCall>;
 
     fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {

@@ -21,11 +21,11 @@ pub(super) trait CallIo {
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>);
     /// Sends the headers of a response with a body.
     fn begin(&mut self, fields: &Headers<'_>);
-    /// Drops the response, which holds `memory`, at the deadline or if the client stops reading.
+    /// Arranges to drop the response, freeing `memory`, at `deadline` or if the client stalls.
     fn expire(&mut self, memory: &Arc<Reservation>, deadline: Option<Instant>);
     fn is_writable(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
-    /// Breaks off the response inside a message, where a client would not read trailers.
+    /// Aborts the response in the middle of a message, where a client would not read trailers.
     fn abort(&mut self, status: &Status);
 }

@@ -1,4 +1,4 @@
-//! Ends the streams of clients that require a leader, once there is none (GEN-19).
+//! When the leader is lost, ends the streams whose clients require a leader (GEN-19).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use super::BoxFuture;
 use crate::consensus::Consensus;
 
-/// The leader counts as lost after this many election timeouts without one, so an
-/// ordinary election ends no stream.
+/// The leader counts as lost after this many election timeouts without one, so that streams survive
+/// an ordinary election.
 const CHECKS_WITHOUT_LEADER: u32 = 3;
 
 pub(in crate::rpc) struct Leadership {
@@ -18,7 +18,7 @@ pub(in crate::rpc) struct Leadership {
 }
 
 impl Leadership {
-    /// Spawns a task that checks for a leader until the value is dropped.
+    /// Spawns a task that checks for a leader periodically, until the returned value is dropped.
     pub(in crate::rpc) fn follow(consensus: Consensus, election_timeout: Duration) -> Leadership {
         let (sender, is_lost) = watch::channel(false);
         let mut interval = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));

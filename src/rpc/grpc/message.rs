@@ -1,7 +1,7 @@
 //! Messages on the wire: a compression flag, a length of four bytes, and protobuf.
 //!
-//! Codes are grpc-go's, and so are the texts that a client library can provoke. Requests
-//! that would take long to decompress or decode leave the serving thread.
+//! Status codes match grpc-go, as do the texts of errors that a client library can cause. Requests
+//! that are slow to decompress or decode are handled in the blocking pool.
 
 use std::io::Read as _;
 use std::sync::{Arc, LazyLock};
@@ -28,11 +28,11 @@ const PREFIX_BYTES: usize = 5;
 /// uncompressed, which gRPC allows for each message.
 const QUICK_GZIP_BYTES: usize = 64 << 10;
 
-/// Few slow requests are decoded at a time: 2 MB of empty operations become 150 MB.
+/// Limits concurrent slow decodes, because 2 MB of empty operations decode to 150 MB.
 static DECODING_TURNS: LazyLock<Arc<Semaphore>> =
     LazyLock::new(|| Arc::new(Semaphore::new(max_readers())));
 
-/// Cuts the request bytes of a call into messages.
+/// Splits a call's request body into messages.
 #[derive(Clone, Copy)]
 pub(super) struct MessageReader {
     pub(super) method: &'static Method,
@@ -42,7 +42,7 @@ pub(super) struct MessageReader {
 }
 
 impl MessageReader {
-    /// The message of a call that takes exactly one.
+    /// Reads the request of a method that takes exactly one message.
     pub(super) fn only(
         self,
         transport: &mut impl CallIo,
@@ -75,7 +75,7 @@ impl MessageReader {
             return Poll::Ready(Err(Status::resource_exhausted(text)));
         }
         let end = PREFIX_BYTES + length;
-        // A server stream waits for the end of the request, to refuse a second message.
+        // A server-streaming call reads past its request, so that it can refuse a second one.
         let is_server_stream = self.method.cardinality == Cardinality::ServerStream;
         let wanted = end + if is_server_stream { PREFIX_BYTES } else { 0 };
         if received < wanted && !is_complete {
@@ -143,7 +143,6 @@ impl RawMessage {
         Box::pin(in_turn(&DECODING_TURNS, || self.decode_here())).await
     }
 
-    /// Decompresses the message if necessary.
     pub(in crate::rpc) fn into_plain(mut self) -> Result<Bytes> {
         let limit = self.reader.max_bytes;
         if self.is_compressed && !self.decompress(limit)? {
@@ -158,7 +157,7 @@ impl RawMessage {
         let is_unary = self.reader.method.is_unary();
         let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
             Ok(message) => return Ok(message),
-            // Only transactions nest.
+            // Only transactions can nest, so report a transaction error.
             Err(DecodeFailure::TooDeep) => return Err(status::TOO_MANY_OPS.into()),
             Err(DecodeFailure::NotUtf8) => "string field contains invalid UTF-8",
             Err(DecodeFailure::Malformed) => "proto: cannot parse invalid wire-format data",
@@ -205,7 +204,7 @@ pub(in crate::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES]> {
     Ok([0, a, b, c, d])
 }
 
-/// Takes and returns a message with its prefix.
+/// Compresses a message unless it is large. Both input and output include gRPC's prefix.
 pub(super) fn compress_if_small(encoded: Vec<u8>) -> Vec<u8> {
     let plain = &encoded[PREFIX_BYTES..];
     if plain.len() > QUICK_GZIP_BYTES {

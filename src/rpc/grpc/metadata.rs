@@ -37,13 +37,13 @@ pub(super) struct CallMetadata<'h> {
     pub(super) timeout: Option<Duration>,
     /// From the header `token`, or else from `authorization` (GEN-21).
     pub(super) token: Option<&'h [u8]>,
-    /// A JSON gateway calls on behalf of its client.
+    /// True if a JSON gateway makes the call on behalf of its client.
     pub(super) is_proxied: bool,
     pub(super) traceparent: Option<&'h [u8]>,
 }
 
 impl<'h> CallMetadata<'h> {
-    /// If a name is repeated, its first value counts.
+    /// Parses the request headers. If a header is repeated, its first value is used.
     pub(super) fn read(
         verb: &'h [u8],
         path: &'h [u8],
@@ -107,7 +107,7 @@ impl<'h> CallMetadata<'h> {
         if self.timeout.is_some_and(|timeout| timeout.as_micros() == 0) {
             return Err((200, status::DEADLINE_EXCEEDED.into()));
         }
-        // The frequent methods come first, so this is faster than hashing the path.
+        // Frequent methods are listed first, so a linear search beats hashing the path.
         let method = METHODS
             .iter()
             .find(|(method, _)| method.path.as_bytes() == self.path);
@@ -126,7 +126,7 @@ impl<'h> CallMetadata<'h> {
         matches!(self.encoding, Some(b"gzip"))
     }
 
-    /// The response names the same codec as the request.
+    /// The response's content type, which echoes the request's codec suffix.
     pub(super) fn response_type(&self) -> Cow<'static, [u8]> {
         match self.subtype() {
             None | Some([]) => GRPC.into(),
@@ -134,7 +134,7 @@ impl<'h> CallMetadata<'h> {
         }
     }
 
-    /// The codec after `application/grpc`, possibly empty. `None`: the call is not gRPC.
+    /// The codec suffix after `application/grpc`, possibly empty. `None` if the call is not gRPC.
     fn subtype(&self) -> Option<&[u8]> {
         match self.content_type?.strip_prefix(GRPC)? {
             subtype @ [] | [b'+' | b';', subtype @ ..] => Some(subtype),
@@ -143,7 +143,7 @@ impl<'h> CallMetadata<'h> {
     }
 }
 
-/// Up to eight digits, then a unit.
+/// Parses `grpc-timeout`: up to eight digits, followed by a unit.
 fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
     if digits.len() > 8 || !digits.first()?.is_ascii_digit() {

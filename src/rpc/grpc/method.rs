@@ -11,7 +11,6 @@ use tonic::Code;
 use crate::metrics;
 use crate::rpc::status;
 
-/// The number of gRPC status codes.
 const CODES: usize = 17;
 
 /// Which sides send more than one message.
@@ -70,7 +69,8 @@ impl Method {
         self.cardinality == Cardinality::Unary
     }
 
-    /// etcd's list (CLU-11), plus reflection. `Range` itself refuses linearizable reads.
+    /// Learners serve the same methods as in etcd (CLU-11), plus reflection. `Range` itself refuses
+    /// linearizable reads on a learner.
     pub(super) fn is_served_by_learners(&self) -> bool {
         let [_, _, name] = self.labels;
         ["Range", "Status", "Snapshot", "ServerReflectionInfo"].contains(&name)

@@ -1,6 +1,6 @@
 //! gRPC on top of HTTP/2: everything around a call that is the same for all methods.
 //!
-//! A call is a value inside its connection's task. It has no task or timer of its own.
+//! Calls are polled by their connection's task. A call has no task or timer of its own.
 //!
 //! ```text
 //! connection   the calls of an HTTP/2 connection

@@ -13,14 +13,14 @@ use crate::rpc::status::{self, Refusal};
 use crate::rpc::timing::Steps;
 use crate::traces::{Span, Tracer};
 
-/// Further client versions share the label `other`, so invented ones cannot fill the memory.
+/// Client versions beyond this many share the label `other`, so fake ones cannot exhaust memory.
 const MAX_VERSIONS: usize = 64;
 
 /// Client versions in the order of their first call, with counters of unary calls and streams.
 static VERSIONS: [OnceLock<(String, [IntCounter; 2])>; MAX_VERSIONS] =
     [const { OnceLock::new() }; MAX_VERSIONS];
 
-/// A record that is dropped unfinished counts as cancelled by the client.
+/// Dropping an unfinished record counts the call as cancelled by the client.
 pub(super) struct CallRecord {
     pub(super) method: &'static Method,
     pub(super) steps: Steps,
@@ -72,7 +72,7 @@ impl CallRecord {
         }
     }
 
-    /// Counts the end of the call, once.
+    /// Records the call's outcome in the metrics. Does nothing if it is already recorded.
     pub(super) fn finish(&mut self, code: Code, tally: &mut Tally) {
         if std::mem::replace(&mut self.is_finished, true) {
             return;
@@ -90,8 +90,8 @@ impl Drop for CallRecord {
     }
 }
 
-/// The counts of one pass. All threads share the counters, so each is written once per
-/// pass and not once per call.
+/// Collects the counter increments of one pass. All threads share the counters, so updating them
+/// once per pass instead of once per call reduces contention.
 #[derive(Default)]
 pub(super) struct Tally {
     counts: Vec<(&'static IntCounter, u64)>,

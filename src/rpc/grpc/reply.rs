@@ -7,14 +7,12 @@ use tonic::Result;
 
 use super::{Streaming, message};
 
-/// The result of a method, ready to be sent.
 pub(in crate::rpc) enum CallReply {
     /// One message with its prefix.
     Encoded(Vec<u8>),
     Streaming(Streaming),
 }
 
-/// The types that a method may return.
 pub(in crate::rpc) trait IntoReply: Any + Sized {
     fn into_reply(self) -> Result<CallReply>;
 

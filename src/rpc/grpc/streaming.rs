@@ -24,7 +24,7 @@ use crate::rpc::reservation::Reservation;
 /// Small messages that are ready together are sent together, up to this size.
 const GATHER_BYTES: usize = 32 << 10;
 
-/// After this many requests or writes in one poll, other calls get a turn.
+/// The call yields to other calls after this many requests or writes in one poll.
 const ROUNDS_PER_POLL: usize = 32;
 
 pub(in crate::rpc) struct Streaming {
@@ -33,20 +33,20 @@ pub(in crate::rpc) struct Streaming {
     pub(super) memory: Option<Reservation>,
 }
 
-/// A method's end of a [`Streaming`] response.
+/// The handle through which a method writes a [`Streaming`] response and reads requests.
 pub(in crate::rpc) struct Pipe {
     state: Arc<Mutex<PipeState>>,
 }
 
 #[derive(Default)]
 struct PipeState {
-    /// The output is all of `chunks`, then `tail`.
+    /// The pending output consists of `chunks` followed by `tail`.
     chunks: Vec<Bytes>,
     tail: Vec<u8>,
     messages: usize,
-    /// The unwritten part of a long message. A status must not follow half a message.
+    /// Bytes of the current long message still to be written. The status must wait for them.
     missing_bytes: usize,
-    /// Ends the call as soon as no bytes are missing.
+    /// If set, the call ends with this status as soon as `missing_bytes` is zero.
     failure: Option<Status>,
     is_transport_writable: bool,
     wants_to_write: bool,
@@ -180,7 +180,7 @@ impl Pipe {
         self.state.lock().failure.get_or_insert(status);
     }
 
-    /// Continues a long message, without copying or waiting.
+    /// Appends the next chunk of a long message, without copying or waiting.
     pub(in crate::rpc) fn write(&self, chunk: Bytes) {
         let mut state = self.state.lock();
         state.missing_bytes -= chunk.len();
@@ -212,7 +212,7 @@ impl PipeState {
     }
 }
 
-/// Returns all that `task` writes to a pipe whose client is always or never ready.
+/// Returns the bytes that `task` writes. If `is_writable` is false, the client is stalled.
 #[cfg(test)]
 pub(in crate::rpc) async fn capture(
     is_writable: bool,

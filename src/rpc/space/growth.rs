@@ -12,7 +12,7 @@ use crate::proto::space::{Growth, Usage};
 /// A client that polls sees the growth of the last one to two periods.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// About 2 MB, and enough for a few `stele top`. When the table is full it starts over.
+/// Takes about 2 MB, and is enough for a few `stele top` clients. A full table is cleared.
 const MAX_PREFIXES: usize = 14_000;
 
 /// The older and the newer sample of each prefix. Prefixes are hashed, as they can be long.
@@ -20,7 +20,7 @@ const MAX_PREFIXES: usize = 14_000;
 pub(in crate::rpc) struct GrowthSamples(Mutex<HashMap<u64, [(Instant, Usage); 2]>>);
 
 impl GrowthSamples {
-    /// Records a measurement. Returns `None` if it is the first.
+    /// Records a sample and returns the growth, or `None` if there is no earlier sample.
     pub(super) fn observe(
         &self,
         key: &[u8],

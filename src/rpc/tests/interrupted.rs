@@ -17,7 +17,7 @@ struct HalfRead {
 }
 
 impl HalfRead {
-    /// Watches the revision of `large_deletion`. `None`: the call ended too early.
+    /// Starts reading the events of `large_deletion`. Returns `None` if the call ends too early.
     async fn watch(fixture: &Fixture, name: &str, value: &str) -> Option<HalfRead> {
         let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "a".into(),
@@ -82,7 +82,7 @@ async fn a_bad_request_or_a_lost_leader_lets_the_message_finish() {
         is_learner: false,
     };
     fixture.cluster().member_add(absent_voter).await.unwrap();
-    // The first one waits for the loss, so the second is still inside its message.
+    // The first watch ends only once the leader is lost, while the second is still mid-message.
     for watch in watches {
         let status = watch.status_after_whole_messages().await;
         assert_eq!(status.message(), status::NO_LEADER.text);

@@ -1,4 +1,4 @@
-//! Large reads must leave the serving threads, and their responses must be bounded.
+//! Large reads must not run on the serving threads, and their responses must be bounded.
 
 use std::sync::mpsc::sync_channel;
 
@@ -10,7 +10,6 @@ use crate::proto::client::etcdserverpb::compare::{CompareResult, CompareTarget};
 use crate::proto::client::etcdserverpb::request_op::Request as Op;
 
 impl Fixture {
-    /// Puts `count` keys below `prefix`, each in a revision of its own.
     pub(super) async fn fill(&self, prefix: &str, count: usize, value_bytes: usize) {
         for number in 0..count {
             let request = put(format!("{prefix}{number}"), vec![b'v'; value_bytes]);
@@ -36,7 +35,7 @@ fn txn(range: RangeRequest, times: usize) -> TxnRequest {
     }
 }
 
-/// Returns the response, and whether it was ready without the thread for blocking work.
+/// Returns the response, and whether it was produced without the blocking pool.
 async fn answer_in_place<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> (T, bool) {
     let (release, released) = sync_channel::<()>(1);
     tokio::task::spawn_blocking(move || released.recv());
@@ -96,7 +95,7 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         writing.success[0].request = Some(Op::RequestPut(put("c", "")));
         let mut call = Box::pin(kv.txn(writing));
         assert!(call.as_mut().now_or_never().is_none());
-        // After a later put, the transaction's reply only needs to be measured and sent.
+        // Once this put returns, the transaction is applied and only sizing its reply remains.
         fixture.kv().put(put("c", "")).await.unwrap();
         assert!(!answer_in_place(call).await.1);
     });
@@ -126,7 +125,7 @@ async fn a_stalled_snapshot_does_not_hold_up_the_next() {
     let mut maintenance = fixture.maintenance();
     let stalled = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
     let next = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
-    // The first would be cut short if the second had waited for its turn.
+    // If `next` had waited for `stalled` to time out, `stalled` would be incomplete.
     for snapshot in [next, stalled] {
         let mut pieces = snapshot.into_inner();
         let mut remaining_bytes = None;

@@ -1,4 +1,4 @@
-//! Calls that reach consensus in a batch, as those of a connection do.
+//! Tests of calls that are submitted to consensus in a batch, the way a connection submits them.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

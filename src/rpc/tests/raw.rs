@@ -1,5 +1,5 @@
-//! Calls as raw bytes, mostly invalid. Codes and texts are recorded from etcd 3.7.3. Texts
-//! are compared only where a client library can provoke them.
+//! Sends calls as raw bytes, mostly invalid. The expected codes and texts were recorded from etcd
+//! 3.7.3. Texts are compared only for errors that a client library can cause.
 
 use std::io::Write as _;
 
@@ -227,7 +227,7 @@ async fn gzip_is_answered_with_gzip_and_has_limits() {
     assert_eq!(answered.status.code(), Code::Ok);
     assert_eq!(answered.head["grpc-encoding"], "gzip");
     assert_eq!(answered.body[0], 1);
-    // Accepting gzip is not enough.
+    // `grpc-accept-encoding` alone does not make the server compress the response.
     let could = [("grpc-accept-encoding", "gzip")];
     let answered = fixture.send(RANGE, &could, &message(0, KEY)).await;
     assert_eq!(answered.body[0], 0);
@@ -266,7 +266,7 @@ async fn only_the_whole_server_has_a_health_status() {
         let next = tokio::time::timeout(Duration::from_millis(50), watch.message());
         assert!(next.await.is_err(), "the status must not change");
         if status == 3 {
-            // etcd just closes the connection.
+            // At shutdown we send a status, whereas etcd just closes the connection.
             fixture.shutdown.cancel();
             let end = watch.message().await.unwrap_err();
             assert_eq!(end.message(), status::STOPPED.text);
@@ -274,7 +274,7 @@ async fn only_the_whole_server_has_a_health_status() {
     }
 }
 
-/// etcd compresses them, but here that would block a serving thread.
+/// etcd compresses large responses, but here that would block a serving thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_answers_are_not_compressed() {
     let fixture = Fixture::alone();

@@ -1,4 +1,4 @@
-//! The cases of validation that the scripts in `tests/scripts/txn` do not have.
+//! Validation cases that the scripts in `tests/scripts/txn` do not cover.
 
 use prost::Message as _;
 
@@ -58,7 +58,7 @@ fn ranges_of_deletes_join() {
         let is_deleted = ["a", "c", "o", "x"].contains(&key);
         check(&[&deletes[..], &[put(key)]].concat(), is_deleted);
         check(&[nested(&deletes, &[]), put(key)], is_deleted);
-        // With fewer and with more puts than ranges.
+        // Test with fewer puts than deleted ranges, and with more.
         for puts in [&[put(key)][..], &[key, "0", "1"].map(put)] {
             check(&[nested(&deletes, &[]), nested(puts, &[])], is_deleted);
         }
@@ -78,7 +78,7 @@ fn nesting_ends_before_the_decoder_gives_up() {
     assert_eq!(Command::decode(&*command.encode_to_vec()), Ok(command));
 }
 
-/// MNT-13. The quota sees a transaction even if it is invalid.
+/// MNT-13. The cost must be defined for invalid transactions too, as the quota is checked first.
 #[test]
 fn a_txn_costs_its_more_expensive_branch() {
     let inner = nested(&[put("a")], &[put("abc"), put("abc")]);
