@@ -1,9 +1,10 @@
 //! The protocol types that `build.rs` generates, and how they are decoded ([`codec`]).
 //!
-//! There are two sets of the same messages. [`client`] has the plain ones and the clients. In the
-//! server's set, four fields that carry stored records are `Bytes`, so that a response needs no
-//! decoding: `RangeResponse.kvs`, `PutResponse.prev_kv`, `DeleteRangeResponse.prev_kvs` and
-//! `WatchResponse.events`. An empty `prev_kv` means none, since a record is never empty.
+//! The messages are generated twice. [`client`] has the unmodified messages and the gRPC clients.
+//! In the server's version, four fields hold stored records as `Bytes`, so the records are sent
+//! without being decoded: `RangeResponse.kvs`, `PutResponse.prev_kv`,
+//! `DeleteRangeResponse.prev_kvs` and `WatchResponse.events`. An empty `prev_kv` means none, since
+//! a record is never empty.
 
 pub mod codec;
 pub mod cost;

@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 1 << 10;
 /// The largest message that gRPC libraries accept and etcd sends (LIM-4).
 pub const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// The error text for a larger message. Its size and the limit follow.
+/// The start of the error text for an oversized message. The size and the limit are appended.
 pub const TOO_LARGE: &str = "trying to send message larger than max";
 
 /// Messages that are ready together are sent in frames of about this size (tonic's default).
@@ -73,7 +73,7 @@ impl<Encode, Decode: Message + Name + Default> tonic::codec::Decoder for Codec<E
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Decode>, Status> {
-        // Shares the buffer, as the keys and values in the message will.
+        // This does not copy: the decoded keys and values point into the receive buffer.
         let encoded = buffer.copy_to_bytes(buffer.remaining());
         decode(encoded)
             .map(Some)
@@ -93,7 +93,7 @@ pub enum DecodeFailure {
 }
 
 impl From<DecodeError> for DecodeFailure {
-    /// prost offers only the text. Tests in `rpc` notice if that changes.
+    /// Matches on the error text, as prost exposes nothing else. Tests in `rpc` fail if it changes.
     fn from(error: DecodeError) -> DecodeFailure {
         match error.to_string() {
             text if text.contains("recursion limit") => DecodeFailure::TooDeep,
@@ -103,8 +103,8 @@ impl From<DecodeError> for DecodeFailure {
     }
 }
 
-/// prost's errors have no public kind, so every failure gets a second try without the
-/// fields of a wrong wire type.
+/// Decodes a message. On failure, drops the fields with a wrong wire type and tries again. Every
+/// failure is retried, because prost does not expose the kind of an error.
 pub fn decode<M: Message + Name + Default>(encoded: Bytes) -> Result<M, DecodeError> {
     M::decode(encoded.clone()).or_else(|error| {
         let repaired = wire_types::repair(&M::full_name(), &encoded).map(Bytes::from);

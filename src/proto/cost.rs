@@ -6,10 +6,10 @@
 use prost::Name;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// This many fields take less than a millisecond.
+/// Decoding this many fields takes less than a millisecond.
 const QUICK_FIELDS: usize = 8 << 10;
 
-/// Tells which fields of a message are messages.
+/// The kind of message being scanned, which determines the fields that hold nested messages.
 #[derive(Clone, Copy)]
 enum Shape {
     Flat,
@@ -21,7 +21,7 @@ enum Shape {
 pub fn is_quick_to_decode<M: Name>(encoded: &[u8]) -> bool {
     let mut fields_left = QUICK_FIELDS;
     match M::NAME {
-        // A field has at least two bytes.
+        // A field takes at least two bytes, so a message this short cannot have too many.
         _ if encoded.len() <= 2 * QUICK_FIELDS => true,
         "PutRequest" => count(encoded, Shape::Flat, &mut fields_left).is_some(),
         "TxnRequest" => count(encoded, Shape::Txn, &mut fields_left).is_some(),
@@ -29,7 +29,8 @@ pub fn is_quick_to_decode<M: Name>(encoded: &[u8]) -> bool {
     }
 }
 
-/// `None`: too many fields, a nested transaction, or an unusual encoding.
+/// Subtracts the message's field count from `fields_left`. Returns `None` if there are too many
+/// fields, a nested transaction, or an unusual encoding.
 fn count(mut encoded: &[u8], shape: Shape, fields_left: &mut usize) -> Option<()> {
     while !encoded.is_empty() {
         *fields_left = fields_left.checked_sub(1)?;
