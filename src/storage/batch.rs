@@ -3,13 +3,13 @@
 use super::Column;
 use bytes::Bytes;
 
-/// Adds rows of `Meta` to a batch. Through this trait the tables of leases and users write
-/// without knowing the key space.
+/// Adds `Meta` rows to a batch. The lease and user tables write through this trait, so that they do
+/// not depend on `mvcc`.
 pub trait MetaRows {
     fn put_meta(&mut self, key: &[u8], value: &[u8]);
     fn delete_meta(&mut self, key: &[u8]);
-    /// Deletes `from <= key < to`, including rows that the batch has put before. Use it
-    /// only for thousands of rows, because it slows later reads.
+    /// Deletes `from <= key < to`, including rows put earlier in this batch. A range tombstone
+    /// slows later reads, so use this only to delete thousands of rows.
     fn delete_meta_range(&mut self, from: &[u8], to: &[u8]);
 }
 
@@ -27,7 +27,7 @@ pub struct Batch {
     operations: Vec<Operation>,
 }
 
-/// Owns the next `key_len + value_len` bytes of the buffer.
+/// An operation's key and value are the next `key_len + value_len` bytes of the batch's buffer.
 struct Operation {
     column: Column,
     kind: OperationKind,
@@ -64,7 +64,7 @@ impl Batch {
         Batch::default()
     }
 
-    /// A batch with room for this many operations, which copy `bytes` in total.
+    /// Preallocates for the given number of operations and bytes of copied keys and values.
     pub fn with_capacity(operations: usize, bytes: usize) -> Batch {
         Batch {
             buffer: Vec::with_capacity(bytes),
@@ -94,7 +94,7 @@ impl Batch {
         self.push(column, OperationKind::Delete, key, &[]);
     }
 
-    /// Deletes `from <= key < to`; nothing when `from >= to`.
+    /// Deletes `from <= key < to`. Does nothing if `from >= to`.
     pub fn delete_range(&mut self, column: Column, from: &[u8], to: &[u8]) {
         if from < to {
             self.push(column, OperationKind::DeleteRange, from, &[to]);

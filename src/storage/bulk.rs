@@ -19,8 +19,8 @@ use std::thread::{self, JoinHandle};
 /// builder. Tests use a small size to get several files.
 const FILE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 
-/// Number of files that are built concurrently. More would not help, because the caller needs a
-/// third of the total time to supply the rows.
+/// The number of files that are built concurrently. Supplying the rows is a third of the total
+/// work, so the caller cannot keep more than two builders busy.
 const BUILDERS: usize = 2;
 
 /// Limit on files that are being built or synced. Syncing is slow but needs none of our memory.
@@ -165,7 +165,7 @@ impl<'e> Bulk<'e> {
     /// Ingests all rows. They are durable on return.
     pub(crate) fn finish(mut self) -> Result<(), StorageError> {
         for column in Column::ALL {
-            // A column that fits in memory is sorted there.
+            // A column without runs has nothing to merge; its buffer is sorted in memory.
             if !self.columns[column as usize].runs.is_empty() {
                 self.begin_run(column)?;
                 self.wait_for_builders(0)?;
@@ -177,7 +177,7 @@ impl<'e> Bulk<'e> {
         self.wait_for_builders(0)?;
         let mut moving = IngestExternalFileOptions::default();
         let generation = self.engine.generation();
-        // RocksDB moves a file by linking it.
+        // RocksDB moves an ingested file by hard-linking it, which not every volume supports.
         let can_move = generation.has_hard_links();
         moving.set_move_files(can_move);
         for column in Column::ALL {
@@ -210,7 +210,7 @@ impl<'e> Bulk<'e> {
             for (key, value) in rows.iter() {
                 writer.put(key, value)?;
             }
-            // The next file can be made while this one is synced.
+            // Release the permit, so that the next file can be built while this one is synced.
             drop((rows, permit));
             Ok(writer.finish()?)
         })
@@ -256,7 +256,7 @@ impl<'e> Bulk<'e> {
         Ok(())
     }
 
-    /// Waits until at most `left` builders remain.
+    /// Joins the oldest builders until their number is at most `left`.
     fn wait_for_builders(&mut self, left: usize) -> Result<(), StorageError> {
         while self.builders.len() > left {
             let outcome = self.builders.pop_front().expect("not empty").join();
@@ -277,7 +277,7 @@ impl Drop for Bulk<'_> {
     /// Joins the builders, so that the caller can safely remove the directory after a failure.
     fn drop(&mut self) {
         for builder in self.builders.drain(..) {
-            // The caller has another error already.
+            // Builders remain only if the load has already failed, so ignore their errors.
             let _ = builder.join();
         }
     }

@@ -1,4 +1,4 @@
-//! Copies of the whole state as of one moment.
+//! Checkpoints: consistent point-in-time copies of the whole state.
 
 use super::data_dir::{create_dir_durably, sync_dir};
 use super::generation::Generation;
@@ -8,14 +8,14 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-/// RocksDB's file that names the manifest.
+/// The RocksDB file that contains the name of the current manifest.
 const CURRENT: &str = "CURRENT";
 
 impl Engine {
-    /// Writes a copy of all columns, as of one batch, to the new directory `dir`. Its parent must
-    /// exist. The files are hard links where possible, so the copy costs a flush and little space.
+    /// Writes a consistent copy of all columns to the new directory `dir`, whose parent must exist.
+    /// The files are hard links where possible, so the copy costs one flush and little space.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StorageError> {
-        // RocksDB would flush by itself, but a failed flush must stop all further writes.
+        // RocksDB would flush anyway, but only our own flush blocks further writes if it fails.
         self.flush()?;
         let generation = self.generation();
         if generation.has_hard_links() {
@@ -23,7 +23,7 @@ impl Engine {
             return Ok(());
         }
         self.copy_files(dir).inspect_err(|_| {
-            // Half a copy may have filled the disk. The first error is the one to report.
+            // Remove the partial copy, which may have filled the disk. Report the original error.
             let _ = remove_dir(dir);
         })
     }
@@ -33,8 +33,8 @@ impl Engine {
         Generation::open_read_only(dir, &self.memory)
     }
 
-    /// Copies the state as of the last flush, durably. The copy is what a kill would
-    /// leave: RocksDB ignores unfinished files and a torn end of the manifest.
+    /// Durably copies the state as of the last flush. The copy looks like the state after a crash,
+    /// which is safe: RocksDB ignores unfinished files and a torn record at the manifest's end.
     pub(crate) fn copy_files(&self, dir: &Path) -> Result<(), StorageError> {
         let generation = self.generation();
         generation.db.disable_file_deletions()?;
@@ -45,8 +45,8 @@ impl Engine {
 }
 
 impl Generation {
-    /// Whether the volume can make hard links. RocksDB falls back to copying by itself
-    /// only after EXDEV and ENOTSUP, but such volumes usually answer EPERM.
+    /// Whether the volume supports hard links. RocksDB falls back to copying only on EXDEV and
+    /// ENOTSUP, but volumes without hard links usually return EPERM.
     pub(super) fn has_hard_links(&self) -> bool {
         let dir = self.db.path();
         let link = |path: &Path| fs::hard_link(dir.join(CURRENT), path);
@@ -60,7 +60,8 @@ fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
         fs::copy(from.join(name), to.join(name))?;
         File::open(to.join(name))?.sync_all()
     };
-    // In this order: a file is complete before another one names it.
+    // Copy `CURRENT`, then the manifest, then the data. RocksDB completes a file before it refers
+    // to it, so in this order every reference points to a complete file.
     copy(Path::new(CURRENT))?;
     copy(Path::new(fs::read_to_string(to.join(CURRENT))?.trim_end()))?;
     for entry in fs::read_dir(from)? {
@@ -71,7 +72,7 @@ fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
             .is_some_and(|end| end == "sst" || end == "blob")
         {
             match copy(name) {
-                // It was obsolete and about to be deleted before the copy began.
+                // The file is obsolete: RocksDB was already deleting it when the copy began.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
             }

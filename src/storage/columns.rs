@@ -36,7 +36,7 @@ impl Column {
             Column::Log => "log",
             Column::Deleted => "deleted",
             Column::Values => "values",
-            // RocksDB requires a column with this name, so we give it to the smallest.
+            // RocksDB requires a column named "default", so the smallest column uses that name.
             Column::Meta => "default",
         }
     }

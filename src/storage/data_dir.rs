@@ -9,9 +9,9 @@
 //!            fixtures/              certificates of `--auto-tls`
 //! ```
 //!
-//! The folders have etcd's names because tools look for them. Those tools move, delete
-//! and put back `member/` alone, so everything that belongs to the member is inside it.
-//! Other files in the directory are left alone, as in etcd.
+//! The folders have etcd's names because tools look for them. Those tools move, delete and restore
+//! only `member/`, so all of the member's data is inside it. Other files in the directory are
+//! ignored, as in etcd.
 
 mod files;
 mod replacement;
@@ -42,15 +42,15 @@ const SNAP: &str = "snap";
 const DATABASE: &str = "snap/db";
 const STATE: &str = "snap/state";
 
-/// The content of [`DATABASE`]. etcd opens that file first and stops because it is not
-/// a bbolt database. A missing or empty file would make it create one.
+/// The content of [`DATABASE`]. If etcd is started here, it opens that file first and stops, since
+/// the file is not a bbolt database. With a missing or empty file, etcd would create a database.
 const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it.\n\
     The data is in the folders beside this file. Export it with `etcdctl snapshot save`.\n";
 
-/// A bbolt file has at least four pages of 1 KiB, or is still empty.
+/// A non-empty bbolt file has at least four pages of 1 KiB.
 const MIN_BOLT_BYTES: u64 = 4096;
 
-/// Entries that forbid a new member in the directory, each with the reason.
+/// No member is created in a directory that contains one of these names. Each has its error text.
 const FOREIGN: &[(&str, &str)] = &[
     (
         restoring::RESTORING,
@@ -74,7 +74,7 @@ pub enum DirContent {
 }
 
 impl DirContent {
-    /// Looks at a directory, which may be missing. Changes nothing.
+    /// Detects the content of a directory, which need not exist. Changes nothing.
     ///
     /// # Errors
     /// If it holds another program's data, a later format, or a mixture.
@@ -112,7 +112,7 @@ pub fn etcd_database(path: &Path) -> PathBuf {
     path.join(MEMBER).join(DATABASE)
 }
 
-/// A directory that no other process uses, with its content still unchanged.
+/// A data directory that this process has locked but not modified yet.
 #[derive(Debug)]
 pub struct LockedDir {
     path: PathBuf,
@@ -173,7 +173,7 @@ impl LockedDir {
 #[derive(Debug)]
 pub struct DataDir {
     state_dir: PathBuf,
-    /// etcd's lock. Unlike the one on the directory, it also works across NFS clients.
+    /// The file lock that etcd also takes. Unlike the directory lock, it works across NFS clients.
     _lock: Option<File>,
     root: LockedDir,
 }
@@ -187,7 +187,7 @@ impl DataDir {
         self.path().join(MEMBER)
     }
 
-    /// Files that a running server never opens again.
+    /// Files that a running server never reopens. If one is opened, a copy may be in progress.
     pub fn marker_files(&self) -> [PathBuf; 2] {
         [FORMAT, DATABASE].map(|name| self.member_dir().join(name))
     }
@@ -218,7 +218,7 @@ pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
     LockedDir::new(path)?.open_state()
 }
 
-/// Opens an existing data directory of any format for reading, and keeps servers out.
+/// Opens an existing data directory of any format for reading, and locks it against servers.
 pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     fs::metadata(path).map_err(at(path))?;
     let root = LockedDir::new(path)?;
@@ -235,14 +235,14 @@ pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     };
     Ok(DataDir {
         state_dir,
-        // A copy may lack the file.
+        // A copied directory may lack the lock file.
         _lock: exists(&locked)?.then(|| lock(path, &locked)).transpose()?,
         root,
     })
 }
 
-/// Creates the missing parts of a member's folder. [`FORMAT`] comes first, so that a
-/// crash never leaves something that looks like etcd's.
+/// Creates the missing parts of a member's folder. [`FORMAT`] is written first, so that a folder
+/// left by a crash is never mistaken for etcd's.
 fn create_layout(member: &Path) -> io::Result<()> {
     create_dir_durably(member)?;
     if !member.join(FORMAT).try_exists()? {

@@ -17,15 +17,16 @@ use std::time::Duration;
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
-/// After a failed write or flush, all further ones are refused. RocksDB may recover from a
-/// full disk by itself, and a state with a gap is worse than a stopped member.
+/// After a write or flush fails, all later ones are refused. Otherwise RocksDB could recover from a
+/// full disk and accept later batches, leaving a gap in the state. Stopping the member is safer.
 pub struct Engine {
     present: ArcSwap<Generation>,
     dirs: Mutex<StateDirs>,
     pub(super) memory: Memory,
     write_options: WriteOptions,
     failure: OnceLock<StorageError>,
-    /// Locked during [`Engine::compact_all`]. True once the engine is closed.
+    /// [`Engine::compact_all`] holds this mutex while it runs. The flag inside is true once the
+    /// engine is closed.
     compacting: Mutex<bool>,
     pub(super) sizes: Sizes,
     unflushed_bytes: AtomicU64,
@@ -33,15 +34,15 @@ pub struct Engine {
     pub(super) log_holds: AtomicU64,
 }
 
-/// An open state that [`Engine::switch`] can make the current one. Dropping it changes
-/// nothing; the next install or start removes its files.
+/// An open state that [`Engine::switch`] can make current. If it is dropped instead, the current
+/// state is unaffected, and the next install or start removes the unused files.
 pub(crate) struct NextState {
     generation: Arc<Generation>,
 }
 
 impl Engine {
-    /// Opens the state in `dir`, or creates it if the directory is missing or empty.
-    /// Installed states are in sibling directories named after `dir`.
+    /// Opens the state in `dir`, or creates it if the directory is missing or empty. States from
+    /// installed raft snapshots are in sibling directories named after `dir`.
     pub fn open(dir: &Path, settings: &Settings) -> Result<Engine, OpenError> {
         Engine::open_with(StateDirs::open(dir)?, settings, Generation::open)
     }
@@ -73,7 +74,7 @@ impl Engine {
         })
     }
 
-    /// The current generation, for reads that belong together.
+    /// The current generation. Hold it across reads that must use the same RocksDB instance.
     pub(crate) fn generation(&self) -> Arc<Generation> {
         self.present.load_full()
     }
@@ -112,8 +113,8 @@ impl Engine {
             .map_err(|error| self.fail(error.into()))
     }
 
-    /// Makes everything written so far durable, all columns as of the same
-    /// batch. Blocks for as long as the disk takes; writes go on meanwhile.
+    /// Makes all batches written so far durable, atomically across the columns. Blocks until the
+    /// files are on disk. Other threads can keep writing meanwhile.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.check_not_failed()?;
         self.unflushed_bytes.store(0, Ordering::Relaxed);
@@ -152,8 +153,9 @@ impl Engine {
         self.present().stats()
     }
 
-    /// The first half of an install: moves the checkpoint `dir` beside the current state and
-    /// opens it. It must be durable and on the same file system. A failure changes nothing.
+    /// The first half of a snapshot install: moves the checkpoint in `dir` next to the current
+    /// state and opens it. The checkpoint must be durable and on the same file system. A failure
+    /// leaves the current state unchanged.
     pub(crate) fn open_next(&self, dir: &Path) -> Result<NextState, StorageError> {
         self.check_not_failed()?;
         let path = self
@@ -240,14 +242,14 @@ impl NextState {
     }
 }
 
-/// Closes a replaced generation after its last reader and removes its files. That is too
-/// slow for a client's request, so it gets a thread. After a crash, the next start removes
-/// them.
+/// Waits for the last reader of a replaced generation, then closes it and removes its files. A
+/// separate thread does this, so that no client request pays for it. After a crash, the next start
+/// removes the files.
 fn retire(generation: Arc<Generation>, dir: PathBuf) {
-    /// Readers hold a state for one request, and a delay does no harm.
+    /// Polling is enough: readers hold a generation for one request, and late cleanup is harmless.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let close = move || {
-        // New readers cannot reach it.
+        // New readers cannot get this generation, so only existing ones are waited for.
         while Arc::strong_count(&generation) > 1 {
             thread::sleep(POLL_INTERVAL);
         }
@@ -255,7 +257,7 @@ fn retire(generation: Arc<Generation>, dir: PathBuf) {
         // After a failure, the next start removes the files.
         let _ = state_dirs::remove_dir(&dir);
     };
-    // Without a thread the files stay until the next open.
+    // If the thread cannot be spawned, the next start removes the files.
     let _ = thread::Builder::new()
         .name("stele-retire".into())
         .spawn(close);

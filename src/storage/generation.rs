@@ -18,14 +18,14 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) read_options: ReadOptions,
     droppable: Mutex<Droppable>,
-    /// Ranges whose whole files were dropped. Other files may still contain rows of them.
+    /// Ranges whose fully covered files were dropped. Other files may still hold rows in them.
     dropped: Mutex<Vec<RowRange>>,
 }
 
 /// Pending file removals; see [`Generation::drop_files_after_flush`].
 #[derive(Default)]
 struct Droppable {
-    /// Waiting for a flush.
+    /// Ranges whose files are dropped after the next flush.
     ranges: Vec<RowRange>,
     /// The number of [`LogPin`]s, which postpone the removals.
     pins: usize,
@@ -81,8 +81,8 @@ impl Generation {
         }
     }
 
-    /// False only for `Values` in a read-only state of format 1, which has no stubs that
-    /// would refer to it.
+    /// Whether the column exists. Only `Values` can be missing, in a format 1 state that is opened
+    /// read-only. Such a state has no stubs, so nothing refers to that column.
     pub(crate) fn has_column(&self, column: Column) -> bool {
         self.db.cf_handle(column.name()).is_some()
     }
@@ -118,9 +118,9 @@ impl Generation {
     }
 
     /// After the next flush, removes the files that are entirely within `first..=last`, except on
-    /// level 0. Rows in other files remain until a later call covers those files or
-    /// [`Generation::leftovers`] deletes them. Deleting them here would trigger a compaction that
-    /// reads them all.
+    /// level 0. Rows of the range in other files remain until a later call covers those files or
+    /// [`Generation::leftovers`] deletes the rows. A range deletion here would trigger a RocksDB
+    /// compaction that reads all of those rows.
     ///
     /// The caller must already have written the change that makes these rows obsolete. The flush
     /// makes that change durable first. Otherwise a crash could leave a state that still needs
@@ -139,8 +139,8 @@ impl Generation {
         droppable.pins == 0 && !droppable.ranges.is_empty()
     }
 
-    /// Keeps files from being dropped. Ranges that were passed to [`drop_files_after_flush`]
-    /// earlier may still go, but no reader needs those.
+    /// Keeps files from being dropped. Files in ranges that were already passed to
+    /// [`drop_files_after_flush`] may still be dropped, but no reader needs them.
     ///
     /// [`drop_files_after_flush`]: Generation::drop_files_after_flush
     pub(super) fn pin_files(self: &Arc<Self>) -> LogPin {

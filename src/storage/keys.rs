@@ -4,7 +4,7 @@
 //!
 //! | row | layout |
 //! |---|---|
-//! | `Current`, the store's revision | empty (no user key is) |
+//! | `Current`, the store's revision | empty (user keys are never empty) |
 //! | `Current`, a live key | the user key |
 //! | `Log` | main: 8 bytes, sub: 4 bytes |
 //! | `Deleted`, by user key | `k`, user key |
@@ -39,8 +39,7 @@ pub fn log(main: i64, sub: u32) -> [u8; REVISION_LEN] {
     key
 }
 
-/// The reverse of [`log`], also for a revision inside a value. `None` when the
-/// bytes are not a revision.
+/// Decodes the output of [`log`], from a key or a value. `None` if the bytes are not a revision.
 pub fn parse_revision(bytes: &[u8]) -> Option<(i64, u32)> {
     let (main, sub) = bytes.split_first_chunk()?;
     let main = i64::from_be_bytes(*main);
@@ -54,7 +53,7 @@ pub fn parse_log(key: &[u8]) -> Result<(i64, u32), StorageError> {
         .ok_or_else(|| StorageError::corrupt(Column::Log, key, "the key is not a revision"))
 }
 
-/// The `Deleted` row of a user key.
+/// The row key in `Deleted` that indexes a deletion by its user key.
 pub fn deleted_by_key(user_key: &[u8]) -> Vec<u8> {
     [&[BY_KEY], user_key].concat()
 }
@@ -67,7 +66,7 @@ pub fn parse_deleted_by_key(key: &[u8]) -> Result<&[u8], StorageError> {
     }
 }
 
-/// The `Deleted` row of a deletion.
+/// The row key in `Deleted` that indexes a deletion by its revision.
 pub fn deleted_by_revision(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     let mut key = [BY_REVISION; 1 + REVISION_LEN];
     key[1..].copy_from_slice(&log(main, sub));
@@ -80,7 +79,7 @@ pub fn parse_deleted_by_revision(key: &[u8]) -> Result<(i64, u32), StorageError>
     revision.ok_or_else(|| malformed(key, "a deletion"))
 }
 
-/// The `Deleted` row of a change that has superseded a large value.
+/// The row key in `Deleted` for a change that superseded a large value.
 pub fn superseded_value(main: i64, sub: u32) -> [u8; 1 + REVISION_LEN] {
     let mut key = [SUPERSEDED; 1 + REVISION_LEN];
     key[1..].copy_from_slice(&log(main, sub));
@@ -103,8 +102,8 @@ pub fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// The end of the range of all keys that begin with `prefix`; `None` when no
-/// key is greater than all of them (empty, or only 0xff bytes).
+/// The exclusive end of the range of keys that begin with `prefix`. Returns `None` if the range is
+/// unbounded, because the prefix is empty or consists of 0xff bytes.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();

@@ -1,9 +1,9 @@
-//! Makes a plain copy of a running member's files usable, such as kubeadm's `cp -r`.
+//! Supports backups that simply copy a running member's files, as kubeadm does with `cp -r`.
 //!
-//! A copy fails if a listed file disappears, so deletions can be suspended while it
-//! runs ([`Engine::hold`]). The copy then has every file that existed when it began, but
-//! its manifest may name later ones. [`IncompleteState`] rolls such a state back to the
-//! last point at which it is complete, and the raft log replays the rest.
+//! `cp` fails if a file disappears after it was listed, so [`Engine::hold`] suspends deletions. The
+//! copy then has every file that existed when it began, but its manifest may refer to newer files.
+//! [`IncompleteState`] rolls such a state back to the last point for which all files are present.
+//! Replaying the raft log restores the rest.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -43,7 +43,8 @@ impl Engine {
         Ok(Hold { engine, generation })
     }
 
-    /// Whether a copy of an older state may still need the entries before the last flush.
+    /// Whether trimmed raft log files must stay on disk, because a copy in progress may contain an
+    /// older state and need the entries from before the last flush.
     pub fn is_log_held(&self) -> bool {
         self.log_holds.load(Ordering::Relaxed) > 0
     }
@@ -61,18 +62,18 @@ impl Drop for Hold {
     }
 }
 
-/// A closed state whose manifest names a missing or short file.
+/// An unopened state whose manifest refers to a missing or truncated file.
 pub struct IncompleteState {
     dir: PathBuf,
     lacking: String,
     manifest_name: String,
-    /// The part of the manifest whose files are all present.
+    /// The longest prefix of the manifest whose files are all present.
     usable: Option<Vec<u8>>,
 }
 
 impl IncompleteState {
-    /// Call this before [`Engine::open`], which may not notice the missing file and
-    /// replaces the manifest.
+    /// Checks the state for missing files. Call this before [`Engine::open`], which may overlook a
+    /// missing file and which replaces the manifest.
     pub fn find(state_dir: &Path) -> Result<Option<IncompleteState>, OpenError> {
         let dir = StateDirs::find(state_dir)?.current();
         Ok(IncompleteState::find_in(&dir).map_err(|error| StorageError::files(&dir, &error))?)
@@ -96,8 +97,8 @@ impl IncompleteState {
         }
     }
 
-    /// Rolls the state back if `is_enough` accepts a read-only view of the earlier state.
-    /// Otherwise fails and changes nothing.
+    /// Opens the earlier state read-only and passes it to `is_enough`. If that returns true, rolls
+    /// the state back. Otherwise fails and changes nothing.
     pub fn roll_back(
         &self,
         is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
@@ -131,7 +132,7 @@ impl IncompleteState {
         refused(&self.dir, format!("{problem}; {way_out}"))
     }
 
-    /// Makes a folder with links to the state's files and another manifest.
+    /// Fills the folder `to` with links to the state's files, but substitutes the given manifest.
     fn link_files(&self, to: &Path, manifest: &[u8]) -> io::Result<()> {
         remove_dir(to)?;
         create_dir_durably(to)?;
@@ -161,7 +162,7 @@ mod tests {
     use crate::storage::tests::open;
     use crate::storage::{Batch, Column, Lookup as _};
 
-    /// Long enough for the edits to span the blocks of the manifest.
+    /// Long enough that manifest edits cross block boundaries.
     const KEY: [u8; 5000] = [1; 5000];
 
     fn flush(engine: &Engine, value: u8) {

@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet};
 use prost::encoding::decode_varint;
 
 const BLOCK_BYTES: usize = 32 << 10;
-/// Checksum (4), length (2) and kind (1) of a fragment.
+/// A fragment's header: checksum (4 bytes), length (2) and kind (1).
 const HEADER_BYTES: usize = 7;
 /// The header and the footer of a blob file.
 const BLOB_FRAME_BYTES: u64 = 30 + 32;
@@ -20,8 +20,8 @@ const BLOB_FRAME_BYTES: u64 = 30 + 32;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Complete,
-    /// `file` is missing or short. All files of the first `usable_bytes` of the manifest
-    /// are present.
+    /// `file` is missing or truncated. Cutting the manifest to `usable_bytes` gives a state whose
+    /// files are all present.
     Lacks {
         file: String,
         usable_bytes: Option<usize>,
@@ -49,7 +49,7 @@ pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Ver
     }))
 }
 
-/// Joins the fragments of the record at `offset`, and returns its end unless it is torn.
+/// Reassembles the record at `offset`. Returns its end offset, or `None` if the record is torn.
 fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Option<usize> {
     const FULL: u8 = 1;
     const LAST: u8 = 4;
@@ -77,20 +77,21 @@ fn read_record(manifest: &[u8], mut offset: usize, record: &mut Vec<u8>) -> Opti
     }
 }
 
-/// The files of a state that are missing or short, by their numbers.
+/// Tracks a state's missing or truncated files by file number.
 #[derive(Default)]
 struct LackingFiles {
     lacking_tables: HashSet<u64>,
     /// Maps a blob file to the number of its values that are still in use.
     lacking_blobs: HashMap<u64, u64>,
-    /// For each table that refers to blob files, the oldest of them.
+    /// Maps a table file to the oldest blob file that it refers to.
     oldest_blobs: HashMap<u64, u64>,
 }
 
 impl LackingFiles {
-    /// Applies an edit, and returns whether the manifest could end after it.
+    /// Applies an edit, and returns whether the manifest can safely be cut after it.
     fn apply(&mut self, mut edit: EditReader<'_>, sizes: &HashMap<String, u64>) -> Option<bool> {
-        // A manifest begins with a list of all files, in edits without a next file number.
+        // A manifest begins with edits that list all existing files, and must not be cut among
+        // them. Those edits have no `NEXT_FILE` field.
         let (mut is_change, mut left_in_group) = (false, 0);
         while !edit.0.is_empty() {
             match edit.number()? {
@@ -144,13 +145,13 @@ impl LackingFiles {
         Some(())
     }
 
-    /// The name of a missing or short file that the state needs.
+    /// The name of a missing or truncated file that the state needs.
     fn lacking(&self) -> Option<String> {
         if let Some(table) = self.lacking_tables.iter().next() {
             return Some(table_name(*table));
         }
         let blob = self.lacking_blobs.keys().max()?;
-        // RocksDB drops blob files that are older than any reference, without an edit.
+        // RocksDB drops blob files older than the oldest referenced one, and logs no edit for it.
         let is_needed = self.oldest_blobs.values().any(|oldest| oldest <= blob);
         is_needed.then(|| blob_name(*blob))
     }
@@ -171,11 +172,11 @@ mod tag {
     pub(super) const ATOMIC_GROUP: u64 = 300;
     pub(super) const BLOB_ADDED: u64 = 400;
     pub(super) const BLOB_GARBAGE: u64 = 401;
-    /// Numbers of logs, sequences and columns.
+    /// Tags of fields that hold one number: a log number, a sequence number or a column id.
     pub(super) const NUMBERS: [u64; 6] = [2, 4, 9, 10, 200, 203];
-    /// Names of comparators and columns.
+    /// Tags of fields that hold the name of a comparator or a column.
     pub(super) const NAMES: [u64; 2] = [1, 201];
-    /// The bit of fields that have a length, so that a reader can skip them.
+    /// A tag with this bit marks a length-prefixed field that a reader may skip.
     pub(super) const OPTIONAL: u64 = 1 << 13;
 }
 
@@ -200,7 +201,7 @@ impl<'e> EditReader<'e> {
         self.0.split_off(..len)
     }
 
-    /// The tagged fields after a file's description, up to the tag `end`.
+    /// Reads the tagged fields that follow a file's description, until a tag equals `end`.
     fn extensions(&mut self, end: u64) -> Option<HashMap<u64, &'e [u8]>> {
         let mut fields = HashMap::new();
         loop {

@@ -8,22 +8,22 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 use std::thread;
 
-/// The oldest fraction of the blob files, whose live values compactions move to new files.
+/// RocksDB compactions move live values out of this fraction of the blob files, oldest first.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
-/// The engine's resources. Its memory is `block_cache_bytes`, half as much again for the
-/// key cache, and some tens of MB for table readers and compaction buffers.
+/// The engine's resources. It uses `block_cache_bytes` of memory, another 50% of that for the key
+/// cache, and some tens of MB for table readers and compaction buffers.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The budget for blocks, indexes, filters and memtables.
     pub block_cache_bytes: usize,
-    /// The limit for the memtables of all columns, which are flushed together when they
-    /// approach it. At most half of the block cache is used.
+    /// The limit on the total size of all memtables, capped at half of the block cache. All columns
+    /// are flushed together when the total approaches the limit.
     pub memtable_bytes: usize,
     /// Threads for flushes and compactions.
     pub background_jobs: usize,
-    /// Values of at least this length are written once, to `Values`. Smaller ones are
-    /// cheaper to copy than to look up.
+    /// Values of at least this length are stored once, in `Values`. Smaller ones are stored inline,
+    /// because duplicating them is cheaper than an extra look-up.
     pub large_value_bytes: usize,
     /// For repeatable simulations: files change only on an explicit flush or compaction,
     /// and closing loses unflushed writes like a crash. The memtables must have room for
@@ -47,7 +47,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// In tests the cache holds only a few keys, so that others must be looked up.
+    /// In tests the cache holds only a few keys, so that cache misses are exercised.
     pub(super) fn key_cache_bytes(&self) -> usize {
         self.block_cache_bytes / if cfg!(test) { 2048 } else { 2 }
     }
@@ -73,7 +73,8 @@ impl Memory {
         let cache = Cache::new_lru_cache(settings.block_cache_bytes);
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             settings.memtable_limit_bytes(),
-            // A stall would block the apply thread; the flush is soon enough.
+            // Do not stall writes at the limit: that would block the apply thread, and a flush
+            // frees the memory soon enough.
             false,
             cache.clone(),
         );
@@ -100,16 +101,16 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // Without RocksDB's WAL, this keeps data, indexes and applied index consistent in a
-    // crash.
+    // RocksDB's WAL is off, so only atomic flushes keep the data, the indexes and the applied index
+    // consistent after a crash.
     options.set_atomic_flush(true);
     options.set_write_buffer_manager(&memory.write_buffers);
     options.set_max_background_jobs(i32::try_from(settings.background_jobs).unwrap_or(4));
     // Only one thread writes batches, and concurrent inserts are slower.
     options.set_allow_concurrent_memtable_write(false);
-    // Writing a whole file out at its end would delay the raft log's syncs.
+    // Sync files incrementally. Syncing a whole file at once would delay the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
-    // Two generations are open during an install.
+    // Each generation gets half of the descriptors, because two are open during an install.
     limit_open_files(&mut options, memory.descriptors / 2);
     options.set_skip_stats_update_on_db_open(true);
     // RocksDB's own text log: warnings only, at most three files of 4 MB.
@@ -121,7 +122,7 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     Ok(options)
 }
 
-/// Makes RocksDB keep at most `files` table and blob files open. Its minimum is 20.
+/// Limits how many table and blob files RocksDB keeps open. RocksDB's minimum is 20.
 pub(super) fn limit_open_files(options: &mut Options, files: u64) {
     options.set_max_open_files(i32::try_from(files).unwrap_or(i32::MAX));
     // Each shard of the file cache rounds its share up, so the default of 64 shards
@@ -131,9 +132,9 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
 
 /// Options of one column.
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
-    // Dead versions in the memtable make a list of frequently changed keys up to twenty
-    // times slower. These options flush it when one step skips 256 of them, or four on
-    // average. The crate has no setters for them.
+    // Overwritten rows in the memtable make listing frequently changed keys up to twenty times
+    // slower. The options below flush the memtable when one iterator step skips 256 such rows, or
+    // steps skip four on average. The crate has no setters for these options.
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
@@ -154,17 +155,17 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         Column::Current | Column::Deleted => {
             table.set_block_size(8 << 10);
             table.set_bloom_filter(10.0, false);
-            // The whole filter of a file with millions of rows would not fit a shard of the
-            // cache, and would be read again for every key.
+            // Partition the filters. For a file with millions of rows, a single filter would not
+            // fit in a cache shard, and would be read again for every key.
             table.set_partition_filters(true);
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
             // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
-            // Point reads of absent keys (every create is one, in both
-            // columns) end at the memtable's filter.
+            // Creating a key looks up an absent row in both columns. A Bloom filter lets such reads
+            // skip the memtable.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
-            // Otherwise every list across a deleted prefix would step over its tombstones.
+            // Compact files with many tombstones, or every list would have to step over them.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Log => {

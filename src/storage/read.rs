@@ -23,9 +23,9 @@ impl Deref for Value<'_> {
 /// The limits of an iterator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bounds {
-    /// The exclusive end, if any. It keeps RocksDB from stepping over dead rows beyond it.
+    /// The exclusive end, if any. Without one, RocksDB may scan deleted rows past the range.
     pub(crate) end: Option<Vec<u8>>,
-    /// A scan of a whole column, which must not evict the blocks that clients read.
+    /// True for a scan of a whole column, which must not evict the blocks that clients read.
     pub(crate) is_bulk: bool,
 }
 
@@ -60,7 +60,7 @@ impl Bounds {
 /// Key and value.
 pub(crate) type Row<'a> = (&'a [u8], &'a [u8]);
 
-/// An iterator over one column's state as of the moment it was made.
+/// An iterator over one column. It does not see writes made after its creation.
 pub(crate) struct Rows<'a> {
     iterator: DBRawIterator<'a>,
 }
@@ -86,13 +86,13 @@ impl Rows<'_> {
     }
 }
 
-/// All columns at one moment. It keeps its generation open, even after an install.
+/// A consistent view of all columns. It keeps its generation open, even after an install.
 ///
-/// It loses the log files that [`Generation::drop_files_after_flush`] drops, unless it was
-/// made by [`Generation::snapshot_with_log`].
+/// `Log` files that [`Generation::drop_files_after_flush`] drops disappear from the snapshot too,
+/// unless the snapshot was made by [`Generation::snapshot_with_log`].
 pub(crate) struct Snapshot {
-    // Before `generation`: fields are dropped in order, and releasing the
-    // snapshot needs the database.
+    // Must be declared before `generation`: fields are dropped in order, and releasing the snapshot
+    // needs the database.
     snapshot: rocksdb::Snapshot<'static>,
     options: ReadOptions,
     generation: Arc<Generation>,
@@ -146,7 +146,7 @@ impl Snapshot {
     }
 }
 
-/// Reads a snapshot, or else the latest state of a generation at the time of each call.
+/// Reads from a snapshot if there is one. Otherwise each read sees the generation's latest state.
 #[derive(Clone, Copy)]
 pub(crate) struct Columns<'a> {
     generation: &'a Generation,
@@ -239,9 +239,9 @@ impl Generation {
         Snapshot::new(self, None)
     }
 
-    /// A snapshot that also keeps all log files, for long reads that cannot start over.
+    /// A snapshot that also pins all `Log` files, for long reads that cannot start over.
     pub(crate) fn snapshot_with_log(self: &Arc<Self>) -> Snapshot {
-        // Pin first, so that the snapshot includes every compaction before the pin.
+        // Pin first. Then files can be dropped only by compactions that the snapshot already sees.
         let pin = self.pin_files();
         Snapshot::new(self, Some(pin))
     }

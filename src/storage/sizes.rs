@@ -60,8 +60,8 @@ impl Generation {
         self.sum(properties::TOTAL_SST_FILES_SIZE) + self.sum(TOTAL_BLOB_FILE_SIZE)
     }
 
-    /// The size on disk of the `Log` rows before `revision`. A file that spans it counts in
-    /// proportion to its revisions.
+    /// The size on disk of the `Log` rows before `revision`. A file with rows on both sides of
+    /// `revision` is prorated by its range of revisions.
     fn log_bytes_before(&self, revision: i64) -> u64 {
         let mut files = self.db.live_files().unwrap_or_default();
         files.retain(|file| file.column_family_name == Column::Log.name());

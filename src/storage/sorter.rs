@@ -1,12 +1,12 @@
 //! Sorts any number of rows by revision in bounded memory.
 //!
-//! Whenever the buffer is full it is written as a sorted run to one unnamed temporary
-//! file. Reading merges the runs. A run has the heads of all its rows first and then
-//! their values, so a reader that needs only the heads skips most of the file.
+//! Whenever the buffer is full, it is appended as a sorted run to one unnamed temporary file.
+//! Reading merges the runs. A run stores the fixed-size heads of all its rows first and then their
+//! values, so a reader that needs only the heads skips most of the file.
 //!
-//! A backup must also work on a volume that is nearly full or read-only. There the
-//! sorter keeps only the lowest revisions and asks for all rows again when these have
-//! been read. That takes one pass for each bufferful, but no disk space.
+//! A backup must also work on a volume that is nearly full or read-only. In that case the sorter
+//! keeps only the lowest revisions that fit in memory. Once they are read, the caller supplies all
+//! rows again for the next pass. That takes one pass per full buffer, but no disk space.
 
 use super::StorageError;
 use bytes::Buf as _;
@@ -23,18 +23,18 @@ use std::path::{Path, PathBuf};
 /// The size of a run: small enough to be sorted in the processor's cache.
 const RUN_BYTES: usize = if cfg!(test) { 200 } else { 8 << 20 };
 
-/// The size of the buffer if there is no file. A larger one needs fewer passes.
+/// The buffer size if no temporary file can be written. A larger buffer needs fewer passes.
 const PASS_BYTES: usize = 4 * RUN_BYTES;
 
-/// The read buffers of a merge share [`RUN_BYTES`], within these limits for each.
+/// A merge divides [`RUN_BYTES`] among its read buffers, and clamps each buffer to these limits.
 const MIN_IO_BYTES: usize = if cfg!(test) { 30 } else { 2 << 10 };
 const MAX_IO_BYTES: usize = 128 << 10;
 
-/// No run is written to a volume with less free space: a member stops if its log or
-/// its flushes find the disk full.
+/// Runs are written only while the volume has this much free space, because a full disk would fail
+/// a log write or a flush and stop the member.
 const MIN_FREE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
 
-/// A head in a run: main (8), sub (4), summary (8), length of the value (4).
+/// The encoded size of a head: main (8 bytes), sub (4), summary (8) and value length (4).
 const HEAD_LEN: usize = 24;
 
 /// The part of a row that can be read without its value.
@@ -55,7 +55,7 @@ impl RowHead {
 
 /// Collects rows in any order. No revision may occur twice.
 pub(crate) struct Sorter {
-    /// Lower revisions were read in an earlier pass.
+    /// Rows below this revision are ignored, because an earlier pass returned them.
     from: u128,
     /// The buffer: each row's head and its place in `values`.
     rows: Vec<(RowHead, Range<u32>)>,
@@ -72,7 +72,7 @@ pub(crate) struct Sorted {
     runs: Vec<[Range<u64>; 2]>,
     /// The heads and the values of the last run, which stays in memory.
     last_run: [Vec<u8>; 2],
-    /// Rows from this revision on found no room and need another pass.
+    /// Rows at or above this revision did not fit and need another pass.
     until: Option<u128>,
 }
 
@@ -103,7 +103,7 @@ impl Sorter {
         self.rows.push((head, end - value.len() as u32..end));
         let bytes = self.values.len() + size_of_val(self.rows.as_slice());
         if !self.can_spill {
-            // Each pass must keep one row at least.
+            // Each pass must keep at least one row to make progress.
             if bytes >= PASS_BYTES && self.rows.len() > 1 {
                 self.drop_highest();
             }
@@ -175,7 +175,7 @@ impl Sorter {
         Ok(())
     }
 
-    /// Leaves the highest quarter of the buffer to a later pass.
+    /// Discards the quarter of the rows with the highest revisions. A later pass handles them.
     fn drop_highest(&mut self) {
         self.sort();
         let kept = self.rows.len() * 3 / 4;
@@ -194,9 +194,8 @@ impl Sorter {
 }
 
 impl Sorted {
-    /// Visits every row in order. The values are empty unless the caller `needs_values`.
-    /// `refill` must push the same rows again; it is called only if there was no room
-    /// for all of them.
+    /// Visits every row in order. If `needs_values` is false, the visited values are empty.
+    /// `refill` must push the same rows again; it is called only if they did not all fit.
     pub(crate) fn visit<E: From<StorageError>>(
         &self,
         needs_values: bool,
@@ -263,7 +262,7 @@ impl Sorted {
 struct Section<'a> {
     /// `None` if the buffer holds the whole section.
     file: Option<&'a File>,
-    /// The bytes that were not taken yet. In the buffer they start at `position`.
+    /// The byte range that has not been consumed yet. In `buffer`, it starts at `position`.
     rest: Range<u64>,
     buffer: Cow<'a, [u8]>,
     position: usize,

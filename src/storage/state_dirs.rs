@@ -9,8 +9,9 @@
 //!             state.current   the marker: names the current directory, unless it is the first
 //! ```
 //!
-//! The marker is replaced by a rename, after the new state is durable. A crash before the rename
-//! leaves the old state, and a later crash the new one. The next start removes the others.
+//! The marker is replaced by a rename once the new state is durable. After a crash, the member uses
+//! the old state if the rename had not happened, and the new state otherwise. Startup removes all
+//! other state directories.
 
 use super::OpenError;
 use super::data_dir::{at, create_dir_durably, parent_of, refused, sync_dir};
@@ -71,7 +72,7 @@ impl StateDirs {
         self.path(self.current + 1)
     }
 
-    /// Moves the durable `dir` to [`StateDirs::next`], replacing the files of any failed attempt.
+    /// Moves `dir`, which must be durable, to [`StateDirs::next`]. Replaces any leftovers there.
     pub(super) fn move_to_next(&self, dir: &Path) -> io::Result<PathBuf> {
         let next = self.next();
         remove_dir(&next)?;
@@ -147,7 +148,7 @@ impl StateDirs {
     }
 }
 
-/// Removes a directory that may not be there.
+/// Removes a directory if it exists.
 pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -34,7 +34,7 @@ impl Deref for TempEngine {
     }
 }
 
-/// Rows of `Meta` without an engine, for tests of the tables.
+/// In-memory `Meta` rows, for testing the lease and user tables without an engine.
 #[derive(Default)]
 pub(crate) struct MemoryRows(pub(crate) BTreeMap<Vec<u8>, Vec<u8>>);
 
@@ -414,7 +414,7 @@ fn errors_name_the_row() {
     );
 }
 
-/// The whole filter of such a file would not fit in one shard of the block cache.
+/// An unpartitioned filter for this many keys would not fit in one shard of the block cache.
 #[test]
 fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
     const KEYS: u32 = 500_000;

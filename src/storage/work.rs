@@ -1,9 +1,8 @@
-//! Counts the rows that a piece of code reads, so that tests can check a cost without
-//! a clock.
+//! Counts the rows that code reads, so that tests can check its cost without timing it.
 
 use rocksdb::perf::{PerfContext, PerfStatsLevel, set_perf_stats};
 
-/// Look-ups, seeks, steps, and deleted rows that were skipped. They are read by name
+/// RocksDB's counters of look-ups, seeks, steps and skipped tombstones. They are read by name
 /// because the crate has no constant for some of them.
 const COUNTERS: [&str; 4] = [
     "get_from_memtable_count",

@@ -63,7 +63,7 @@ impl WriteBehind {
 
 impl Drop for WriteBehind {
     fn drop(&mut self) {
-        // A failure closes the engine for writing: the next commit reports it.
+        // After a failed write the engine refuses all writes, so the next commit reports the error.
         let _ = self.finish();
     }
 }

@@ -1,4 +1,4 @@
-//! File operations that survive a power cut, and locks.
+//! File locks, and file operations that survive a power cut.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -77,7 +77,7 @@ fn wait_for_lock(data_dir: &Path, path: &Path, file: File) -> Result<File, OpenE
             Err(TryLockError::Error(source)) => return Err(at(path)(source)),
         }
     }
-    // The previous holder may have removed or replaced it.
+    // The lock's previous holder may have removed or replaced the file while we waited.
     let locked = file.metadata().map_err(at(path))?.ino();
     match fs::metadata(path) {
         Ok(present) if present.ino() == locked => Ok(file),
@@ -109,8 +109,8 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses links and mount points: the data would end up on another volume than the one
-/// that the operator chose.
+/// Refuses to move a symlink or a mount point, because the data would leave the volume that the
+/// operator chose for it.
 pub(super) fn check_movable(data_dir: &Path, dir: &Path) -> Result<(), OpenError> {
     let volume = |path| {
         // Only the mount id reveals a bind mount. Linux has it since 5.8.
@@ -131,7 +131,7 @@ pub(super) fn check_movable(data_dir: &Path, dir: &Path) -> Result<(), OpenError
     Err(refused(data_dir, problem))
 }
 
-/// Moves the entries whose names `is_moved` accepts into the folder `to`.
+/// Moves each entry of `from` into the folder `to` if `is_moved` returns true for its name.
 pub(super) fn move_entries(
     from: &Path,
     to: &Path,

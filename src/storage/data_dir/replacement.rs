@@ -6,8 +6,9 @@
 //!    are untouched and the next start imports again. After it the next start continues.
 //! 3. `importing/` is renamed to `member/`.
 //! 4. A `--wal-dir` outside `member/` may be the root of a volume, so its files are
-//!    exchanged one by one: etcd's move into a subfolder, and the new ones out of another.
-//! 5. etcd's files are deleted if the options say so, and then `SWITCH`.
+//!    exchanged one by one: etcd's files move into a subfolder, then the new files move out of
+//!    their own subfolder.
+//! 5. etcd's files are deleted if the options say so. Finally `SWITCH` is deleted.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -23,8 +24,8 @@ use super::{DirContent, LockedDir, MEMBER, SNAP, STATE, WAL, create_layout, etcd
 use crate::storage::OpenError;
 
 const IMPORTING: &str = "importing";
-/// The new log's folder in a separate `--wal-dir`, before and after etcd's segments
-/// have moved out of the way.
+/// In a separate `--wal-dir`, the new log is built in the subfolder `NEW_LOG`. That is renamed to
+/// `READY_LOG` once etcd's segments have been moved aside.
 const NEW_LOG: &str = "wal.importing";
 const READY_LOG: &str = "wal.imported";
 pub(super) const KEPT: &str = "member.before-stele";
@@ -42,7 +43,7 @@ struct Switch {
 /// An import under way. Dropping it before [`Replacement::commit`] removes the new files.
 pub struct Replacement<'d> {
     dir: &'d mut LockedDir,
-    /// etcd's database, with etcd's lock on it.
+    /// etcd's database file, on which we hold the lock that etcd would take.
     database: File,
     old_wal_dir: PathBuf,
     new_wal_dir: PathBuf,
@@ -99,7 +100,7 @@ impl<'d> Replacement<'d> {
         &self.new_wal_dir
     }
 
-    /// Creates the new member's folder, and first removes the files of an interrupted import.
+    /// Removes the files of any interrupted import, then creates the new member's folder.
     pub fn prepare(&self) -> Result<(), OpenError> {
         self.remove_new_files()?;
         let new = self.dir.path.join(IMPORTING);
@@ -122,7 +123,7 @@ impl<'d> Replacement<'d> {
         };
         let text = serde_json::to_string(&switch).expect("strings and booleans are valid JSON");
         write_durably(&path.join(IMPORTING).join(SWITCH), &text).map_err(at(&path))?;
-        // Set first: the rename may take effect and still report an error.
+        // Set this before the rename, which may take effect and still report an error.
         self.dir.content = DirContent::Stele;
         rename_durably(&path.join(MEMBER), &path.join(switch.kept)).map_err(at(&path))?;
         switch_member(&path)
@@ -151,11 +152,11 @@ pub(super) fn is_half_switched(path: &Path) -> Result<bool, OpenError> {
     let Some(switch) = read_switch(&path.join(IMPORTING))? else {
         return Ok(false);
     };
-    // If etcd has founded another member since, step 3 fails and nothing is lost.
+    // If etcd has created a new `member/` in the meantime, step 3 fails and nothing is lost.
     exists(&path.join(switch.kept))
 }
 
-/// Step 3, if it is due.
+/// Performs step 3 of the module's list, if it is pending.
 pub(super) fn switch_member(path: &Path) -> Result<(), OpenError> {
     if is_half_switched(path)? {
         let member = path.join(MEMBER);
@@ -164,7 +165,7 @@ pub(super) fn switch_member(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Steps 4 and 5, if they are due.
+/// Performs steps 4 and 5 of the module's list, if they are pending.
 pub(super) fn switch_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenError> {
     let member = path.join(MEMBER);
     let Some(switch) = read_switch(&member)? else {

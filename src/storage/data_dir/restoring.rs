@@ -18,7 +18,7 @@ pub(super) const RESTORING: &str = "restoring";
 #[derive(Debug)]
 pub struct NewDataDir {
     path: PathBuf,
-    /// The directory did not exist before.
+    /// True if this restore created the directory.
     is_created: bool,
     _lock: File,
 }
@@ -51,12 +51,12 @@ impl NewDataDir {
         Ok(dir)
     }
 
-    /// Where to build the state. It must be closed before [`NewDataDir::finish`].
+    /// Where to build the state. Close the engine before calling [`NewDataDir::finish`].
     pub fn state_dir(&self) -> PathBuf {
         self.path.join(RESTORING).join(STATE)
     }
 
-    /// Makes it a data directory, durably.
+    /// Completes the restore by durably renaming `restoring/` to `member/`.
     pub fn finish(self) -> io::Result<()> {
         rename_durably(&self.path.join(RESTORING), &self.path.join(MEMBER))
     }
@@ -64,8 +64,8 @@ impl NewDataDir {
 
 impl Drop for NewDataDir {
     fn drop(&mut self) {
-        // After `finish` there is nothing to remove. After a failure the caller has an
-        // error to report, and the next restore removes the rest.
+        // Errors are ignored. After `finish` there is nothing to remove. After a failure the caller
+        // already has an error to report, and the next restore removes any leftovers.
         if fs::remove_dir_all(self.path.join(RESTORING)).is_ok() && self.is_created {
             let _ = fs::remove_dir(&self.path);
         }
