@@ -177,7 +177,8 @@ impl Node {
         let member = Participant::start(&config, opened, peer_runtime.handle()).await?;
         probes.serve(Arc::new(member.probe()));
 
-        let long_reads = SideRuntime::for_long_reads().map_err(StartError::Threads)?;
+        let long_reads =
+            SideRuntime::for_long_reads(config.memory.total_bytes).map_err(StartError::Threads)?;
         let handles = member.handles(
             &config,
             long_reads.handle(),

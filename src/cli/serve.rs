@@ -98,6 +98,14 @@ fn serve(config: Config) -> ExitCode {
     for notice in &config.notices {
         warn!("{notice}");
     }
+    if let Some(total_bytes) = config.memory.total_bytes {
+        info!(
+            total_bytes,
+            cache_bytes = config.memory.cache_bytes,
+            max_inflight_bytes = config.memory.max_inflight_bytes,
+            "memory is limited"
+        );
+    }
     raise_descriptor_limit();
     measure_options(&config);
 

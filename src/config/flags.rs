@@ -341,6 +341,7 @@ flags! {
     // Only in stele
     STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728", Stele, "Memory for the store's blocks and write buffers, in bytes. Recent events and keys take up to 60 % of it beside; what connections need comes on top.");
     STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824", Stele, "Memory for large answers until their clients have taken them, in bytes. Reads that find no room in time are refused.");
+    STELE_MEMORY_BYTES: u64 = flag("stele-memory-bytes", "0", Stele, "Total memory, in bytes. Sets the cache to an eighth and large responses to a quarter of it, unless their own flags are given (0: the cgroup's limit lowers their defaults).");
     STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
     STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true", Stele, "When importing etcd's data directory, keep its files in member.before-stele.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");

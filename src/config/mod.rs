@@ -20,6 +20,7 @@ mod ids;
 mod initial;
 mod listening;
 mod logs;
+mod memory;
 mod source;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -46,6 +47,7 @@ use flags::Key;
 pub use help::{USAGE, help};
 pub use initial::{Bootstrap, FirstStart, Initial, Joining};
 pub use listening::Listen;
+pub use memory::MemoryShares;
 use source::{FlagValues, Variables, value_of};
 pub use tls::{AutoTls, PeerTls};
 pub use value::parse_duration;
@@ -101,10 +103,7 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Writes are refused if the store is larger than this. `None` means no limit.
     pub quota_bytes: Option<u64>,
-    /// The size of RocksDB's block cache.
-    pub cache_bytes: usize,
-    /// The memory limit for responses that have not been sent yet.
-    pub max_inflight_bytes: usize,
+    pub memory: MemoryShares,
     /// Values of at least this size are stored separately from their keys.
     pub large_value_bytes: usize,
     pub auto_compaction: Option<AutoCompaction>,
@@ -254,8 +253,7 @@ impl Config {
                 0 => Some(DEFAULT_QUOTA_BYTES),
                 bytes => u64::try_from(bytes).ok(),
             },
-            cache_bytes: size(values, flags::STELE_CACHE_BYTES)?,
-            max_inflight_bytes: size(values, flags::STELE_MAX_INFLIGHT_BYTES)?,
+            memory: memory::shares(values)?,
             large_value_bytes: size(values, flags::STELE_LARGE_VALUE_BYTES)?,
             auto_compaction: auto_compaction(values)?,
             watch_progress_interval: watch_progress_interval(values, &mut notices),

@@ -76,7 +76,6 @@ fn without_options_everything_has_its_default() {
     assert_eq!(config.max_request_bytes, 1_572_864);
     assert_eq!(config.max_txn_ops, 128);
     assert_eq!(config.quota_bytes, Some(2_147_483_648));
-    assert_eq!(config.cache_bytes, 128 << 20);
     assert_eq!(config.auto_compaction, None);
     assert_eq!(config.watch_progress_interval, Duration::from_secs(600));
     assert_eq!(config.slow_apply, Duration::from_millis(100));

@@ -36,6 +36,8 @@ pub struct RangeProgress {
     pub records: usize,
     /// Their total size, including large values.
     pub bytes: usize,
+    /// Their size in memory, where a large value is only a stub.
+    pub held_bytes: usize,
 }
 
 /// Called before each record is collected. If it breaks, the result has no records.
@@ -164,7 +166,7 @@ impl<'a> Plan<'a> {
         result: &mut RangeResult,
     ) -> Result<(), ReadError> {
         let mut buffer = Buffer::default();
-        let mut bytes = 0;
+        let (mut bytes, mut held_bytes) = (0, 0);
         source.seek(range.start, None)?;
         while let Some(row) = source.next()? {
             result.count += 1;
@@ -181,12 +183,18 @@ impl<'a> Plan<'a> {
                 break;
             }
             let records = result.kvs.len();
-            if on_progress(RangeProgress { records, bytes }).is_break() {
+            let so_far = RangeProgress {
+                records,
+                bytes,
+                held_bytes,
+            };
+            if on_progress(so_far).is_break() {
                 (result.is_cut, result.count, result.kvs) = (true, 0, Vec::new());
                 break;
             }
             let stored = buffer.copy(content);
             bytes += record::whole_len(&stored);
+            held_bytes += stored.len() + size_of::<Bytes>();
             result.kvs.push(stored);
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::{import, rpc, storage, watch};
 
 pub(super) fn storage(config: &Config) -> storage::Settings {
     storage::Settings {
-        block_cache_bytes: config.cache_bytes,
+        block_cache_bytes: config.memory.cache_bytes,
         large_value_bytes: config.large_value_bytes,
         ..storage::Settings::default()
     }
@@ -36,7 +36,9 @@ pub(super) fn watch(config: &Config) -> watch::HubSettings {
     const RING_SHARE: usize = 16;
     let defaults = watch::HubSettings::default();
     watch::HubSettings {
-        ring_bytes: defaults.ring_bytes.min(config.cache_bytes / RING_SHARE),
+        ring_bytes: defaults
+            .ring_bytes
+            .min(config.memory.cache_bytes / RING_SHARE),
         ..defaults
     }
 }
@@ -97,7 +99,8 @@ pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
     rpc::RpcSettings {
         max_request_bytes: config.max_request_bytes,
         max_txn_ops: config.max_txn_ops,
-        max_inflight_bytes: config.max_inflight_bytes,
+        max_inflight_bytes: config.memory.max_inflight_bytes,
+        max_response_bytes: config.memory.max_response_bytes,
         quota_bytes: config.quota_bytes,
         election_timeout: config.election_timeout,
         progress_notify_interval: config.watch_progress_interval,

@@ -32,9 +32,11 @@ impl SideRuntime {
 
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than
     /// short requests. It runs blocking tasks only.
-    pub(super) fn for_long_reads() -> io::Result<SideRuntime> {
+    pub(super) fn for_long_reads(memory_bytes: Option<usize>) -> io::Result<SideRuntime> {
+        // The allocator keeps a thread's freed memory for some seconds, so each needs a GiB.
+        let threads = (memory_bytes.unwrap_or(usize::MAX) >> 30).clamp(1, max_readers());
         let runtime = Builder::new_current_thread()
-            .max_blocking_threads(max_readers())
+            .max_blocking_threads(threads)
             .thread_name("stele-lists")
             .on_thread_start(|| {
                 // On Linux this affects only the calling thread.
@@ -67,7 +69,7 @@ mod tests {
     async fn long_reads_have_a_lower_priority() {
         let niceness = || nice(0).unwrap();
         let usual = tokio::task::spawn_blocking(niceness).await.unwrap();
-        let runtime = SideRuntime::for_long_reads().unwrap();
+        let runtime = SideRuntime::for_long_reads(None).unwrap();
         let theirs = runtime.handle().spawn_blocking(niceness).await.unwrap();
         assert_eq!(theirs, (usual + LONG_READS_NICENESS).min(19));
         assert_eq!(niceness(), usual);

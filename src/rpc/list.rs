@@ -51,6 +51,8 @@ pub(super) struct ListResponse<M> {
 
 /// List records that are read from the store only when sent. The message has no other list.
 struct Deferred {
+    /// False if they do not fit into memory together.
+    may_read_all: bool,
     unread: Unread,
     long_reads: Handle,
 }
@@ -79,16 +81,30 @@ impl<M: Message> ListResponse<M> {
         }
         let mut response = ListResponse::new(message);
         response.bytes += list_bytes;
-        response.deferred = Some(Box::new(Deferred { unread, long_reads }));
+        response.deferred = Some(Box::new(Deferred {
+            may_read_all: true,
+            unread,
+            long_reads,
+        }));
         Ok(response)
     }
 }
 
 impl ListResponse<RangeResponse> {
+    /// A response above `max_bytes` keeps its view for a slow client.
+    pub(super) fn holding_at_most(mut self, max_bytes: usize) -> Self {
+        if let Some(deferred) = &mut self.deferred {
+            deferred.may_read_all = self.bytes <= max_bytes;
+        }
+        self
+    }
+
     /// Reads the deferred records into the message.
     pub(super) async fn whole(mut self) -> Result<Self> {
         if let Some(deferred) = self.deferred.take() {
-            let Deferred { unread, long_reads } = *deferred;
+            let Deferred {
+                unread, long_reads, ..
+            } = *deferred;
             self.message.kvs = spawn_on(&long_reads, || Ok(unread.read_all()?)).await?;
         }
         Ok(self)
@@ -233,7 +249,11 @@ impl Deferred {
         while let Some(reading) = next {
             let (block, rest) = reading.await?;
             next = (!rest.is_empty()).then(|| read(rest));
-            is_slow = is_slow || timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err();
+            if self.may_read_all {
+                is_slow = is_slow || timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err();
+            } else {
+                pipe.writable().await;
+            }
             pipe.write(block);
         }
         Ok(())

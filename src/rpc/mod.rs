@@ -117,6 +117,8 @@ pub struct RpcSettings {
     pub max_txn_ops: usize,
     /// The memory budget for large responses.
     pub max_inflight_bytes: usize,
+    /// The most memory that one response may hold.
+    pub max_response_bytes: usize,
     /// `None`: no limit (MNT-12).
     pub quota_bytes: Option<u64>,
     /// Also determines how long a request waits for a leader (GEN-12, GEN-19).
@@ -256,6 +258,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 memory,
+                max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
             },
             quota: self.quota(),

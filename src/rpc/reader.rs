@@ -62,6 +62,7 @@ pub(super) struct KvReader {
     pub(super) store: Store,
     pub(super) header: HeaderSource,
     pub(super) memory: Arc<MemoryBudget>,
+    pub(super) max_response_bytes: usize,
     /// The pool for long reads. It has few threads, so its work must wait only for the disk.
     pub(super) long_reads: Handle,
 }
@@ -155,16 +156,18 @@ impl KvReader {
         let (reader, given_up) = (self.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
         let read = move || {
-            let mut bytes = 0;
+            let (mut bytes, max_held_bytes) = (0, reader.max_response_bytes);
             let (result, unread) = reader.store.view()?.range_unread(&request, &mut |so_far| {
                 bytes = so_far.bytes;
-                stop_if(bytes > max_bytes || given_up.is_cancelled())
+                let is_too_much = bytes > max_bytes || so_far.held_bytes > max_held_bytes;
+                stop_if(is_too_much || given_up.is_cancelled())
             })?;
             if result.is_cut {
-                return Err(status::too_large(bytes));
+                return Err(reader.refusal(bytes, max_bytes));
             }
             let range = reader.respond(result);
             ListResponse::with_unread(range, |range| &mut range.kvs, unread, reader.long_reads)
+                .map(|response| response.holding_at_most(max_held_bytes))
         };
         spawn_on(&self.long_reads, read).await
     }
@@ -184,11 +187,12 @@ impl KvReader {
         let (reader, given_up) = (self.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
         let read = move || {
+            let max_bytes = reader.max_response_bytes.min(MAX_MESSAGE_BYTES);
             let is_too_much =
-                |usage: Usage| usage.held_bytes > MAX_MESSAGE_BYTES || given_up.is_cancelled();
+                |usage: Usage| usage.held_bytes > max_bytes || given_up.is_cancelled();
             match read_txn(&reader.store, &request, is_too_much)? {
                 Ok(reply) => Ok(reader.respond_txn(reply)),
-                Err(usage) => Err(status::too_large(usage.held_bytes)),
+                Err(usage) => Err(reader.refusal(usage.held_bytes, MAX_MESSAGE_BYTES)),
             }
         };
         let reading = async {
@@ -198,6 +202,14 @@ impl KvReader {
             }
         };
         self.memory.hold(expected_bytes, reading).await
+    }
+
+    /// The error for a read that stopped at `bytes`.
+    fn refusal(&self, bytes: usize, max_message_bytes: usize) -> tonic::Status {
+        match bytes > max_message_bytes {
+            true => status::too_large(bytes),
+            false => status::exceeds_memory(self.max_response_bytes),
+        }
     }
 
     fn respond(&self, result: RangeResult) -> RangeResponse {

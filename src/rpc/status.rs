@@ -324,6 +324,14 @@ pub fn too_large(bytes: usize) -> Status {
     ))
 }
 
+/// A response would get the server killed for lack of memory.
+pub fn exceeds_memory(max_bytes: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "stele: the response needs more than {max_bytes} bytes of memory; \
+         read the range in pages, or raise the memory limit (--stele-memory-bytes)"
+    ))
+}
+
 /// The code's name as Go's gRPC library spells it; dashboards and alerts
 /// select on it.
 pub fn code_name(code: Code) -> String {

@@ -164,6 +164,7 @@ impl Fixture {
                 max_request_bytes: 1 << 20,
                 max_txn_ops: 128,
                 max_inflight_bytes: 1 << 30,
+                max_response_bytes: usize::MAX,
                 quota_bytes: None,
                 election_timeout: ELECTION_TIMEOUT,
                 progress_notify_interval: Duration::from_secs(600),
