@@ -17,6 +17,7 @@ pub mod mvcc;
 
 pub mod machine;
 pub mod snapshot;
+pub mod space;
 pub mod watch;
 
 pub mod import;

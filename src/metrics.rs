@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
+    Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
     TextEncoder,
 };
 
@@ -452,6 +452,27 @@ metrics! {
         metric("stele_quota_used_bytes", "Live bytes under a quota.").by(&["prefix"]);
     STELE_QUOTA_MAX_BYTES: IntGaugeVec =
         metric("stele_quota_max_bytes", "A quota's limit of bytes.").by(&["prefix"]);
+
+    STELE_SPACE_LIMIT_BYTES: Gauge = metric(
+        "stele_space_limit_bytes",
+        "The smaller of the quota and the size of the store that the disk can hold.",
+    );
+    STELE_SPACE_DISK_FREE_BYTES: Gauge = metric(
+        "stele_space_disk_free_bytes",
+        "Free space on the store's disk.",
+    );
+    STELE_SPACE_UNTIL_LIMIT_SECONDS: Gauge = metric(
+        "stele_space_until_limit_seconds",
+        "Time until the store reaches its limit, at the last hour's growth.",
+    );
+    STELE_SPACE_UNTIL_DISK_FULL_SECONDS: Gauge = metric(
+        "stele_space_until_disk_full_seconds",
+        "Time until the store's disk is full, at the last hour's growth.",
+    );
+    STELE_SPACE_COMPACTIONS_TOTAL: IntCounter = metric(
+        "stele_space_compactions_total",
+        "Times that this member has compacted history to make room.",
+    );
 
     STELE_AUDIT_LINES_LOST_TOTAL: IntCounter = metric(
         "stele_audit_lines_lost_total",

@@ -20,11 +20,11 @@ groups:
         annotations:
           summary: "alarm {{ $labels.alarm_type }} of member {{ $labels.server_id }}"
       - alert: SteleQuotaNear
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.9
+        expr: etcd_mvcc_db_total_size_in_bytes / stele_space_limit_bytes > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used nine tenths of its quota: compact, then defragment"
+          summary: "{{ $labels.instance }} has used 90 % of its limit: delete keys, compact or add space"
       - alert: SteleWritesStopped
         expr: min_over_time(stele_storage_writes_stopped[2m]) == 1
         labels: {severity: critical}

@@ -342,6 +342,8 @@ flags! {
     STELE_CACHE_BYTES: u64 = flag("stele-cache-bytes", "134217728", Stele, "Memory for the store's blocks and write buffers, in bytes. Recent events and keys take up to 60 % of it beside; what connections need comes on top.");
     STELE_MAX_INFLIGHT_BYTES: u64 = flag("stele-max-inflight-bytes", "1073741824", Stele, "Memory for large answers until their clients have taken them, in bytes. Reads that find no room in time are refused.");
     STELE_MEMORY_BYTES: u64 = flag("stele-memory-bytes", "0", Stele, "Total memory, in bytes. Sets the cache to an eighth and large responses to a quarter of it, unless their own flags are given (0: the cgroup's limit lowers their defaults).");
+    STELE_DISK_RESERVE_BYTES: i64 = flag("stele-disk-reserve-bytes", "0", Stele, "Disk space that the store must leave unused, in bytes (0: room for the raft log and a second copy of the store; negative: ignore the disk).");
+    STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto", Stele, "Whether a nearly full member compacts history: always, never, or auto (after keys were deleted to make room, if a prefix has a quota, or if the disk is smaller than the quota).");
     STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
     STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true", Stele, "When importing etcd's data directory, keep its files in member.before-stele.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");

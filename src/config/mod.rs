@@ -22,6 +22,7 @@ mod listening;
 mod logs;
 mod memory;
 mod source;
+mod space;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tls;
@@ -36,6 +37,7 @@ use thiserror::Error;
 
 use crate::http::{AllowLists, Url, listener};
 use crate::logging;
+use crate::space::{CompactWhenFull, DiskReserve};
 use crate::traces::TraceSettings;
 pub use auth::{Auth, AuthToken, Password};
 pub use cluster::Cluster;
@@ -103,6 +105,8 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Writes are refused if the store is larger than this. `None` means no limit.
     pub quota_bytes: Option<u64>,
+    pub disk_reserve: DiskReserve,
+    pub compact_when_full: CompactWhenFull,
     pub memory: MemoryShares,
     /// Values of at least this size are stored separately from their keys.
     pub large_value_bytes: usize,
@@ -253,6 +257,8 @@ impl Config {
                 0 => Some(DEFAULT_QUOTA_BYTES),
                 bytes => u64::try_from(bytes).ok(),
             },
+            disk_reserve: space::disk_reserve(values),
+            compact_when_full: space::compact_when_full(values)?,
             memory: memory::shares(values)?,
             large_value_bytes: size(values, flags::STELE_LARGE_VALUE_BYTES)?,
             auto_compaction: auto_compaction(values)?,

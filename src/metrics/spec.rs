@@ -2,8 +2,8 @@
 
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry,
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, Registry,
 };
 
 /// The definition of one metric.
@@ -74,6 +74,12 @@ pub(super) trait Metric: Collector + Clone + Sized + 'static {
 impl Metric for IntCounter {
     fn make(spec: &Spec) -> prometheus::Result<Self> {
         IntCounter::with_opts(spec.opts())
+    }
+}
+
+impl Metric for Gauge {
+    fn make(spec: &Spec) -> prometheus::Result<Self> {
+        Gauge::with_opts(spec.opts())
     }
 }
 

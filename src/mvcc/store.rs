@@ -71,6 +71,11 @@ impl Store {
         self.shared.sweep_commit.is_locked_exclusive()
     }
 
+    /// The total length of the live keys and their values.
+    pub fn key_value_bytes(&self) -> u64 {
+        self.shared.load().counts.total().bytes as u64
+    }
+
     /// The exact size of a prefix.
     pub fn usage(&self, prefix: &[u8]) -> Result<Usage, StorageError> {
         Ok(self.measure(prefix)?.usage.unwrap_or_default())

@@ -11,6 +11,7 @@ use super::{live_copy, settings};
 use crate::chores::{auto_compact, check_hash, checkpoint_leases, expire_leases, promote_learners};
 use crate::config::Config;
 use crate::rpc::LocalPeerCalls;
+use crate::space::{Disks, SpaceKeeper};
 
 /// The running chores and their supervisor.
 pub(super) struct Chores {
@@ -50,6 +51,13 @@ impl Chores {
             running.spawn(promote_learners::run(consensus(), published, promote));
         }
         let wal_dir = member.data_dir.wal_dir(config.wal_dir.as_deref());
+        let disks = Disks {
+            snap_dir: member.data_dir.snap_dir(),
+            wal_dir: wal_dir.clone(),
+            reserve: config.disk_reserve,
+        };
+        let (limit, engine) = (member.limit.clone(), member.engine.clone());
+        running.spawn(SpaceKeeper::new(limit, engine, disks, config.compact_when_full).run());
         running.spawn(live_copy::watch(
             &member.data_dir,
             wal_dir,

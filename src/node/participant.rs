@@ -25,6 +25,7 @@ use crate::machine::members::Identity;
 use crate::machine::{Effects, Published};
 use crate::mvcc::Store;
 use crate::rpc;
+use crate::space::StoreLimit;
 use crate::storage::Engine;
 use crate::storage::data_dir::DataDir;
 use crate::watch::Hub;
@@ -35,6 +36,7 @@ pub(super) struct Participant {
     pub(super) data_dir: DataDir,
     pub(super) engine: Arc<Engine>,
     pub(super) store: Store,
+    pub(super) limit: Arc<StoreLimit>,
     pub(super) published: Arc<Published>,
     pub(super) hub: Arc<Hub>,
     pub(super) lessor: Arc<Lessor>,
@@ -107,7 +109,16 @@ impl Participant {
             links,
             Box::new(move |effects| listeners.notify(effects)),
         )?;
+        let limit = StoreLimit::new(
+            config.quota_bytes,
+            identity.member_id,
+            data_dir.alarm_file(),
+            store.clone(),
+            consensus.clone(),
+            published.clone(),
+        );
         Ok(Participant {
+            limit,
             identity,
             data_dir,
             engine,
@@ -136,6 +147,7 @@ impl Participant {
             consensus: self.consensus.clone(),
             store: self.store.clone(),
             hub: self.hub.clone(),
+            limit: self.limit.clone(),
             lessor: self.lessor.clone(),
             engine: self.engine.clone(),
             published: self.published.clone(),

@@ -12,7 +12,7 @@ use super::caller::Call;
 use super::grpc::Streaming;
 use super::guarded_read::guarded_read;
 use super::list::ListResponse;
-use super::quota::{self, Quota};
+use super::quota;
 use super::reader::KvReader;
 use super::timing::{CallStep, RequestKind, Timer};
 use super::{range_stream, status, validate};
@@ -22,6 +22,7 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use crate::space::StoreLimit;
 
 /// How often a physical compaction checks whether it is done.
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
@@ -29,7 +30,7 @@ const COMPACTION_POLL: Duration = Duration::from_millis(5);
 pub(super) struct KvService {
     pub(super) consensus: Consensus,
     pub(super) reader: KvReader,
-    pub(super) quota: Arc<Quota>,
+    pub(super) limit: Arc<StoreLimit>,
     pub(super) authorizer: Arc<Authorizer>,
     /// The target size of RangeStream's chunks (RST-5).
     pub(super) chunk_bytes: usize,
@@ -65,7 +66,7 @@ impl KvService {
 
     pub(super) async fn put(&self, call: Call<PutRequest>) -> Result<ListResponse<PutResponse>> {
         let Call { caller, message } = call;
-        self.quota.admit(quota::put_cost(&message)).await?;
+        self.limit.admit(quota::put_cost(&message)).await?;
         validate::put(&message)?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
         let mut reply = proposal.await?;
@@ -102,7 +103,7 @@ impl KvService {
             // A quota error takes precedence (GEN-24). An invalid transaction may have a million
             // operations, so another thread computes its cost and frees it.
             let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
-            self.quota.admit(cost).await?;
+            self.limit.admit(cost).await?;
             return Err(refusal.into());
         }
         if txn::is_read_only(&message) {
@@ -112,7 +113,7 @@ impl KvService {
                 guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
             return outcome.inspect(|_| timer.succeed());
         }
-        self.quota.admit(quota::txn_cost(&message)).await?;
+        self.limit.admit(quota::txn_cost(&message)).await?;
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
         self.reader.header.fill(&mut reply.header);
@@ -126,7 +127,17 @@ impl KvService {
     ) -> Result<CompactionResponse> {
         let Call { caller, message } = call;
         let kind = RequestKind::Compaction;
-        let mut reply = self.authorizer.propose(&caller, kind, message).await?;
+        let mut reply = match self.authorizer.propose(&caller, kind, message).await {
+            // A member may have compacted for space first. That must not fail a recovery script.
+            Err(error)
+                if error.message() == status::COMPACTED.text && self.limit.may_have_compacted() =>
+            {
+                CompactionResponse {
+                    header: self.reader.header.current(),
+                }
+            }
+            reply => reply?,
+        };
         if message.physical {
             // Wait until the superseded records are removed (CMP-6).
             while self.reader.store.compaction_finished_revision() < message.revision {

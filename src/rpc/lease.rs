@@ -14,7 +14,7 @@ use super::header::HeaderSource;
 use super::lease_time::LeaseTimes;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
-use super::quota::{self, Quota};
+use super::quota;
 use super::timing::RequestKind;
 use crate::auth::Access;
 use crate::consensus::Consensus;
@@ -24,6 +24,7 @@ use crate::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::space::StoreLimit;
 use crate::storage::Engine;
 
 pub(super) struct LeaseService {
@@ -32,7 +33,7 @@ pub(super) struct LeaseService {
     pub(super) lessor: Arc<Lessor>,
     pub(super) times: Arc<LeaseTimes>,
     pub(super) header: HeaderSource,
-    pub(super) quota: Arc<Quota>,
+    pub(super) limit: Arc<StoreLimit>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) memory: Arc<MemoryBudget>,
     /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals are not limited.
@@ -45,7 +46,7 @@ impl LeaseService {
         call: Call<LeaseGrantRequest>,
     ) -> Result<LeaseGrantResponse> {
         let (caller, mut request) = (call.caller, call.message);
-        self.quota.admit(quota::LEASE_BYTES).await?;
+        self.limit.admit(quota::LEASE_BYTES).await?;
         self.authorizer.require(Right::User, &caller).await?;
         while request.id == 0 {
             // Generated ids are positive 63-bit numbers (LEA-1).

@@ -14,7 +14,7 @@ use super::hashing::Hashing;
 use super::header::HeaderSource;
 use super::snapshot::Snapshots;
 use super::timing::RequestKind;
-use super::{SERVER_VERSION, STORAGE_VERSION, status};
+use super::{SERVER_VERSION, STORAGE_VERSION, quota, status};
 use crate::consensus::Consensus;
 use crate::machine::Published;
 use crate::metrics;
@@ -25,6 +25,7 @@ use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
+use crate::space::StoreLimit;
 use crate::storage::Engine;
 
 pub(super) struct MaintenanceService {
@@ -38,8 +39,7 @@ pub(super) struct MaintenanceService {
     pub(super) engine: Arc<Engine>,
     /// Held while a defragmentation runs.
     pub(super) defragmenting: Arc<Mutex<()>>,
-    /// The quota that Status reports. Negative means unlimited.
-    pub(super) quota_bytes: i64,
+    pub(super) limit: Arc<StoreLimit>,
 }
 
 impl MaintenanceService {
@@ -51,6 +51,9 @@ impl MaintenanceService {
         self.authorizer.require(right, &caller).await?;
         let kind = RequestKind::Alarm;
         let mut reply = self.authorizer.propose(&caller, kind, message).await?;
+        if message.action == AlarmAction::Activate as i32 {
+            self.limit.leave_to_operator(&reply.alarms).await;
+        }
         self.header.fill(&mut reply.header);
         Ok(reply)
     }
@@ -69,7 +72,7 @@ impl MaintenanceService {
             db_size_in_use: saturating(self.store.live_bytes()),
             is_learner: consensus.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),
-            db_size_quota: self.quota_bytes,
+            db_size_quota: quota::shown(self.limit.quota_bytes),
             downgrade_info: Some(self.downgrade_info()),
         })
     }

@@ -65,6 +65,7 @@ use crate::lease::Lessor;
 use crate::logging::AuditLog;
 use crate::machine::Published;
 use crate::mvcc::Store;
+use crate::space::StoreLimit;
 use crate::storage::Engine;
 use crate::traces::{TraceSettings, Tracer};
 use crate::watch::Hub;
@@ -88,7 +89,6 @@ use lease_time::LeaseTimes;
 use maintenance::MaintenanceService;
 use memory::MemoryBudget;
 pub use peer_calls::LocalPeerCalls;
-use quota::Quota;
 use reader::KvReader;
 use reflection::ReflectionService;
 use snapshot::Snapshots;
@@ -119,8 +119,6 @@ pub struct RpcSettings {
     pub max_inflight_bytes: usize,
     /// The most memory that one response may hold.
     pub max_response_bytes: usize,
-    /// `None`: no limit (MNT-12).
-    pub quota_bytes: Option<u64>,
     /// Also determines how long a request waits for a leader (GEN-12, GEN-19).
     pub election_timeout: Duration,
     /// How often idle watchers get a progress notification (WAT-37).
@@ -145,6 +143,7 @@ impl RpcSettings {
 pub struct Handles {
     pub consensus: Consensus,
     pub store: Store,
+    pub limit: Arc<StoreLimit>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
     pub engine: Arc<Engine>,
@@ -261,7 +260,7 @@ impl Handles {
                 max_response_bytes: self.settings.max_response_bytes,
                 long_reads: self.long_reads.clone(),
             },
-            quota: self.quota(),
+            limit: self.limit.clone(),
             authorizer: self.authorizer(),
             chunk_bytes: self.settings.max_request_bytes,
             max_txn_ops: self.settings.max_txn_ops,
@@ -282,7 +281,7 @@ impl Handles {
                 key_turns: Arc::new(Semaphore::new(max_readers())),
             }),
             header: self.header(),
-            quota: self.quota(),
+            limit: self.limit.clone(),
             authorizer: self.authorizer(),
             memory,
             list_turns: Arc::new(Semaphore::new(max_readers())),
@@ -290,7 +289,7 @@ impl Handles {
     }
 
     fn maintenance(&self) -> MaintenanceService {
-        let quota_bytes = quota::shown(self.settings.quota_bytes);
+        let quota_bytes = quota::shown(self.limit.quota_bytes);
         crate::metrics::SERVER_QUOTA_BACKEND_BYTES.set(quota_bytes);
         MaintenanceService {
             consensus: self.consensus.clone(),
@@ -306,18 +305,8 @@ impl Handles {
             snapshots: Snapshots::new(self.store.clone(), self.shutdown.clone()),
             engine: self.engine.clone(),
             defragmenting: Arc::default(),
-            quota_bytes,
+            limit: self.limit.clone(),
         }
-    }
-
-    fn quota(&self) -> Arc<Quota> {
-        Arc::new(Quota {
-            limit_bytes: self.settings.quota_bytes,
-            member_id: self.member_id,
-            store: self.store.clone(),
-            consensus: self.consensus.clone(),
-            published: self.published.clone(),
-        })
     }
 
     fn header(&self) -> HeaderSource {

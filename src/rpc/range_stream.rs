@@ -37,7 +37,11 @@ pub(super) async fn start(
     target_bytes: usize,
 ) -> Result<Streaming> {
     if request.sort_target() != SortTarget::Key {
-        let whole = reader.range(request).await?.whole().await?;
+        let response = reader.range(request).await?;
+        if response.bytes > reader.max_response_bytes {
+            return Err(status::exceeds_memory(reader.max_response_bytes));
+        }
+        let whole = response.whole().await?;
         let send = |pipe| send_sorted(whole.message, principal, target_bytes, pipe);
         return Ok(Streaming::new(send).holding(whole.memory));
     }

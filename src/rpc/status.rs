@@ -13,6 +13,7 @@ use crate::machine::CommandError;
 use crate::machine::command::ApplyError;
 use crate::mvcc::{QuotaError, ReadError};
 use crate::proto::codec::{MAX_MESSAGE_BYTES, TOO_LARGE};
+use crate::space::NoSpace;
 use crate::storage::StorageError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,6 +169,12 @@ impl From<ReadError> for Status {
             ReadError::FutureRevision => FUTURE_REVISION.into(),
             ReadError::Storage(error) => error.into(),
         }
+    }
+}
+
+impl From<NoSpace> for Status {
+    fn from(_: NoSpace) -> Status {
+        NO_SPACE.into()
     }
 }
 

@@ -149,6 +149,14 @@ impl Fixture {
             consensus::start(settings, machine, engine.clone(), events, links, on_effects).unwrap();
         let shutdown = CancellationToken::new();
         let (services, _) = services(Handles {
+            limit: StoreLimit::new(
+                None,
+                1,
+                dir.path().join("nospace"),
+                store.clone(),
+                consensus.clone(),
+                published.clone(),
+            ),
             consensus: consensus.clone(),
             store,
             hub,
@@ -165,7 +173,6 @@ impl Fixture {
                 max_txn_ops: 128,
                 max_inflight_bytes: 1 << 30,
                 max_response_bytes: usize::MAX,
-                quota_bytes: None,
                 election_timeout: ELECTION_TIMEOUT,
                 progress_notify_interval: Duration::from_secs(600),
                 checks_reconfiguration: true,

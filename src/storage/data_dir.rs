@@ -207,6 +207,16 @@ impl DataDir {
         self.state_dir.with_file_name("incoming")
     }
 
+    /// Contains the states and the snapshots in transfer.
+    pub fn snap_dir(&self) -> PathBuf {
+        self.state_dir.with_file_name("")
+    }
+
+    /// Exists while this member has a NOSPACE alarm that it raised itself.
+    pub fn alarm_file(&self) -> PathBuf {
+        self.state_dir.with_file_name("nospace")
+    }
+
     /// The raft log's folder, given the value of `--wal-dir`.
     pub fn wal_dir(&self, option: Option<&Path>) -> PathBuf {
         option.map_or_else(|| self.member_dir().join(WAL), Path::to_path_buf)

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 const TOTAL_BLOB_FILE_SIZE: &CStr = c"rocksdb.total-blob-file-size";
 const BLOB_GARBAGE_SIZE: &CStr = c"rocksdb.live-blob-file-garbage-size";
 const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
+const OLDEST_SNAPSHOT: &CStr = c"rocksdb.oldest-snapshot-sequence";
 
 /// RocksDB's own statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,6 +51,14 @@ impl Generation {
             background_errors: database(properties::BACKGROUND_ERRORS),
             snapshots: database(properties::NUM_SNAPSHOTS),
         }
+    }
+
+    /// Returns a check whether a reader still sees the state before the latest write. Such a
+    /// reader keeps deleted rows on the disk.
+    pub(crate) fn earlier_readers(self: Arc<Self>) -> impl Fn() -> bool {
+        let latest = self.db.latest_sequence_number();
+        // 0 means that there is no snapshot.
+        move || (1..latest).contains(&self.property(Column::Current, OLDEST_SNAPSHOT))
     }
 
     fn memtable_bytes(&self) -> u64 {

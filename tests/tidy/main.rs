@@ -65,6 +65,17 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "mvcc",
         ],
     ),
+    (
+        "space",
+        &[
+            "consensus",
+            "machine::CommandError",
+            "machine::Published",
+            "machine::command",
+            "mvcc",
+            "storage",
+        ],
+    ),
     // `rpc` needs `storage` only for sizes, `Defragment` and the error type.
     (
         "rpc",
@@ -88,6 +99,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::txn",
             "mvcc",
             "snapshot",
+            "space",
             "storage",
             "watch",
             "traces",
@@ -106,6 +118,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "http",
             "logging",
             "machine::members",
+            "space",
             "traces",
         ],
     ),
@@ -123,6 +136,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine",
             "mvcc",
             "rpc",
+            "space",
             "storage",
             "wal",
             "watch",

@@ -1,0 +1,211 @@
+//! Admits writes, and raises and clears this member's NOSPACE alarm (MNT-12 to MNT-16).
+//!
+//! A member clears only an alarm that it has raised itself. The replicated state does not record
+//! who raised an alarm, so an empty file remembers that across restarts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use parking_lot::Mutex;
+use tracing::{info, warn};
+
+use crate::consensus::{Consensus, ProposeError};
+use crate::machine::Published;
+use crate::machine::command::Origin;
+use crate::mvcc::Store;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+
+/// The time that an operator gets between reading a revision and compacting to it.
+const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// A write does not fit into the store.
+#[derive(Debug)]
+pub struct NoSpace;
+
+/// Enforces the quota alone until a [`SpaceKeeper`](super::SpaceKeeper) has measured the disk.
+pub struct StoreLimit {
+    /// `None`: no quota.
+    pub quota_bytes: Option<u64>,
+    pub(super) store: Store,
+    pub(super) consensus: Consensus,
+    pub(super) published: Arc<Published>,
+    /// The store's size at which writes are refused.
+    pub(super) ceiling_bytes: AtomicU64,
+    /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
+    pub(super) refused_bytes: AtomicU64,
+    /// The live bytes when the alarm was raised. Keys may be deleted before the keeper's next round.
+    pub(super) live_bytes_at_alarm: AtomicU64,
+    /// When this or another member was last about to compact history for space.
+    pub(super) compacting_at: Mutex<Option<Instant>>,
+    alarm: AlarmMember,
+    /// Locked while the alarm is raised or cleared.
+    claim: tokio::sync::Mutex<AlarmClaim>,
+}
+
+/// Whether this member has raised its alarm itself.
+struct AlarmClaim {
+    is_own: bool,
+    file: PathBuf,
+}
+
+impl StoreLimit {
+    pub fn new(
+        quota_bytes: Option<u64>,
+        member_id: u64,
+        alarm_file: PathBuf,
+        store: Store,
+        consensus: Consensus,
+        published: Arc<Published>,
+    ) -> Arc<StoreLimit> {
+        Arc::new(StoreLimit {
+            quota_bytes,
+            store,
+            consensus,
+            published,
+            ceiling_bytes: quota_bytes.unwrap_or(u64::MAX).into(),
+            refused_bytes: AtomicU64::new(0),
+            live_bytes_at_alarm: AtomicU64::new(0),
+            compacting_at: Mutex::default(),
+            alarm: AlarmMember {
+                member_id,
+                alarm: AlarmType::Nospace.into(),
+            },
+            claim: tokio::sync::Mutex::new(AlarmClaim {
+                is_own: alarm_file.exists(),
+                file: alarm_file,
+            }),
+        })
+    }
+
+    /// Admits a write if `cost_bytes` more fit. Otherwise raises the alarm and waits for it, so
+    /// that the refused client can already see it.
+    pub async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
+        if cost_bytes == 0 || self.fits(cost_bytes) {
+            return Ok(());
+        }
+        if !self.has_alarm() {
+            let limit = self.clone();
+            // The task continues if the client disconnects. It fails only at shutdown.
+            let _ = tokio::spawn(async move { limit.raise(cost_bytes).await }).await;
+        }
+        Err(NoSpace)
+    }
+
+    /// Whether some member may have compacted for space just before a client tried the same.
+    pub fn may_have_compacted(&self) -> bool {
+        let seen_at = *self.compacting_at.lock();
+        seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
+    }
+
+    /// Reports alarms that a client has activated. They stay until a client disarms them.
+    pub async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
+        if alarms.contains(&self.alarm) {
+            self.claim.lock().await.set(false);
+        }
+    }
+
+    pub(super) fn fits(&self, cost_bytes: u64) -> bool {
+        self.store.total_bytes().saturating_add(cost_bytes) < self.ceiling_bytes.load(Relaxed)
+    }
+
+    pub(super) fn has_peer_alarm(&self) -> bool {
+        let is_peers = |each: &AlarmMember| each.alarm == self.alarm.alarm && *each != self.alarm;
+        self.published.alarms().iter().any(is_peers)
+    }
+
+    /// Whether this member has raised its alarm, even if that is not applied yet.
+    pub(super) async fn has_raised(&self) -> bool {
+        self.claim.lock().await.is_own
+    }
+
+    fn has_alarm(&self) -> bool {
+        self.published.alarms().contains(&self.alarm)
+    }
+
+    /// Whether the alarm is active and this member has raised it. Forgets one that was disarmed.
+    pub(super) async fn has_own_alarm(&self) -> bool {
+        let mut claim = self.claim.lock().await;
+        // After a restart or a timeout, the alarm may be in the log and not applied yet.
+        // The listing goes through the log behind it.
+        if claim.is_own && !self.has_alarm() && self.propose(AlarmAction::Get).await.is_ok() {
+            claim.set(self.has_alarm());
+        }
+        claim.is_own && self.has_alarm()
+    }
+
+    pub(super) async fn raise(&self, refused_bytes: u64) {
+        // Without a leader each proposal times out, and callers must not queue up behind them.
+        let locking = tokio::time::timeout(Duration::from_secs(5), self.claim.lock());
+        let Ok(mut claim) = locking.await else { return };
+        if self.has_alarm() {
+            return;
+        }
+        claim.set(true);
+        self.refused_bytes.store(refused_bytes, Relaxed);
+        self.live_bytes_at_alarm
+            .store(self.store.key_value_bytes(), Relaxed);
+        let store_bytes = self.store.total_bytes();
+        let cause = match self.quota_bytes {
+            Some(quota) if store_bytes + refused_bytes >= quota => "has reached its quota",
+            _ => "has no more room on its disk",
+        };
+        match self.propose(AlarmAction::Activate).await {
+            Ok(()) => warn!(
+                store_bytes,
+                advice = "delete keys, compact history or add space, and the alarm clears \
+                          itself; `stele top` shows the largest prefixes",
+                "the store {cause}: alarm NOSPACE raised"
+            ),
+            Err(error) => warn!(%error, "failed to raise the alarm NOSPACE"),
+        }
+    }
+
+    pub(super) async fn clear(&self) {
+        let mut claim = self.claim.lock().await;
+        if !claim.is_own {
+            return;
+        }
+        match self.propose(AlarmAction::Deactivate).await {
+            Ok(()) => {
+                claim.set(false);
+                let store_bytes = self.store.total_bytes();
+                info!(
+                    store_bytes,
+                    "the store has room again: alarm NOSPACE cleared"
+                );
+            }
+            Err(error) => warn!(%error, "failed to clear the alarm NOSPACE, will retry"),
+        }
+    }
+
+    async fn propose(&self, action: AlarmAction) -> Result<(), ProposeError> {
+        let request = AlarmRequest {
+            action: action.into(),
+            member_id: self.alarm.member_id,
+            alarm: self.alarm.alarm,
+        };
+        self.consensus.propose(Origin::Member, request).await?;
+        Ok(())
+    }
+}
+
+impl AlarmClaim {
+    /// The file is not synced. If a power loss drops it, the alarm waits for an operator.
+    fn set(&mut self, is_own: bool) {
+        self.is_own = is_own;
+        let recorded = match is_own {
+            true => fs::write(&self.file, []),
+            false => fs::remove_file(&self.file),
+        };
+        if let Err(error) = recorded
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let file = self.file.display();
+            warn!(%file, %error, "cannot record the alarm; check `etcdctl alarm list` after a restart");
+        }
+    }
+}
