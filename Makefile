@@ -9,7 +9,7 @@ endif
 target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
-clients := etcdctl grpcurl tours pages cluster alerts full-disk go go35 streams python targets etcd3gw patroni \
+clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni \
     browser rust java javascript protoloader examples coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
@@ -103,6 +103,11 @@ differential: server etcd ## the same random requests to stele and real etcd; ST
 .PHONY: crash
 crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
 	$(real_servers) $(cargo_test) --test robustness nothing_acknowledged_is_lost
+
+.PHONY: space
+space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
+	$(real_servers) unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) \
+	    env $(cargo_test) --test space -- --ignored --nocapture $(OPTIONS)
 
 .PHONY: sim
 sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more

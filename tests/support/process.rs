@@ -72,8 +72,8 @@ pub struct Settings {
     /// The parent of the server's directory. The default is the system's temporary directory.
     parent: Option<PathBuf>,
     patience: Duration,
-    /// The CPUs to run on, in the format of `taskset`.
-    processors: Option<String>,
+    /// A command that gets the server's command line as further arguments and executes it.
+    launcher: Vec<String>,
 }
 
 /// The values of `--name` and the `--initial-...` flags.
@@ -107,13 +107,22 @@ impl Settings {
             membership: None,
             parent: None,
             patience: PATIENCE,
-            processors: None,
+            launcher: Vec::new(),
+        }
+    }
+
+    /// The CPUs to run on, in the format of `taskset`.
+    #[must_use]
+    pub fn processors(self, processors: Option<String>) -> Settings {
+        match processors {
+            Some(list) => self.launcher(&["taskset", "--cpu-list", &list]),
+            None => self,
         }
     }
 
     #[must_use]
-    pub fn processors(mut self, processors: Option<String>) -> Settings {
-        self.processors = processors;
+    pub fn launcher(mut self, words: &[&str]) -> Settings {
+        self.launcher = words.iter().map(ToString::to_string).collect();
         self
     }
 
@@ -238,10 +247,10 @@ impl Server {
             .open(self.log_path())
             .unwrap();
         let program = self.settings.program.path();
-        let mut command = match &self.settings.processors {
-            Some(processors) => {
-                let mut command = Command::new("taskset");
-                command.arg("--cpu-list").arg(processors).arg(&program);
+        let mut command = match self.settings.launcher.split_first() {
+            Some((launcher, arguments)) => {
+                let mut command = Command::new(launcher);
+                command.args(arguments).arg(&program);
                 command
             }
             None => Command::new(&program),

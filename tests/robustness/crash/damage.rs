@@ -2,7 +2,7 @@
 //!
 //! The server must either have every acknowledged write, or report the damaged file in a warning or
 //! a startup error. A full disk is tested by the failpoint `wal_write` and in
-//! `tests/clients/full-disk`.
+//! `tests/space`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;

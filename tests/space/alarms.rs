@@ -1,0 +1,93 @@
+//! At the quota: which alarms clear themselves, and what happens to history.
+
+use std::iter::repeat;
+use std::time::Duration;
+
+use stele::proto::client::etcdserverpb::StatusRequest;
+use stele::proto::client::etcdserverpb::alarm_request::AlarmAction::{Activate, Deactivate, Get};
+
+use crate::client::{Client, LARGE, NO_SPACE, SMALL, eventually};
+use crate::support::process::{Program, Server, Settings};
+
+const QUOTA_BYTES: i64 = 900_000;
+
+async fn start(mode: &str) -> (Server, Client) {
+    let settings = Settings::new(Program::Stele)
+        .argument(&format!("--quota-backend-bytes={QUOTA_BYTES}"))
+        .argument(&format!("--stele-compact-when-full={mode}"));
+    let server = Server::start(settings).await;
+    let client = Client::of(&server);
+    (server, client)
+}
+
+/// Gives the server several rounds in which it could wrongly clear the alarm.
+async fn assert_stays_refused(client: &mut Client) {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);
+}
+
+async fn wait_until_small(client: &mut Client) {
+    let is_small = async || {
+        let status = client.0.maintenance.status(StatusRequest {}).await;
+        status.unwrap().into_inner().db_size < QUOTA_BYTES / 3
+    };
+    eventually("the store has shrunk", is_small).await;
+}
+
+#[tokio::test]
+async fn deleting_keys_clears_the_alarm() {
+    for value_bytes in [SMALL, LARGE] {
+        let (server, mut client) = start("auto").await;
+        assert_eq!(client.fill(0.., value_bytes).await.1.message(), NO_SPACE);
+        let revision = client.delete().await;
+        client.wait_for_room().await;
+        assert!(server.log_tail().contains("keys were deleted to make room"));
+        // The next step of etcd's recovery procedure must not fail.
+        client.compact(revision).await.unwrap();
+        wait_until_small(&mut client).await;
+    }
+}
+
+#[tokio::test]
+async fn history_stays_until_a_client_compacts_and_a_restart_does_not_matter() {
+    for (mode, keys) in [("auto", 1), ("never", 100)] {
+        let (mut server, mut client) = start(mode).await;
+        let (written, _) = client.fill((0..keys).cycle(), LARGE).await;
+        let revision = match mode {
+            "never" => client.delete().await,
+            _ => written as i64 + 1,
+        };
+        server.kill();
+        server.restart().await;
+        let mut client = Client::of(&server);
+        assert_stays_refused(&mut client).await;
+        assert_eq!(client.count_at(2).await.unwrap(), 1);
+        client.compact(revision).await.unwrap();
+        client.wait_for_room().await;
+    }
+}
+
+#[tokio::test]
+async fn an_operators_alarm_stays() {
+    let (_server, mut client) = start("auto").await;
+    client.fill(repeat(0), LARGE).await;
+    let member_id = client.alarm(Get, 0).await[0];
+    client.alarm(Deactivate, member_id).await;
+    client.alarm(Activate, member_id).await;
+    let revision = client.delete().await;
+    client.compact(revision).await.unwrap();
+    wait_until_small(&mut client).await;
+    assert_stays_refused(&mut client).await;
+    client.alarm(Deactivate, member_id).await;
+    client.put().await.unwrap();
+}
+
+#[tokio::test]
+async fn always_gives_up_old_history_and_keeps_recent_history() {
+    let (_server, mut client) = start("always").await;
+    for _ in 0..40 {
+        client.wait_for_room().await;
+    }
+    client.count_at(2).await.unwrap_err();
+    client.count_at(40).await.unwrap();
+}

@@ -1,0 +1,31 @@
+//! Servers that run out of quota, disk or memory. docs/space.md states the rules.
+//!
+//! The ignored tests mount volumes or write much. `make space` runs them in a mount namespace.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | STELE_SPACE_EXT4 | volumes are ext4 in a file instead of tmpfs; needs root | off |
+//! | STELE_SPACE_CGROUP | the directory of a memory cgroup, in which the test makes its own | |
+//! | STELE_SPACE_SUBJECT | `etcd` shows where real etcd fails | `stele` |
+//! | STELE_SPACE_MIB | the size of the smallest volume | 400 |
+//! | STELE_SPACE_SECONDS | repeat the runaway for this long, and check the times | 0 |
+//! | STELE_SPACE_PAUSE_SECONDS | idle time after each cycle | 0 |
+//! | STELE_SPACE_MIB_PER_SECOND | the runaway's highest rate | 50 |
+//! | STELE_SPACE_VALUE_BYTES | the size of its values: a power of two from 512 | 65,536 |
+
+#![allow(unreachable_pub, reason = "other test binaries share the files")]
+
+mod alarms;
+mod client;
+mod full_disk;
+mod memory;
+mod runaway;
+#[path = "../support/mod.rs"]
+mod support;
+mod volume;
+
+use support::process::Program;
+
+fn subject() -> Program {
+    Program::subject("STELE_SPACE_SUBJECT")
+}

@@ -1,0 +1,93 @@
+//! Four clients list everything from a server with 384 MB.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use futures_util::future::join_all;
+
+use crate::client::{Client, LARGE, SMALL, WRITE_BYTES, list};
+use crate::support::process::{Server, Settings};
+
+const LIMIT_BYTES: usize = 384_000_000;
+
+/// Removed when dropped, which must be after its process has ended.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn below(parent: &Path) -> Cgroup {
+        let group = Cgroup(parent.join(format!("stele-test-{}", std::process::id())));
+        fs::create_dir(&group.0).unwrap();
+        let files = ["memory.max", "memory.limit_in_bytes"].map(|name| group.0.join(name));
+        let file = files.iter().find(|file| file.exists());
+        fs::write(file.expect("a memory cgroup"), LIMIT_BYTES.to_string()).unwrap();
+        group
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir(&self.0) {
+            eprintln!("cannot remove {}: {error}", self.0.display());
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "writes 600 MB"]
+async fn four_lists_of_everything_stay_within_the_limit() {
+    let cgroup = std::env::var_os("STELE_SPACE_CGROUP").map(|dir| Cgroup::below(dir.as_ref()));
+    let settings = Settings::new(crate::subject());
+    let settings = match &cgroup {
+        Some(Cgroup(dir)) => {
+            let enter = r#"echo $$ >"$0/cgroup.procs" && exec "$@""#;
+            settings.launcher(&["sh", "-c", enter, dir.to_str().unwrap()])
+        }
+        None => settings.argument(&format!("--stele-memory-bytes={LIMIT_BYTES}")),
+    };
+    for (value_bytes, sizes) in [(SMALL, [130, 200]), (LARGE, [130, 400])] {
+        let server = Server::start(settings.clone()).await;
+        let (mut client, mut written) = (Client::of(&server), 0);
+        for megabytes in sizes {
+            while written * WRITE_BYTES < megabytes * 1_000_000 {
+                client.write(written, value_bytes).await.unwrap();
+                written += 1;
+            }
+            let served = list_four_times(&server, written * WRITE_BYTES / value_bytes).await;
+            let peak = peak_bytes(&server);
+            println!(
+                "{megabytes} MB in values of {value_bytes}: {served} served, peak {peak} bytes"
+            );
+            // Large values are read while they are sent, so their list may exceed the memory.
+            assert_eq!(served > 0, megabytes == 130 || value_bytes == LARGE);
+            assert!(cgroup.is_some() || peak < LIMIT_BYTES);
+        }
+    }
+}
+
+/// Returns how many lists were served. The others must have been refused.
+async fn list_four_times(server: &Server, keys: usize) -> usize {
+    let list = async |_| {
+        let outcome = server.clients().kv.range(list()).await;
+        match &outcome {
+            Ok(response) => assert_eq!(response.get_ref().kvs.len(), keys),
+            Err(status) if status.message() == "etcdserver: too many requests" => {}
+            Err(status) => assert!(status.message().contains("bytes of memory"), "{status}"),
+        }
+        usize::from(outcome.is_ok())
+    };
+    join_all((0..4).map(list)).await.iter().sum()
+}
+
+fn peak_bytes(server: &Server) -> usize {
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", server.process_id().unwrap())).unwrap();
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|word| *word != "VmHWM:");
+    words
+        .nth(1)
+        .expect("the server runs")
+        .parse::<usize>()
+        .unwrap()
+        << 10
+}

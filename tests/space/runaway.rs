@@ -1,0 +1,175 @@
+//! A runaway client writes into small volumes, and no operator steps in.
+//!
+//! In each cycle the runaway creates keys until it is refused, and its keys are then deleted.
+//! Under a prefix quota it also overwrites them, with more history than the store can hold. A
+//! bystander writes meanwhile, and during a calm phase before each cycle for comparison.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use stele::proto::client::space::space_client::SpaceClient;
+use stele::proto::client::space::{Quota, QuotaSetRequest};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES};
+use crate::support::process::{Server, Settings};
+use crate::support::settings::setting;
+use crate::volume::Volume;
+
+const WRITES_PER_MIB: usize = (1 << 20) / WRITE_BYTES;
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn one_member_without_prefix_quota() {
+    run(1, false).await;
+}
+
+#[tokio::test]
+#[ignore = "mounts a volume"]
+async fn one_member_with_prefix_quota() {
+    run(1, true).await;
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn three_members_without_prefix_quota() {
+    run(3, false).await;
+}
+
+#[tokio::test]
+#[ignore = "mounts volumes"]
+async fn three_members_with_prefix_quota() {
+    run(3, true).await;
+}
+
+async fn run(size: u64, has_quota: bool) {
+    let mib = setting("STELE_SPACE_MIB", 400);
+    let [length, pause] = ["STELE_SPACE_SECONDS", "STELE_SPACE_PAUSE_SECONDS"]
+        .map(|name| Duration::from_secs(setting(name, 0)));
+    let volumes: Vec<_> = (0..size)
+        .map(|number| Volume::new(mib + number * mib / 2))
+        .collect();
+    let names: Vec<_> = (0..size).collect();
+    let place = |members: &mut [Server]| {
+        for (member, volume) in members.iter_mut().zip(&volumes) {
+            member.settings_mut().arguments.push(volume.flag());
+        }
+    };
+    let mut members = Server::start_named(&Settings::new(crate::subject()), &names, place)
+        .await
+        .unwrap();
+    // The member with the smallest disk gets no requests.
+    let largest = members.last().unwrap();
+    if has_quota {
+        let quota = Some(Quota {
+            prefix: "runaway/".into(),
+            max_bytes: (mib << 20) as i64 / 20,
+            max_keys: 0,
+        });
+        SpaceClient::new(largest.channel())
+            .quota_set(QuotaSetRequest { quota })
+            .await
+            .unwrap();
+    }
+    let mut runaway = Client::of(largest);
+    let [mut calm, mut busy] = [true, has_quota].map(|is_protected| Bystander {
+        client: Client::of(largest),
+        volumes: &volumes,
+        is_protected,
+        latencies: Vec::new(),
+        min_free_mib: u64::MAX,
+    });
+    let (begun, mut recoveries) = (Instant::now(), Vec::new());
+    while recoveries.is_empty() || begun.elapsed() < length {
+        calm.during(sleep((length / 4).min(Duration::from_secs(15))))
+            .await;
+        let overwrites = has_quota.then_some(mib as usize * WRITES_PER_MIB * 2 / 5);
+        let outcome = busy.during(cycle(&mut runaway, overwrites)).await;
+        for member in &mut members {
+            assert!(member.is_running(), "{outcome:?}\n{}", member.log_tail());
+        }
+        recoveries
+            .push(outcome.unwrap_or_else(|error| panic!("{error}\n{}", members[0].log_tail())));
+        sleep(pause).await;
+    }
+    let (calm_p99, busy_p99) = (calm.p99(), busy.p99());
+    let slowest = *recoveries.iter().max().unwrap();
+    println!(
+        "{size} members, prefix quota {has_quota}: {} cycles, at least {} MiB free, slowest \
+         recovery {slowest:.1?}, p99 {calm_p99:.1?} calm and {busy_p99:.1?} beside the runaway",
+        recoveries.len(),
+        busy.min_free_mib
+    );
+    assert!(busy.min_free_mib > 0);
+    if !length.is_zero() {
+        assert!(slowest < Duration::from_secs(5));
+        assert!(!has_quota || busy_p99 <= 2 * calm_p99);
+    }
+}
+
+/// Returns the time from the deletion to the next successful write.
+async fn cycle(client: &mut Client, overwrites: Option<usize>) -> Result<Duration, String> {
+    let rate = setting("STELE_SPACE_MIB_PER_SECOND", 50) * WRITES_PER_MIB as u32;
+    let mut pace = interval(Duration::from_secs(1) / rate);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let expected = overwrites.map_or(NO_SPACE, |_| "stele: prefix quota exceeded");
+    let value_bytes = setting("STELE_SPACE_VALUE_BYTES", LARGE);
+    let (mut groups, mut refusals) = (0, 0);
+    while refusals < 300 {
+        pace.tick().await;
+        match client.write(groups, value_bytes).await {
+            Ok(()) => groups += 1,
+            Err(status) if status.message().starts_with(expected) => refusals += 1,
+            Err(status) => return Err(format!("after {} MiB: {status}", groups / WRITES_PER_MIB)),
+        }
+    }
+    for number in 0..overwrites.unwrap_or(0) {
+        pace.tick().await;
+        let written = client.write(number % groups, value_bytes).await;
+        written.map_err(|status| format!("overwrite {number}: {status}"))?;
+    }
+    assert_eq!(
+        client.count_at(0).await.unwrap(),
+        groups * WRITE_BYTES / value_bytes
+    );
+    client.delete().await;
+    Ok(client.wait_for_room().await)
+}
+
+struct Bystander<'a> {
+    client: Client,
+    volumes: &'a [Volume],
+    /// All of its puts must succeed.
+    is_protected: bool,
+    latencies: Vec<Duration>,
+    min_free_mib: u64,
+}
+
+impl Bystander<'_> {
+    async fn during<T>(&mut self, phase: impl Future<Output = T>) -> T {
+        let has_ended = Cell::new(false);
+        let writing = async {
+            while !has_ended.get() {
+                let begun = Instant::now();
+                match self.client.put().await {
+                    Ok(_) => self.latencies.push(begun.elapsed()),
+                    Err(status) => assert!(!self.is_protected, "the bystander got {status}"),
+                }
+                let free = self.volumes.iter().map(Volume::free_mib);
+                self.min_free_mib = free.fold(self.min_free_mib, u64::min);
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let phase = async {
+            let outcome = phase.await;
+            has_ended.set(true);
+            outcome
+        };
+        tokio::join!(writing, phase).1
+    }
+
+    fn p99(&mut self) -> Duration {
+        self.latencies.sort();
+        self.latencies[self.latencies.len() * 99 / 100]
+    }
+}
