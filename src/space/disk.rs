@@ -42,7 +42,7 @@ pub(super) struct DiskSpace {
     pub(super) free_bytes: u64,
     /// The largest store that leaves the reserve unused.
     pub(super) limit_bytes: u64,
-    /// This disk or the log's is about to fill up, whatever the store's size.
+    /// The disk of the store or of the log has almost no free space.
     pub(super) is_low: bool,
 }
 
