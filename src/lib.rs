@@ -18,6 +18,7 @@ pub mod mvcc;
 pub mod machine;
 pub mod snapshot;
 pub mod space;
+mod undo;
 pub mod watch;
 
 pub mod import;

@@ -1,0 +1,230 @@
+//! Resets keys to an earlier state, for `stele restore-range` and the console.
+//!
+//! The caller finds the keys. This module writes them in transactions, each of which checks that
+//! its keys have not changed since the caller read them.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+
+use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use crate::proto::mvccpb::KeyValue;
+
+/// An upper bound for the encoding of a compare and a put, without their key and value.
+const REPAIR_OVERHEAD_BYTES: usize = 64;
+
+/// The cluster whose keys are reset.
+pub(crate) trait UndoTarget {
+    type Error;
+
+    /// Returns whether the compares held.
+    async fn txn(&mut self, request: TxnRequest) -> Result<bool, Self::Error>;
+
+    async fn has_lease(&mut self, id: i64) -> Result<bool, Self::Error>;
+
+    /// Called once for each repair, as soon as its outcome is known.
+    fn report(&mut self, _key: &[u8], _outcome: RepairOutcome) {}
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RepairOutcome {
+    Put,
+    Deleted,
+    /// Skipped, because without its lease the key would never be deleted.
+    LeaseEnded,
+    /// Skipped, to keep another client's change.
+    ChangedMeanwhile,
+}
+
+/// The number of repairs with each [`RepairOutcome`].
+#[derive(Debug, Default)]
+pub(crate) struct UndoTotals {
+    pub(crate) put: u64,
+    pub(crate) deleted: u64,
+    pub(crate) lease_ended: u64,
+    pub(crate) changed_meanwhile: u64,
+}
+
+/// The change that resets one key.
+pub(crate) struct Repair {
+    pub(crate) key: Bytes,
+    /// The old value and lease, or `None` if the key did not exist.
+    pub(crate) old: Option<(Bytes, i64)>,
+    /// Of the version to replace, or 0 if the key has been deleted.
+    pub(crate) mod_revision: i64,
+}
+
+impl Repair {
+    /// Returns `None` if both states of the key have the same value and lease.
+    pub(crate) fn between(old: Option<&KeyValue>, new: Option<&KeyValue>) -> Option<Repair> {
+        let content = |kv: &KeyValue| (kv.value.clone(), kv.lease);
+        let repair = Repair {
+            key: old.or(new)?.key.clone(),
+            old: old.map(content),
+            mod_revision: new.map_or(0, |kv| kv.mod_revision),
+        };
+        (repair.old != new.map(content)).then_some(repair)
+    }
+
+    fn request_bytes(&self) -> usize {
+        let value_bytes = self.old.as_ref().map_or(0, |(value, _)| value.len());
+        2 * self.key.len() + value_bytes + REPAIR_OVERHEAD_BYTES
+    }
+
+    fn compare(&self) -> Compare {
+        Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: self.key.clone(),
+            target_union: Some(TargetUnion::ModRevision(self.mod_revision)),
+            ..Compare::default()
+        }
+    }
+
+    fn operation(&self) -> RequestOp {
+        let key = self.key.clone();
+        let request = Some(match self.old.clone() {
+            Some((value, lease)) => Op::RequestPut(PutRequest {
+                key,
+                value,
+                lease,
+                ..PutRequest::default()
+            }),
+            None => Op::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
+        });
+        RequestOp { request }
+    }
+}
+
+/// Collects repairs and applies them in batches.
+pub(crate) struct Undo<T> {
+    target: T,
+    max_txn_ops: usize,
+    /// A larger repair gets a transaction of its own.
+    max_txn_bytes: usize,
+    /// Caches which leases exist.
+    leases: HashMap<i64, bool>,
+    batch: Vec<Repair>,
+    totals: UndoTotals,
+}
+
+impl<T: UndoTarget> Undo<T> {
+    pub(crate) fn new(target: T, max_txn_ops: usize, max_txn_bytes: usize) -> Undo<T> {
+        Undo {
+            target,
+            max_txn_ops,
+            max_txn_bytes,
+            // 0 means "no lease".
+            leases: HashMap::from([(0, true)]),
+            batch: Vec::new(),
+            totals: UndoTotals::default(),
+        }
+    }
+
+    pub(crate) async fn push(&mut self, repair: Repair) -> Result<(), T::Error> {
+        if let Some((_, lease)) = repair.old
+            && !self.has_lease(lease).await?
+        {
+            self.count(&repair.key, RepairOutcome::LeaseEnded);
+            return Ok(());
+        }
+        let bytes: usize = self.batch.iter().map(Repair::request_bytes).sum();
+        if bytes + repair.request_bytes() > self.max_txn_bytes {
+            self.flush().await?;
+        }
+        self.batch.push(repair);
+        if self.batch.len() >= self.max_txn_ops {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn finish(mut self) -> Result<UndoTotals, T::Error> {
+        self.flush().await?;
+        Ok(self.totals)
+    }
+
+    async fn has_lease(&mut self, id: i64) -> Result<bool, T::Error> {
+        if let Some(&exists) = self.leases.get(&id) {
+            return Ok(exists);
+        }
+        let exists = self.target.has_lease(id).await?;
+        self.leases.insert(id, exists);
+        Ok(exists)
+    }
+
+    /// Applies the batch in one transaction. After a conflict, retries each key separately.
+    async fn flush(&mut self) -> Result<(), T::Error> {
+        let batch = std::mem::take(&mut self.batch);
+        let is_batch_done = batch.len() > 1 && self.apply(&batch).await?;
+        for repair in &batch {
+            let is_done = is_batch_done || self.apply(std::slice::from_ref(repair)).await?;
+            let outcome = match (is_done, &repair.old) {
+                (true, Some(_)) => RepairOutcome::Put,
+                (true, None) => RepairOutcome::Deleted,
+                (false, _) => RepairOutcome::ChangedMeanwhile,
+            };
+            self.count(&repair.key, outcome);
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, repairs: &[Repair]) -> Result<bool, T::Error> {
+        let request = TxnRequest {
+            compare: repairs.iter().map(Repair::compare).collect(),
+            success: repairs.iter().map(Repair::operation).collect(),
+            failure: Vec::new(),
+        };
+        self.target.txn(request).await
+    }
+
+    fn count(&mut self, key: &[u8], outcome: RepairOutcome) {
+        match outcome {
+            RepairOutcome::Put => self.totals.put += 1,
+            RepairOutcome::Deleted => self.totals.deleted += 1,
+            RepairOutcome::LeaseEnded => self.totals.lease_ended += 1,
+            RepairOutcome::ChangedMeanwhile => self.totals.changed_meanwhile += 1,
+        }
+        self.target.report(key, outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Records the number of operations in each transaction.
+    impl UndoTarget for &mut Vec<usize> {
+        type Error = ();
+
+        async fn txn(&mut self, request: TxnRequest) -> Result<bool, ()> {
+            self.push(request.success.len());
+            Ok(true)
+        }
+
+        async fn has_lease(&mut self, _: i64) -> Result<bool, ()> {
+            Ok(true)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_large_value_gets_a_transaction_of_its_own() {
+        let mut transactions = Vec::new();
+        let mut undo = Undo::new(&mut transactions, 3, 1000);
+        for value_bytes in [300, 300, 2000, 1, 1, 1, 1] {
+            let repair = Repair {
+                key: "key".into(),
+                old: Some((vec![0; value_bytes].into(), 0)),
+                mod_revision: 0,
+            };
+            undo.push(repair).await.unwrap();
+        }
+        assert_eq!(undo.finish().await.unwrap().put, 7);
+        assert_eq!(transactions, [2, 1, 3, 1]);
+    }
+}
