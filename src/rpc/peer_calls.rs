@@ -55,6 +55,10 @@ impl PeerCalls for LocalPeerCalls {
         self.hashing.hash_kv(revision).await
     }
 
+    fn applied_index(&self) -> u64 {
+        self.cluster.consensus.status().applied_index
+    }
+
     fn members(&self) -> (u64, Vec<Member>) {
         let members = self.cluster.published.members().to_vec();
         (self.cluster.header.cluster_id, members)

@@ -24,7 +24,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
-use crate::proto::peer::{MembersRequest, VersionRequest, VersionResponse};
+use crate::proto::peer::{MembersRequest, ProgressRequest, VersionRequest, VersionResponse};
 
 /// How long a joining member waits for a response from each URL.
 const JOIN_LIMIT: Duration = Duration::from_secs(5);
@@ -69,6 +69,11 @@ impl Peers {
 
     pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
         answered(self.client(member)?.version(VersionRequest {}).await)
+    }
+
+    pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
+        let response = self.client(member)?.progress(ProgressRequest {}).await;
+        Ok(answered(response)?.applied_index)
     }
 
     /// How long the peer has been connected, or `None` if it is disconnected.

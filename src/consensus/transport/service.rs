@@ -27,8 +27,8 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::peer::peer_server::Peer;
 use crate::proto::peer::{
-    MembersRequest, MembersResponse, PingRequest, PingResponse, RaftFrame, SnapshotPart,
-    SnapshotReply, VersionRequest, VersionResponse,
+    MembersRequest, MembersResponse, PingRequest, PingResponse, ProgressRequest, ProgressResponse,
+    RaftFrame, SnapshotPart, SnapshotReply, VersionRequest, VersionResponse,
 };
 
 /// Capacity of the map that prevents repeated log lines about refusals. It is cleared when full.
@@ -48,6 +48,8 @@ pub trait PeerCalls: Send + Sync + 'static {
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Status>;
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
+
+    fn applied_index(&self) -> u64;
 
     /// The cluster's id and its members.
     fn members(&self) -> (u64, Vec<Member>);
@@ -240,6 +242,15 @@ impl Peer for PeerService {
         self.admit(request.metadata())?;
         let response = self.calls.hash_kv(request.get_ref().revision).await?;
         Ok(Response::new(response))
+    }
+
+    async fn progress(
+        &self,
+        request: Request<ProgressRequest>,
+    ) -> Result<Response<ProgressResponse>, Status> {
+        self.admit(request.metadata())?;
+        let applied_index = self.calls.applied_index();
+        Ok(Response::new(ProgressResponse { applied_index }))
     }
 
     async fn members(

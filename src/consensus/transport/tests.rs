@@ -72,6 +72,10 @@ impl PeerCalls for Calls {
         })
     }
 
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
     fn members(&self) -> (u64, Vec<Member>) {
         (CLUSTER, vec![member_of(self.member_id)])
     }
