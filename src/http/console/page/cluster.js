@@ -1,0 +1,104 @@
+// The view "Cluster": health, members, alarms, slow requests and snapshots. It works without a quorum.
+
+import { call, stream } from "./api.js";
+import { toArray } from "./bytes.js";
+import { badge, button, card, el, facts, fill, note, poll, row, statusLine, table } from "./dom.js";
+import { count, hexId, size } from "./format.js";
+
+/** @typedef {Responses["Console.Health"]} Health @typedef {Responses["Maintenance.Status"]} Status */
+
+/** The browser moves large blobs to disk, so the page holds only this much of a snapshot. */
+const BLOB_BYTES = 8 << 20;
+
+/** @param {import("./route.js").Visit} visit */
+export async function clusterView({ session, signal }) {
+  const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
+  async function refresh() {
+    const [health, status, slow] = await Promise.all([
+      call("Console.Health", {}, signal),
+      call("Maintenance.Status", {}, signal),
+      session.is_unrestricted && call("Console.SlowCalls", {}, signal),
+    ]);
+    fill(overview, overviewOf(health, status));
+    fill(members, ...memberRows(health, status));
+    fill(slowCalls, ...slowCallRows(slow ?? {}));
+  }
+  await refresh();
+  const progress = statusLine("A copy of all data, in etcd's format.");
+  const download = button("Download snapshot", () => downloadSnapshot(progress, signal));
+  const slowColumns = ["Time (UTC)", "Method", "Duration", "Client", "Result", "Steps"];
+  const forRoot = [
+    card("Slow requests of this member", table("Slow requests", slowColumns, slowCalls)),
+    card("Snapshot", el("div", "bar", download, progress)),
+  ];
+  return [
+    poll(signal, refresh),
+    card("Overview", overview),
+    card("Members", table("Members", ["Name", "Role", "State", "Entries behind", "ID", "Client URLs"], members)),
+    ...(session.is_unrestricted ? forRoot : [note("Slow requests and snapshots need the root role.")]),
+  ];
+}
+
+/** @param {Health} health @param {Status} status */
+function overviewOf({ members, alarms = [] }, status) {
+  const nameOf = (/** @type {Int64} */ id = "0") =>
+    members.find(({ member }) => member.ID === id)?.member.name ?? hexId(id);
+  const voters = members.filter(({ member }) => !member.isLearner);
+  const trouble =
+    (2 * voters.filter((voter) => voter.is_reachable).length <= voters.length && badge("No quorum", "bad")) ||
+    (!status.leader && badge("No leader", "bad")) ||
+    (alarms.length > 0 && badge("Alarm", "bad")) ||
+    (members.some((member) => !member.is_reachable) && badge("Degraded", "warn"));
+  return facts({
+    Health: trouble || badge("Healthy", "good"),
+    Leader: status.leader ? nameOf(status.leader) : "none",
+    Alarms: alarms.map(({ alarm, memberID }) => `${alarm} on ${nameOf(memberID)}`).join(", ") || "none",
+    Revision: count(status.header.revision),
+    Term: count(status.raftTerm),
+    Database: size(status.dbSize) + (Number(status.dbSizeQuota) > 0 ? ` of ${size(status.dbSizeQuota)}` : ""),
+    "etcd API": status.version,
+  });
+}
+
+/** @param {Health} health @param {Status} status */
+function memberRows({ members }, { leader, header }) {
+  const newest = Math.max(...members.map(({ applied_index = 0 }) => Number(applied_index)));
+  const byName = members.toSorted((a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? ""));
+  return byName.map(({ member, is_reachable, applied_index }) =>
+    row([
+      `${member.name ?? "not started"}${member.ID === header.member_id ? " (this member)" : ""}`,
+      member.ID === leader ? el("strong", {}, "leader") : (member.isLearner && "learner") || "follower",
+      is_reachable ? badge("reachable", "good") : badge("unreachable", "bad"),
+      applied_index ? count(newest - Number(applied_index)) : "unknown",
+      el("span", "mono", hexId(member.ID)),
+      el("span", "mono", member.clientURLs?.join(" ")),
+    ]),
+  );
+}
+
+/** @param {Responses["Console.SlowCalls"]} response */
+function slowCallRows({ calls = [] }) {
+  return calls.map(({ time, method, microseconds = 0, remote, code, steps }) => {
+    const duration = `${count(Math.round(Number(microseconds) / 1000))} ms`;
+    return row([time.slice(0, 19).replace("T", " "), method.split(".").at(-1), duration, remote, code, steps]);
+  });
+}
+
+/** @param {HTMLElement} progress @param {AbortSignal} signal */
+async function downloadSnapshot(progress, signal) {
+  const chunks = [];
+  let [file, bytes] = [new Blob(), 0];
+  progress.textContent = "Receiving. Leaving this view stops the download.";
+  for await (const { blob = "" } of stream("Maintenance.Snapshot", {}, signal)) {
+    const chunk = toArray(atob(blob));
+    chunks.push(chunk);
+    bytes += chunk.length;
+    if (bytes - file.size < BLOB_BYTES) continue;
+    file = new Blob([file, ...chunks.splice(0)]);
+    progress.textContent = `${size(bytes)} so far. Leaving this view stops the download.`;
+  }
+  const href = URL.createObjectURL(new Blob([file, ...chunks]));
+  signal.addEventListener("abort", () => URL.revokeObjectURL(href));
+  el("a", { href, download: `snapshot-${new Date().toISOString().slice(0, 10)}.db` }).click();
+  progress.textContent = `Received ${size(bytes)}.`;
+}

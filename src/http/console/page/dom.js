@@ -1,0 +1,217 @@
+// Builds elements. Strings always become text nodes, so data is never parsed as markup.
+
+/** @typedef {Node | string | false | undefined} Content */
+
+/**
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
+ * @param {string | Partial<HTMLElementTagNameMap[Tag]>} properties A string is the class.
+ * @param {...Content} children
+ */
+export function el(tag, properties = {}, ...children) {
+  const element = document.createElement(tag);
+  Object.assign(element, typeof properties === "string" ? { className: properties } : properties);
+  fill(element, ...children);
+  return element;
+}
+
+/** @param {Element} element @param {...Content} children */
+export function fill(element, ...children) {
+  element.replaceChildren(...children.filter((child) => child !== false && child !== undefined));
+}
+
+/**
+ * Leaves an unchanged text alone, which screen readers would repeat.
+ * @param {Element} element @param {string} text
+ */
+export function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+/**
+ * Ignores further calls while `action` is running.
+ * @param {() => unknown} action
+ */
+function oneAtATime(action) {
+  let isRunning = false;
+  return async (/** @type {Event} */ event) => {
+    event.preventDefault();
+    if (isRunning) return;
+    isRunning = true;
+    try {
+      await action();
+    } finally {
+      isRunning = false;
+    }
+  };
+}
+
+/** @param {string} text @param {() => unknown} action */
+export const button = (text, action, className = "") =>
+  el("button", { type: "button", className, onclick: oneAtATime(action) }, text);
+
+/** @param {string} className @param {() => unknown} action @param {...Content} children */
+export const form = (className, action, ...children) =>
+  el("form", { className, onsubmit: oneAtATime(action) }, ...children);
+
+/** @param {string} text @param {HTMLElement} input */
+export const field = (text, input) => el("label", "field", el("span", {}, text), input);
+
+/** An input for keys, which phones must not correct. */
+export const keyInput = (value = "", placeholder = "") =>
+  el("input", { className: "mono", value, placeholder, spellcheck: false, autocapitalize: "off" });
+
+/** @param {string} text @param {"good" | "warn" | "bad" | ""} tone */
+export const badge = (text, tone = "") => el("span", `badge ${tone}`, text);
+
+export const note = (text = "") => el("p", "muted", text);
+
+/** A note whose changes are announced by screen readers. */
+export const statusLine = (text = "") => el("p", { className: "muted", role: "status" }, text);
+
+/** @param {unknown} error */
+export const problem = (error) =>
+  el("p", { className: "problem", role: "alert" }, error instanceof Error ? error.message : String(error));
+
+/** @param {string} title @param {...Content} children */
+export const card = (title, ...children) => el("section", "card", el("h2", {}, title), ...children);
+
+/**
+ * Leaves out the facts without a value.
+ * @param {Record<string, Content>} values
+ */
+export function facts(values) {
+  const known = Object.entries(values).filter(([, value]) => value);
+  return el("dl", "facts", ...known.map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
+}
+
+/** @param {Content[]} cells */
+export const row = (cells) => el("tr", {}, ...cells.map((cell) => el("td", {}, cell)));
+
+/**
+ * Scrolls sideways on a narrow screen.
+ * @param {string} name @param {string[]} columns @param {HTMLElement} body
+ */
+export function table(name, columns, body) {
+  const head = el("thead", {}, el("tr", {}, ...columns.map((column) => el("th", {}, column))));
+  return el("div", { className: "scroll", tabIndex: 0, role: "group", ariaLabel: name }, el("table", {}, head, body));
+}
+
+/** A place for content that has to be loaded. Loading new content cancels the previous load. */
+export class Slot {
+  #current = new AbortController();
+  #parent;
+
+  /** @param {AbortSignal} parent Aborted when the slot leaves the page. */
+  constructor(parent, className = "stack") {
+    this.#parent = parent;
+    this.element = el("div", { className, tabIndex: -1 });
+  }
+
+  /**
+   * Shows the result of `load`, or its error.
+   * @param {(signal: AbortSignal) => Content[] | Promise<Content[]>} load
+   */
+  async show(load) {
+    this.#current.abort();
+    this.#current = new AbortController();
+    const signal = AbortSignal.any([this.#parent, this.#current.signal]);
+    this.element.ariaBusy = "true";
+    const content = await (async () => load(signal))().catch((error) => [problem(error)]);
+    if (signal.aborted) return;
+    const hadFocus = this.element.contains(document.activeElement);
+    fill(this.element, ...content);
+    this.element.ariaBusy = null;
+    if (hadFocus) this.element.focus({ preventScroll: true });
+  }
+}
+
+/**
+ * A slot that is loaded once.
+ * @param {AbortSignal} signal @param {Parameters<Slot["show"]>[0]} load
+ */
+export function later(signal, load) {
+  const slot = new Slot(signal);
+  slot.show(load);
+  return slot.element;
+}
+
+/**
+ * A button that appends to `list` until `append` reports that nothing is left.
+ * @param {HTMLElement} list @param {boolean} hasMore @param {() => boolean | Promise<boolean>} append
+ */
+export function moreButton(list, hasMore, append) {
+  const more = button("Show more", async () => {
+    if (await append()) return;
+    if (!list.hasAttribute("tabindex")) list.tabIndex = -1;
+    list.focus({ preventScroll: true });
+    more.remove();
+  });
+  return hasMore && more;
+}
+
+/**
+ * Loads its content when it is opened.
+ * @param {Content[]} summary @param {() => Node} content
+ */
+export function disclosure(summary, content) {
+  const details = el("details", {}, el("summary", {}, ...summary));
+  details.addEventListener("toggle", () => details.append(content()), { once: true });
+  return details;
+}
+
+/**
+ * Opens a form in a dialog, and resolves to whether it was submitted. If `submit` fails, the
+ * dialog stays open and shows the error.
+ * @param {string} title @param {string} action @param {Content[]} content @param {() => unknown} [submit]
+ * @returns {Promise<boolean>}
+ */
+export function ask(title, action, content, submit) {
+  const [dialog, failure] = [el("dialog", { ariaLabel: title }), el("div")];
+  const cancel = button("Cancel", () => dialog.close());
+  const buttons = el("div", "bar end", cancel, el("button", "primary", action));
+  dialog.oncancel = () => !cancel.disabled;
+  const accept = async () => {
+    // A request that has been sent cannot be taken back.
+    cancel.disabled = true;
+    try {
+      await submit?.();
+      dialog.close("submitted");
+    } catch (error) {
+      fill(failure, problem(error));
+      cancel.disabled = false;
+    }
+  };
+  dialog.append(form("stack", accept, el("h2", {}, title), ...content, failure, buttons));
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.onclose = () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "submitted");
+    };
+  });
+}
+
+/** @param {number} milliseconds */
+export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
+
+/**
+ * Repeats `refresh` while the tab is visible. Returns an element that shows its current error.
+ * @param {AbortSignal} signal @param {() => Promise<unknown>} refresh
+ */
+export function poll(signal, refresh, milliseconds = 3000) {
+  const failure = problem("");
+  const repeat = async () => {
+    if (signal.aborted) return;
+    try {
+      if (!document.hidden) await refresh();
+      setText(failure, "");
+    } catch (error) {
+      if (!signal.aborted) setText(failure, `Not up to date: ${/** @type {Error} */ (error).message}`);
+    }
+    setTimeout(repeat, milliseconds);
+  };
+  setTimeout(repeat, milliseconds);
+  return failure;
+}

@@ -1,0 +1,77 @@
+// The dialogs that create, edit and delete a key. Each write is a transaction that first checks
+// that the key is still as the user last saw it.
+
+import { call, get } from "./api.js";
+import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped } from "./bytes.js";
+import { diffOf } from "./diff.js";
+import { ask, el, field, fill, keyInput, note } from "./dom.js";
+import { label } from "./format.js";
+
+/** @typedef {(key: Bytes) => unknown} OnChange */
+
+/** @param {Bytes} prefix @param {OnChange} onChange */
+export async function createKey(prefix, onChange) {
+  const [name, input] = [keyInput(escapeLine(prefix)), valueInput("")];
+  const key = () => parseEscaped(name.value);
+  const isSaved = await ask("New key", "Create", [field("Key", name), input.element], async () => {
+    const request_put = { key: btoa(key()), value: btoa(input.read()) };
+    if (!(await writeIfUnchanged(key(), undefined, { request_put }))) throw new Error("This key already exists.");
+  });
+  if (isSaved) await onChange(key());
+}
+
+/**
+ * @param {KeyValue} version The version to start from. If the key has been deleted, it gets this
+ *   version's lease, so that it cannot outlive its owner.
+ * @param {KeyValue | undefined} seen The current version.
+ * @param {OnChange} onChange
+ */
+export async function editKey(version, seen, onChange) {
+  const [key, value] = [atob(version.key), atob(version.value ?? "")];
+  const [input, conflict] = [valueInput(value), el("div", "stack")];
+  let expected = seen;
+  const isSaved = await ask(`Edit ${label(key)}`, "Save", [input.element, conflict], async () => {
+    const request_put = { key: btoa(key), value: btoa(input.read()), lease: (expected ?? version).lease };
+    if (await writeIfUnchanged(key, expected, { request_put })) return;
+    expected = await get(key, 0);
+    fill(conflict, el("h3", {}, "The other change"), diffOf(seen, expected));
+    throw new Error(`Not saved: somebody has ${expected ? "changed" : "deleted"} this key. Save again to overwrite.`);
+  });
+  if (isSaved || expected !== seen) await onChange(key);
+}
+
+/** @param {KeyValue} seen @param {OnChange} onChange */
+export async function deleteKey(seen, onChange) {
+  const key = atob(seen.key);
+  await ask(`Delete ${label(key)}?`, "Delete", [note("You can restore it until the next compaction.")], async () => {
+    if (await writeIfUnchanged(key, seen, { request_delete_range: { key: seen.key } })) return;
+    throw new Error("Not deleted: somebody has changed this key. Cancel to see the change.");
+  });
+  await onChange(key);
+}
+
+/** @param {Bytes} key @param {KeyValue | undefined} seen @param {object} operation */
+async function writeIfUnchanged(key, seen, operation) {
+  const compare = [{ key: btoa(key), target: "MOD", mod_revision: seen?.mod_revision ?? "0" }];
+  return (await call("KV.Txn", { compare, success: [operation] })).succeeded;
+}
+
+/**
+ * A text area would corrupt invalid UTF-8 and carriage returns, so those are escaped.
+ * @param {Bytes} value
+ */
+function valueInput(value) {
+  const area = el("textarea", { className: "mono", rows: 12, spellcheck: false, autocapitalize: "off" });
+  const escapes = el("input", { type: "checkbox" });
+  const show = (/** @type {Bytes} */ bytes) => {
+    escapes.checked ||= !isPrintable(bytes);
+    area.value = escapes.checked ? escapeText(bytes) : decode(bytes);
+  };
+  show(value);
+  escapes.onchange = () => show(escapes.checked ? encode(area.value) : parseEscaped(area.value));
+  const option = el("label", "check", escapes, "Read \\xNN as a byte, and \\\\ as a backslash");
+  return {
+    element: el("div", "stack", field("Value", area), option),
+    read: () => (escapes.checked ? parseEscaped(area.value) : encode(area.value)),
+  };
+}

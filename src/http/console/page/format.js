@@ -1,0 +1,48 @@
+// Formats numbers, sizes and keys for reading.
+
+import { escapeLine } from "./bytes.js";
+
+/** @typedef {Int64 | number} Amount */
+
+/** Longer keys and values are shortened in lists. */
+const LABEL_BYTES = 200;
+
+export const count = (/** @type {Amount} */ amount = 0) => String(amount).replace(/\B(?=(\d{3})+$)/g, ",");
+
+/** @param {Amount | undefined} amount @param {string} noun */
+export const plural = (amount, noun) => `${count(amount)} ${noun}${Number(amount) === 1 ? "" : "s"}`;
+
+export function size(/** @type {Amount} */ bytes = 0) {
+  const rounded = Number(Math.round(Number(bytes)).toPrecision(3));
+  const power = Math.floor((String(rounded).length - 1) / 3);
+  return `${rounded / 1000 ** power} ${["B", "kB", "MB", "GB", "TB", "PB", "EB"][power]}`;
+}
+
+/**
+ * Empty if nothing has changed.
+ * @param {Growth} [growth]
+ */
+export function rate(growth) {
+  const perMinute = (Number(growth?.change?.bytes) * 60_000) / Number(growth?.milliseconds);
+  return perMinute ? `${perMinute > 0 ? "+" : "−"}${size(Math.abs(perMinute))}/min` : "";
+}
+
+export function duration(/** @type {Amount} */ seconds = 0) {
+  const minutes = Math.floor(Number(seconds) / 60);
+  if (minutes >= 60) return `${count(Math.floor(minutes / 60))} h ${minutes % 60} min`;
+  return minutes ? `${minutes} min ${Number(seconds) % 60} s` : `${seconds} s`;
+}
+
+/** The id of a lease or member, in hex as etcdctl prints it. */
+export const hexId = (/** @type {Int64} */ id = "0") => BigInt(id).toString(16);
+
+/**
+ * One line for a key or value of any size.
+ * @param {Bytes} bytes
+ */
+export function label(bytes) {
+  if (bytes.length <= LABEL_BYTES) return escapeLine(bytes);
+  // Drop the last character if it has several bytes, because it may have been cut.
+  const start = bytes.slice(0, LABEL_BYTES).replace(/[\xc2-\xf4][\x80-\xbf]{0,2}$/, "");
+  return `${escapeLine(start)}… (${size(bytes.length)})`;
+}

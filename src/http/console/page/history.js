@@ -1,0 +1,129 @@
+// The view "History": the differences of a prefix between two revisions, and undoing them.
+
+import { call, connection, get } from "./api.js";
+import { prefixRange } from "./bytes.js";
+import { diffOf } from "./diff.js";
+import {
+  ask,
+  badge,
+  button,
+  card,
+  disclosure,
+  el,
+  field,
+  later,
+  moreButton,
+  note,
+  Slot,
+  sleep,
+  statusLine,
+} from "./dom.js";
+import { count, label, plural } from "./format.js";
+import { keyLink, prefixForm, remember } from "./route.js";
+
+/** @typedef {{prefix: Bytes, from: number, to: number}} Comparison */
+
+/** The differences are loaded once a slider has rested this long. */
+const REST_MILLISECONDS = 80;
+
+/** @param {import("./route.js").Visit} visit */
+export function historyView({ prefix, session, signal, ...place }) {
+  const results = new Slot(signal, "card");
+  const to = revisionSlider("To revision", session, (revision) => compare(Math.min(from.get(), revision), revision));
+  const from = revisionSlider("From revision", session, (revision) => compare(revision, Math.max(to.get(), revision)));
+
+  /** @param {number} first @param {number} last */
+  function compare(first, last) {
+    from.set(first);
+    to.set(last);
+    results.show(async (signal) => {
+      await sleep(REST_MILLISECONDS);
+      signal.throwIfAborted();
+      const comparison = { prefix, from: from.get(), to: to.get() };
+      remember("history", comparison);
+      return differencesPanel(comparison, signal);
+    });
+  }
+
+  const last = Number(place.to ?? session.revision);
+  compare(Number(place.from ?? last - 1), last);
+  const kept = `Revisions ${count(session.oldest_revision)} to ${count(session.revision)} are kept`;
+  return [prefixForm("history", prefix), card(kept, from.element, to.element), results.element];
+}
+
+/**
+ * A slider with a field for the exact number. The slider limits both to the kept revisions.
+ * @param {string} name @param {Session} session @param {(revision: number) => void} onMove
+ */
+function revisionSlider(name, { oldest_revision: min, revision: max }, onMove) {
+  const slider = el("input", { type: "range", min, max, ariaLabel: name, oninput: () => onMove(slider.valueAsNumber) });
+  const exact = el("input", { type: "number", min, max, onchange: () => onMove(Number(exact.value)) });
+  return {
+    element: el("div", "bar slider", field(name, exact), slider),
+    get: () => slider.valueAsNumber,
+    set(/** @type {number} */ revision) {
+      slider.value = String(revision);
+      exact.value = slider.value;
+    },
+  };
+}
+
+/** @param {Comparison} comparison */
+const requestFor = ({ prefix, from, to }) => ({ ...prefixRange(prefix), from_revision: from, to_revision: to });
+
+/** @param {Comparison} comparison @param {AbortSignal} signal */
+async function differencesPanel(comparison, signal) {
+  const [request, list, title, status] = [requestFor(comparison), el("div", "rows"), el("h2", "grow"), statusLine()];
+  async function append() {
+    for (const shown = list.children.length; request.key && list.children.length === shown; ) {
+      const { differences = [], next = "" } = await call("Console.Differences", request, signal);
+      list.append(...differences.map((difference) => differenceRow(difference, comparison, signal)));
+      request.key = next;
+    }
+    title.textContent = `${request.key && "At least "}${plural(list.children.length, "difference")}`;
+    return request.key !== "";
+  }
+  const more = moreButton(list, await append(), append);
+  const undo = button(
+    `Restore revision ${count(comparison.from)}`,
+    () => restore(comparison, status, signal),
+    "primary",
+  );
+  return [el("div", "bar", title, connection.isWritable && list.hasChildNodes() && undo), status, list, more];
+}
+
+/** @param {Difference} difference @param {Comparison} comparison @param {AbortSignal} signal */
+function differenceRow({ key: encoded, is_created, is_deleted }, { from, to }, signal) {
+  const key = atob(encoded);
+  const kind = (is_created && badge("created", "good")) || (is_deleted && badge("deleted", "bad"));
+  const load = async () => [diffOf(await get(key, from, signal), await get(key, to, signal)), keyLink(key)];
+  return disclosure([kind ?? badge("changed", "warn"), el("span", "mono", label(key))], () => later(signal, load));
+}
+
+/** @param {Comparison} comparison @param {HTMLElement} status @param {AbortSignal} signal */
+async function restore(comparison, status, signal) {
+  const [scope, from, to] = [label(comparison.prefix) || "all keys", count(comparison.from), count(comparison.to)];
+  const warning = [
+    el("p", {}, `This undoes every difference between revisions ${from} and ${to}. Created keys are deleted.`),
+    note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
+  ];
+  if (!(await ask(`Restore ${scope} to revision ${from}?`, "Restore", warning))) return;
+  const differences = requestFor(comparison);
+  let totals = [0, 0, 0, 0];
+  const report = (/** @type {string} */ state) => {
+    const names = ["put back", "deleted", "skipped (lease ended)", "skipped (changed again)"];
+    const counts = names.flatMap((name, index) => (totals[index] || !index ? `${count(totals[index])} ${name}` : []));
+    status.textContent = `${state}: ${counts.join(", ")}.`;
+  };
+  try {
+    while (differences.key) {
+      report("Restoring");
+      const page = await call("Console.Restore", { differences }, signal);
+      const done = [page.put, page.deleted, page.lease_ended, page.changed_meanwhile];
+      totals = totals.map((total, index) => total + Number(done[index] ?? 0));
+      differences.key = page.next ?? "";
+    }
+  } finally {
+    report(differences.key ? "Stopped after at least" : "Restored");
+  }
+}

@@ -1,0 +1,99 @@
+// The view "Keys": the tree or the results of a search, beside the selected key or prefix.
+
+import { call, connection, hasCode, PERMISSION_DENIED } from "./api.js";
+import { parseEscaped } from "./bytes.js";
+import { button, el, facts, field, fill, form, keyInput, note, poll, problem, Slot } from "./dom.js";
+import { count, label, plural, rate, size } from "./format.js";
+import { link, prefixForm, remember } from "./route.js";
+import { Tree } from "./tree.js";
+
+/** @param {import("./route.js").Visit} visit */
+export async function keysView(visit) {
+  const { prefix, signal } = visit;
+  const [list, detail] = [new Slot(signal, "card"), new Slot(signal, "card detail")];
+  /** @type {Tree | undefined} */
+  let tree;
+
+  /** @param {Bytes} key */
+  async function select(key, isPrefix = false) {
+    remember("keys", { prefix, key: isPrefix ? "" : key });
+    if (isPrefix) return detail.show((signal) => prefixPanel(key, showChange, signal));
+    await detail.show(async (signal) => (await import("./key.js")).keyPanel(key, showChange, { ...visit, signal }));
+    // On a phone the panel is below the tree.
+    detail.element.firstElementChild?.scrollIntoView({ block: "nearest" });
+  }
+
+  /** @type {(key: Bytes) => Promise<unknown>} */
+  const showChange = (key) => Promise.all([select(key), tree?.refresh()]);
+
+  const [text, inValues] = [keyInput("", "part of a key"), el("input", { type: "checkbox" })];
+  function showList() {
+    return list.show(async (signal) => {
+      tree = text.value ? undefined : new Tree(prefix, select, signal);
+      if (tree) return treePanel(tree, visit.session);
+      const query = { prefix, text: parseEscaped(text.value), inValues: inValues.checked };
+      return (await import("./search.js")).searchPanel(query, select, signal);
+    });
+  }
+  text.type = "search";
+  text.oninput = () => text.value || showList();
+  const search = [field("Search", text), el("label", "check", inValues, "Values too"), el("button", {}, "Find")];
+
+  // Drawing an empty frame first would delay the tree.
+  await showList();
+  signal.throwIfAborted();
+  select(visit.key || prefix, !visit.key);
+  return [
+    el("div", "bar wide", prefixForm("keys", prefix), form("bar grow", showList, ...search)),
+    el("div", "split", list.element, detail.element),
+  ];
+}
+
+/** @param {Tree} tree @param {Session} session */
+async function treePanel(tree, { user }) {
+  try {
+    await tree.start();
+  } catch (error) {
+    if (!user || !hasCode(error, PERMISSION_DENIED)) throw error;
+    const permissions = await (await import("./users.js")).permissionsOf(user, tree.signal);
+    return [problem("You may not read all keys with this prefix."), el("h2", {}, "Your permissions"), permissions];
+  }
+  const deleted = el("input", { type: "checkbox" });
+  deleted.onchange = () => {
+    tree.showsDeleted = deleted.checked;
+    tree.refresh();
+  };
+  const columns = [el("span", "growth", "Growth"), el("span", "count", "Count"), el("span", {}, "Size")];
+  const head = el("div", "tree-head", el("label", "check", deleted, "Show deleted"), ...columns);
+  return [poll(tree.signal, () => tree.refresh()), el("div", "tree", head, tree.element, note("No keys."))];
+}
+
+/** @param {Bytes} prefix @param {(key: Bytes) => unknown} onChange @param {AbortSignal} signal */
+async function prefixPanel(prefix, onChange, signal) {
+  const figures = el("div", "large");
+  async function refresh() {
+    const [{ usage = {}, growth }, { quotas }] = await Promise.all([
+      call("Space.Usage", { prefix: btoa(prefix) }, signal),
+      call("Space.QuotaList", {}, signal),
+    ]);
+    const quota = quotas?.find((each) => atob(each.quota.prefix ?? "") === prefix)?.quota;
+    const values = {
+      Keys: count(usage.keys),
+      Size: size(usage.bytes),
+      Growth: growth ? rate(growth) || "none" : "measuring",
+      History: `${size(usage.history_bytes)} in ${plural(usage.history_versions, "version")}`,
+      "Key quota": quota?.max_keys && count(quota.max_keys),
+      "Size quota": quota?.max_bytes && size(quota.max_bytes),
+    };
+    fill(figures, facts(values));
+  }
+  await refresh();
+  const create = async () => (await import("./editor.js")).createKey(prefix, onChange);
+  const actions = [
+    connection.isWritable && button("New key", create, "primary"),
+    link("Compare revisions", "history", { prefix }, "button"),
+    link("Watch", "live", { prefix }, "button"),
+  ];
+  const title = prefix ? el("h2", "mono", label(prefix)) : el("h2", {}, "All keys");
+  return [title, poll(signal, refresh), figures, el("div", "bar", ...actions)];
+}

@@ -1,0 +1,100 @@
+// The view "Live": the latest changes of a prefix.
+//
+// Only the last events are kept, and the table is drawn a few times a second. So memory and
+// drawing time do not depend on how busy the prefix is.
+
+import { CallError, call, hasCode, stream, UNAVAILABLE } from "./api.js";
+import { prefixRange } from "./bytes.js";
+import { badge, button, el, fill, note, poll, problem, row, setText, sleep, statusLine, table } from "./dom.js";
+import { count, label, plural } from "./format.js";
+import { keyLink, prefixForm, revisionLink } from "./route.js";
+
+const KEPT_EVENTS = 100;
+const DRAW_MILLISECONDS = 250;
+const RECONNECT_MILLISECONDS = 1000;
+
+/** @param {import("./route.js").Visit} visit */
+export function liveView({ prefix, session, signal }) {
+  // Screen readers announce only the state of the connection. Events would drown everything else.
+  const [body, state, counter] = [el("tbody"), statusLine("Connecting…"), note()];
+  /** @type {WatchEvent[]} */
+  let undrawn = [];
+  let [total, isPaused] = [0, false];
+
+  const pause = button("Pause", () => {
+    isPaused = !isPaused;
+    pause.textContent = isPaused ? "Resume" : "Pause";
+  });
+
+  async function draw() {
+    setText(counter, plural(total, "change"));
+    // A focused link must not disappear.
+    if (isPaused || body.contains(document.activeElement)) return;
+    for (const event of undrawn.splice(0)) body.prepend(eventRow(event, prefix));
+    while (body.rows.length > KEPT_EVENTS) body.deleteRow(-1);
+  }
+
+  /** @param {WatchEvent[]} events */
+  function keep(events) {
+    total += events.length;
+    undrawn = undrawn.concat(events).slice(-KEPT_EVENTS);
+  }
+
+  const head = el("div", "bar", el("h2", "grow", "Latest changes"), state, counter, pause);
+  watch(prefix, session.revision, keep, state, signal).catch((error) => signal.aborted || fill(head, problem(error)));
+  const changes = table("Changes", ["Revision", "Event", "Key", "Value"], body);
+  return [prefixForm("live", prefix), el("section", "card live", head, poll(signal, draw, DRAW_MILLISECONDS), changes)];
+}
+
+/**
+ * Reports each event after `revision` once, also across broken connections.
+ * @param {Bytes} prefix @param {Int64} revision @param {(events: WatchEvent[]) => void} onEvents
+ * @param {HTMLElement} state @param {AbortSignal} signal
+ */
+async function watch(prefix, revision, onEvents, state, signal) {
+  // With fragments, a deletion of a million keys does not arrive as one message.
+  const create_request = { ...prefixRange(prefix), start_revision: Number(revision) + 1, fragment: true };
+  // Events from `start_revision` on that were reported before their last fragment arrived.
+  let reported = 0;
+  let gap = "";
+  for (;;) {
+    try {
+      // Asks for the password if the token has expired. A watch would only be cancelled.
+      await call("Console.Session", {}, signal);
+      let received = 0;
+      for await (const { events = [], ...response } of stream("Watch.Watch", { create_request }, signal)) {
+        if (response.compact_revision) {
+          [create_request.start_revision, reported] = [Number(response.compact_revision), 0];
+          gap = `. Changes before revision ${count(response.compact_revision)} may be missing: they were compacted.`;
+          break;
+        }
+        if (response.canceled) {
+          throw new CallError({ message: response.cancel_reason ?? "The server has cancelled the watch." });
+        }
+        setText(state, `Watching${gap}`);
+        onEvents(events.slice(Math.max(0, reported - received)));
+        received += events.length;
+        reported = Math.max(reported, received);
+        if (events.length && !response.fragment) {
+          create_request.start_revision = Number(events.at(-1)?.kv.mod_revision) + 1;
+          [reported, received] = [reported - received, 0];
+        }
+      }
+    } catch (error) {
+      if (!hasCode(error, UNAVAILABLE)) throw error;
+    }
+    setText(state, "Reconnecting…");
+    await sleep(RECONNECT_MILLISECONDS);
+  }
+}
+
+/** @param {WatchEvent} event @param {Bytes} prefix */
+function eventRow({ type, kv }, prefix) {
+  const put = kv.version === "1" ? badge("created", "good") : badge("changed", "warn");
+  return row([
+    revisionLink(count(kv.mod_revision), prefix, kv.mod_revision),
+    type === "DELETE" ? badge("deleted", "bad") : put,
+    keyLink(atob(kv.key)),
+    el("span", "mono muted", label(atob(kv.value ?? ""))),
+  ]);
+}

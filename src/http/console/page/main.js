@@ -1,0 +1,88 @@
+// The frame of the console: the header, and the view that the address names.
+//
+// A view is a function from a `Visit` to elements. The visit's signal is aborted when the user
+// leaves the view, which ends its calls and timers.
+
+import { call, connection } from "./api.js";
+import { badge, button, el, fill, problem, Slot } from "./dom.js";
+import { keysView } from "./keys.js";
+import { signIn } from "./login.js";
+import { address, currentRoute } from "./route.js";
+
+/** Only the first view is loaded at the start. */
+const VIEWS = [
+  { name: "keys", title: "Keys", load: async () => keysView },
+  { name: "history", title: "History", load: async () => (await import("./history.js")).historyView },
+  { name: "live", title: "Live", load: async () => (await import("./live.js")).liveView },
+  { name: "cluster", title: "Cluster", load: async () => (await import("./cluster.js")).clusterView },
+  { name: "leases", title: "Leases", load: async () => (await import("./leases.js")).leasesView },
+  { name: "users", title: "Users", load: async () => (await import("./users.js")).usersView },
+];
+
+const links = VIEWS.map(({ title }) => el("a", {}, title));
+const [account, failure, heading] = [el("div", "bar"), el("div", "toast"), el("h1", "unseen")];
+const content = new Slot(new AbortController().signal);
+
+function showView() {
+  const { view: name, place } = currentRoute();
+  const view = VIEWS.find((each) => each.name === name) ?? VIEWS[0];
+  for (const [index, each] of VIEWS.entries()) {
+    links[index].href = address(each.name, { prefix: place.prefix });
+    links[index].ariaCurrent = each === view ? "page" : null;
+  }
+  heading.textContent = view.title;
+  document.title = `${view.title} · stele`;
+  fill(failure);
+  content.show(async (signal) => {
+    const [build, session] = await Promise.all([view.load(), loadSession()]);
+    return build({ prefix: "", ...place, session, signal });
+  });
+}
+
+async function loadSession() {
+  const session = await call("Console.Session", {});
+  fill(
+    account,
+    !connection.isWritable && badge("read-only"),
+    session.user && el("span", {}, session.user),
+    session.user && (connection.token ? button("Sign out", () => location.reload()) : signInButton()),
+  );
+  return session;
+}
+
+const signInButton = () => button("Sign in", async () => (await signIn()) && showView());
+
+connection.signIn = async () => {
+  if (await signIn()) {
+    await loadSession();
+    return true;
+  }
+  // Close the view, or its next refresh would ask again.
+  fill(account, signInButton());
+  content.show(() => [problem("Sign in to continue.")]);
+  return false;
+};
+
+const { style } = document.documentElement;
+style.colorScheme = localStorage.getItem("stele-theme") ?? "";
+const theme = button("◐", () => {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  style.colorScheme = (style.colorScheme || system) === "dark" ? "light" : "dark";
+  localStorage.setItem("stele-theme", style.colorScheme);
+});
+theme.title = theme.ariaLabel = "Switch between light and dark";
+
+// Every failed action that does not show its own error ends here.
+addEventListener("unhandledrejection", (event) => {
+  if (event.reason?.name === "AbortError") return event.preventDefault();
+  const dismiss = button("Dismiss", () => fill(failure));
+  fill(failure, problem(event.reason), dismiss);
+});
+addEventListener("hashchange", showView);
+
+const brand = el("span", "brand", el("img", { src: "icon.svg", alt: "", width: 22, height: 22 }), "stele");
+document.body.append(
+  el("header", {}, brand, el("nav", {}, ...links), el("div", "bar", account, theme)),
+  el("main", {}, heading, content.element, failure),
+);
+showView();

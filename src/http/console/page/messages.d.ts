@@ -1,0 +1,72 @@
+// The server's responses, as far as the page reads them. Only the type checker uses this file.
+// As in protobuf's JSON mapping, fields with default values are missing.
+
+/** A key or value, with one character per byte. Such strings compare like the keys themselves. */
+type Bytes = string;
+type Base64 = string;
+/** In decimal. */
+type Int64 = string;
+
+type KeyValue = {
+  key: Base64;
+  value?: Base64;
+  create_revision?: Int64;
+  mod_revision: Int64;
+  version?: Int64;
+  lease?: Int64;
+};
+type WatchEvent = { type?: "DELETE"; kv: KeyValue };
+type Usage = { keys?: Int64; bytes?: Int64; history_versions?: Int64; history_bytes?: Int64 };
+type Growth = { change?: Usage; milliseconds: Int64 };
+type TreeChild = { key: Base64; is_prefix?: true; usage?: Usage; growth?: Growth };
+type Difference = { key: Base64; is_created?: true; is_deleted?: true };
+type Permission = { permType?: "WRITE" | "READWRITE"; key?: Base64; range_end?: Base64 };
+type Member = { ID: Int64; name?: string; clientURLs?: string[]; isLearner?: true };
+type Session = { user?: string; is_unrestricted?: true; oldest_revision: Int64; revision: Int64 };
+
+type Responses = {
+  "Auth.Authenticate": { token: string };
+  "Auth.RoleGet": { perm?: Permission[] };
+  "Auth.RoleList": { roles?: string[] };
+  "Auth.UserGet": { roles?: string[] };
+  "Auth.UserList": { users?: string[] };
+  "Console.Differences": { differences?: Difference[]; next?: Base64 };
+  "Console.Health": {
+    members: { member: Member; is_reachable?: true; applied_index?: Int64 }[];
+    alarms?: { memberID?: Int64; alarm: string }[];
+  };
+  "Console.Leases": {
+    leases?: { ID: Int64; TTL?: Int64; grantedTTL?: Int64; keys?: Base64[] }[];
+    next?: Int64;
+    total?: Int64;
+  };
+  "Console.Locks": { names?: Base64[]; is_incomplete?: true };
+  "Console.Restore": { put?: Int64; deleted?: Int64; lease_ended?: Int64; changed_meanwhile?: Int64; next?: Base64 };
+  "Console.Search": { keys?: Base64[]; next?: Base64; searched_keys?: Int64 };
+  "Console.Session": Session;
+  "Console.SlowCalls": {
+    calls?: { time: string; method: string; microseconds?: Int64; remote?: string; code: string; steps?: string }[];
+  };
+  "Console.Versions": { versions?: { revision: Int64; is_deletion?: true }[]; next?: Int64 };
+  "KV.Range": { kvs?: KeyValue[]; count?: Int64 };
+  "KV.Txn": { succeeded?: true };
+  "Maintenance.Snapshot": { blob?: Base64 };
+  "Maintenance.Status": {
+    header: { member_id: Int64; revision: Int64 };
+    version: string;
+    leader?: Int64;
+    raftTerm?: Int64;
+    dbSize?: Int64;
+    dbSizeQuota?: Int64;
+  };
+  "Space.Children": { children?: TreeChild[]; next?: Base64 };
+  "Space.QuotaList": { quotas?: { quota: { prefix?: Base64; max_keys?: Int64; max_bytes?: Int64 } }[] };
+  "Space.Usage": { usage?: Usage; growth?: Growth };
+  "Watch.Watch": {
+    events?: WatchEvent[];
+    fragment?: true;
+    canceled?: true;
+    cancel_reason?: string;
+    compact_revision?: Int64;
+  };
+};

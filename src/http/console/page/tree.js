@@ -1,0 +1,202 @@
+// The tree of prefixes, with the keyboard operation of ARIA's tree pattern.
+//
+// An open prefix holds one page of its children, so the cost of the tree does not depend on the
+// number of keys. Rows keep their elements across refreshes, and with them the focus.
+
+import { call } from "./api.js";
+import { el, setText } from "./dom.js";
+import { label, plural, rate, size } from "./format.js";
+
+/**
+ * @typedef {object} Level An open prefix.
+ * @property {Base64[]} starts The first keys of the pages so far. The last one is shown.
+ * @property {Responses["Space.Children"]} page
+ *
+ * @typedef {object} Row A key, a prefix, or a step to another page.
+ * @property {string} id
+ * @property {Bytes} parent
+ * @property {number} depth
+ * @property {string} name
+ * @property {Bytes} [prefix] Set if the row can be opened.
+ * @property {TreeChild} [child]
+ * @property {number} [share] Its part of the page's bytes.
+ * @property {() => unknown} activate
+ */
+
+/** A prefix without siblings is opened at the start, down to this depth. */
+const AUTO_OPEN_LEVELS = 3;
+
+export class Tree {
+  element = el("div", { role: "tree", ariaLabel: "Keys", onkeydown: (event) => this.#press(event) });
+  showsDeleted = false;
+  /** @type {Map<Bytes, Level>} */
+  #levels = new Map();
+  /** @type {Map<string, HTMLElement>} */
+  #elements = new Map();
+  /** @type {Row[]} */
+  #rows = [];
+  /** The index of the row that Tab reaches. */
+  #active = 0;
+  #selected = "";
+
+  /** @param {Bytes} root @param {(key: Bytes, isPrefix: boolean) => void} onSelect @param {AbortSignal} signal */
+  constructor(root, onSelect, signal) {
+    this.root = root;
+    this.onSelect = onSelect;
+    this.signal = signal;
+  }
+
+  async start() {
+    for (let prefix = this.root, depth = 0; depth < AUTO_OPEN_LEVELS; depth++) {
+      const [first, second] = (await this.#open(prefix)).children ?? [];
+      if (second || !first?.is_prefix) return;
+      prefix = atob(first.key);
+    }
+  }
+
+  async refresh() {
+    for (const [prefix, level] of this.#levels) level.page = await this.#fetch(prefix, level.starts);
+    this.#render();
+  }
+
+  /** @param {Bytes} prefix @param {Base64[]} starts @returns {Promise<Level["page"]>} */
+  async #fetch(prefix, starts) {
+    const request = { prefix: btoa(prefix), start: starts.at(-1), include_deleted: this.showsDeleted };
+    const page = await call("Space.Children", request, this.signal);
+    return request.include_deleted === this.showsDeleted ? page : this.#fetch(prefix, starts);
+  }
+
+  /** @param {Bytes} prefix @param {Base64[]} starts */
+  async #open(prefix, starts = []) {
+    const page = await this.#fetch(prefix, starts);
+    this.#forget(prefix);
+    this.#levels.set(prefix, { starts, page });
+    this.#render();
+    return page;
+  }
+
+  /** @param {Bytes} prefix */
+  #forget(prefix) {
+    for (const open of this.#levels.keys()) if (open.startsWith(prefix)) this.#levels.delete(open);
+  }
+
+  /** @param {Bytes} prefix */
+  async #toggle(prefix) {
+    if (!this.#levels.has(prefix)) return this.#open(prefix);
+    this.#forget(prefix);
+    this.#render();
+  }
+
+  /** @param {Bytes} parent @param {number} depth @returns {Generator<Row>} */
+  *#rowsBelow(parent, depth) {
+    const level = this.#levels.get(parent);
+    if (!level) return;
+    const { children = [], next } = level.page;
+    /** @param {string} name @param {Base64[]} starts */
+    const step = (name, starts) => {
+      const activate = async () => {
+        await this.#open(parent, starts);
+        this.#focus(this.#rows.findIndex((row) => row.parent === parent));
+      };
+      return { id: `${name} ${parent}`, parent, depth, name, activate };
+    };
+    if (level.starts.length) yield step("Previous page", level.starts.slice(0, -1));
+    const total = children.reduce((sum, child) => sum + Number(child.usage?.bytes ?? 0), 0);
+    for (const child of children) {
+      const key = atob(child.key);
+      const [id, prefix] = child.is_prefix ? [`prefix ${key}`, key] : [`key ${key}`];
+      const activate = () => {
+        this.#selected = id;
+        if (prefix) this.#toggle(prefix);
+        else this.#render();
+        this.onSelect(key, Boolean(prefix));
+      };
+      const [name, share] = [label(key.slice(parent.length) || key), Number(child.usage?.bytes) / total];
+      yield { id, parent, depth, name, prefix, child, share, activate };
+      if (prefix) yield* this.#rowsBelow(prefix, depth + 1);
+    }
+    if (next) yield step("Next page", [...level.starts, next]);
+  }
+
+  #render() {
+    const [activeId, hadFocus] = [this.#rows[this.#active]?.id, this.element.contains(document.activeElement)];
+    this.#rows = [...this.#rowsBelow(this.root, 1)];
+    const indexes = new Map(this.#rows.map((row, index) => [row.id, index]));
+    this.#active = indexes.get(activeId) ?? Math.max(0, Math.min(this.#active, this.#rows.length - 1));
+    for (const [id, element] of this.#elements) {
+      if (!indexes.has(id) && this.#elements.delete(id)) element.remove();
+    }
+    let following = this.element.firstChild;
+    for (const [index, row] of this.#rows.entries()) {
+      const element = this.#elements.get(row.id) ?? this.element.insertBefore(createRow(row), following);
+      following = element.nextSibling;
+      this.#elements.set(row.id, element);
+      element.tabIndex = index === this.#active ? 0 : -1;
+      element.ariaSelected = String(row.id === this.#selected);
+      element.ariaExpanded = row.prefix ? String(this.#levels.has(row.prefix)) : null;
+      element.onclick = () => {
+        this.#focus(index);
+        row.activate();
+      };
+      if (row.child) showFigures(element, row, row.child);
+    }
+    if (hadFocus && !indexes.has(activeId)) this.#focus(this.#active);
+  }
+
+  /**
+   * Does nothing if there is no such row.
+   * @param {number} index
+   */
+  #focus(index) {
+    const element = this.#elements.get(this.#rows[index]?.id);
+    if (!element) return;
+    this.element.children[this.#active].setAttribute("tabindex", "-1");
+    this.#active = index;
+    element.tabIndex = 0;
+    element.focus();
+  }
+
+  /** @param {KeyboardEvent} event */
+  #press(event) {
+    const [rows, index] = [this.#rows, this.#active];
+    const { prefix, parent, activate } = rows[index];
+    const isOpen = prefix !== undefined && this.#levels.has(prefix);
+    const action = {
+      ArrowDown: () => this.#focus(index + 1),
+      ArrowUp: () => this.#focus(index - 1),
+      ArrowRight: () => (isOpen ? this.#focus(index + 1) : prefix && this.#toggle(prefix)),
+      ArrowLeft: () => (isOpen ? this.#toggle(prefix) : this.#focus(rows.findIndex((row) => row.prefix === parent))),
+      Home: () => this.#focus(0),
+      End: () => this.#focus(rows.length - 1),
+      Enter: activate,
+      " ": activate,
+    }[event.key];
+    if (!action || event.altKey || event.ctrlKey || event.metaKey) return;
+    event.preventDefault();
+    action();
+  }
+}
+
+/** @param {Row} row */
+function createRow({ name, depth, child }) {
+  const cells = [
+    el("span", child ? "mono" : "step", name),
+    el("span", "growth"),
+    el("span", "count"),
+    el("span", "share"),
+  ];
+  const element = el("div", { role: "treeitem", ariaLevel: String(depth) }, ...cells);
+  element.style.setProperty("--depth", String(depth));
+  return element;
+}
+
+/** @param {HTMLElement} element @param {Row} row @param {TreeChild} child */
+function showFigures(element, { prefix, share }, { usage = {}, growth }) {
+  const [, growthCell, keysCell, sizeCell] = element.children;
+  const bytes = usage.keys ? size(usage.bytes) : "deleted";
+  setText(growthCell, rate(growth));
+  setText(keysCell, prefix ? plural(usage.keys, "key") : "");
+  setText(sizeCell, bytes);
+  element.style.setProperty("--share", String(share || 0));
+  element.classList.toggle("deleted", !usage.keys);
+}

@@ -1,0 +1,64 @@
+// The view "Users": users with their roles, and roles with their permissions. Users without the
+// root role see only their own.
+
+import { call } from "./api.js";
+import { encode, prefixRange } from "./bytes.js";
+import { card, el, moreButton, note, row, table } from "./dom.js";
+import { label } from "./format.js";
+import { keyLink, link } from "./route.js";
+
+/** Each row costs a call. */
+const PAGE_ROWS = 50;
+const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+
+/** @param {import("./route.js").Visit} visit */
+export async function usersView({ session: { user, is_unrestricted }, signal }) {
+  if (user && !is_unrestricted) return [card("Your permissions", await permissionsOf(user, signal))];
+  const { users = [] } = await call("Auth.UserList", {}, signal);
+  const { roles = [] } = await call("Auth.RoleList", {}, signal);
+  const userTable = await namesTable(["User", "Roles"], users, async (name) => {
+    const { roles = [] } = await call("Auth.UserGet", { name }, signal);
+    return roles.map(encode).map(label).join(", ");
+  });
+  return [
+    !user && note("Authentication is off, so every client has full access."),
+    card("Users", userTable),
+    card("Roles", await roleTable(roles, signal)),
+  ];
+}
+
+/** @param {string} name @param {AbortSignal} signal */
+export async function permissionsOf(name, signal) {
+  return roleTable((await call("Auth.UserGet", { name }, signal)).roles ?? [], signal);
+}
+
+/** @param {string[]} roles @param {AbortSignal} signal */
+function roleTable(roles, signal) {
+  return namesTable(["Role", "Permissions"], roles, async (role) => {
+    if (role === "root") return "everything";
+    const { perm = [] } = await call("Auth.RoleGet", { role }, signal);
+    const lines = perm.map((each) => el("span", {}, `${ACCESS[each.permType ?? "READ"]} `, ...keysOf(each)));
+    return el("div", "lines", ...lines);
+  });
+}
+
+/** @param {Permission} permission */
+function keysOf({ key = "", range_end = "" }) {
+  const [start, end] = [atob(key), atob(range_end)];
+  if (!end) return ["key ", keyLink(start)];
+  if (end === "\0") return [start <= "\0" ? "all keys" : `from ${label(start)} on`];
+  if (prefixRange(start).range_end !== range_end) return [`from ${label(start)} to before ${label(end)}`];
+  return ["prefix ", link(label(start), "keys", { prefix: start }, "mono")];
+}
+
+/** @param {string[]} columns @param {string[]} names @param {(name: string) => Promise<Node | string>} describe */
+async function namesTable(columns, names, describe) {
+  const body = el("tbody");
+  async function append() {
+    const page = names.slice(body.rows.length, body.rows.length + PAGE_ROWS);
+    body.append(...(await Promise.all(page.map(async (name) => row([label(encode(name)), await describe(name)])))));
+    return body.rows.length < names.length;
+  }
+  const list = table(`${columns[0]}s`, columns, body);
+  return el("div", "stack", list, moreButton(list, await append(), append));
+}

@@ -1,0 +1,92 @@
+// Shows a value as text, JSON, hex or a Kubernetes object.
+
+import { decode, hex, hexEscapes, UNPRINTABLE } from "./bytes.js";
+import { button, el, facts, fill, moreButton, note } from "./dom.js";
+import { kubernetesObject } from "./kubernetes.js";
+
+/** A long text is shown in parts, each twice as long as the one before. A megabyte at once would block the page. */
+const FIRST_PART_CHARACTERS = 16_384;
+
+/** Deeper levels of JSON are not indented further, or the text would grow with the square of the depth. */
+const MAX_INDENT = 20;
+
+/** @param {Bytes} value */
+export function valueViewer(value) {
+  if (!value) return note("The value is empty.");
+  const text = decode(value);
+  const [json, object] = [indentJson(text), kubernetesObject(value)];
+  const formats = {
+    ...(object && { Kubernetes: () => el("div", "block", facts(object)) }),
+    ...(json && { JSON: () => textBlock(json) }),
+    Text: () => textBlock(text),
+    Hex: () => textBlock(hexDump(value), "hex"),
+  };
+  const body = el("div");
+  const choices = Object.entries(formats).map(([name, render]) =>
+    button(name, () => {
+      for (const choice of choices) choice.ariaPressed = String(choice.textContent === name);
+      fill(body, render());
+    }),
+  );
+  choices[0].click();
+  return el("div", "stack", el("div", { className: "choices", role: "group", ariaLabel: "Format" }, ...choices), body);
+}
+
+/**
+ * Shows decoded text. Unprintable bytes appear as highlighted escapes.
+ * @param {string} text @param {(part: string) => (Node | string)[]} render
+ */
+export function textBlock(text, className = "", render = markEscapes) {
+  const block = el("pre", { className: `block ${className}`, tabIndex: 0 });
+  let shown = 0;
+  function append() {
+    let end = 2 * shown + FIRST_PART_CHARACTERS;
+    // End with a line if one ends soon, and never within a surrogate pair.
+    end += text.slice(end, end + FIRST_PART_CHARACTERS).indexOf("\n") + 1;
+    if ((text.codePointAt(end - 1) ?? 0) > 0xffff) end++;
+    for (const node of render(text.slice(shown, end))) block.append(node);
+    shown = end;
+    return shown < text.length;
+  }
+  return el("div", "stack", block, moreButton(block, append(), append));
+}
+
+/** @param {string} text */
+export function markEscapes(text) {
+  return text.split(UNPRINTABLE).map((part, index) => (index % 2 ? el("mark", {}, hexEscapes(part)) : part));
+}
+
+/**
+ * Returns undefined unless the text is a JSON object or array. Only white space is changed:
+ * `JSON.stringify` would round large numbers and drop repeated names.
+ * @param {string} text
+ */
+export function indentJson(text) {
+  try {
+    if (!(JSON.parse(text) instanceof Object)) return undefined;
+  } catch {
+    return undefined;
+  }
+  let depth = 0;
+  const newline = () => `\n${"  ".repeat(Math.min(depth, MAX_INDENT))}`;
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") {
+      depth++;
+      return token + newline();
+    }
+    if (token === "}" || token === "]") {
+      depth--;
+      return newline() + token;
+    }
+    if (token === ",") return token + newline();
+    return token === ":" ? ": " : token.trim();
+  });
+}
+
+/** @param {Bytes} value */
+function hexDump(value) {
+  return value.replace(/.{1,16}/gs, (line, offset) => {
+    const digits = [...line].map(hex).join(" ").padEnd(47);
+    return `${offset.toString(16).padStart(6, "0")}  ${digits}  ${line.replace(/[^ -~]/g, ".")}\n`;
+  });
+}
