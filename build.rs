@@ -33,6 +33,9 @@ const PRIVATE: &str = "stele/command.proto";
 /// The protocol between members. It reuses etcd's message types from `server/`.
 const PEER: &str = "stele/peer.proto";
 
+/// The private service of the web console.
+const CONSOLE: &str = "stele/console.proto";
+
 /// gRPC's own service, which is no part of etcd's API.
 const HEALTH: &str = "grpc/health/v1/health.proto";
 
@@ -52,11 +55,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = compile(&PUBLIC)?;
     fs::write(out_dir.join("descriptors.bin"), public.encode_to_vec())?;
 
-    let mut server = compile(&[PUBLIC.as_slice(), &[PRIVATE]].concat())?;
+    let mut server = compile(&[PUBLIC.as_slice(), &[PRIVATE, CONSOLE]].concat())?;
     splice(&mut server)?;
     generate(server, &out_dir.join("server"), Side::Server)?;
     generate(public, &out_dir.join("client"), Side::Client)?;
     generate(compile(&[PEER])?, &out_dir.join("peer"), Side::Both)?;
+    let mut console = compile(&[CONSOLE])?;
+    console.file.retain(|file| file.name() == CONSOLE);
+    fs::write(out_dir.join("console.bin"), console.encode_to_vec())?;
     let health = compile(&[HEALTH])?;
     fs::write(out_dir.join("health.bin"), health.encode_to_vec())?;
     generate(health, &out_dir.join("health"), Side::Both)

@@ -60,8 +60,13 @@ pub mod command {
     pub mod space {
         package!("server", "stele.space");
     }
+
+    /// The private service of the web console.
+    pub mod console {
+        package!("server", "stele.console");
+    }
 }
-pub use command::space;
+pub use command::{console, space};
 
 /// The service between members: messages, client and server trait.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unused_qualifications)]
@@ -107,10 +112,11 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The descriptors of the health service.
 pub const HEALTH_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
 
-/// Both sets of descriptors, decoded.
+/// The descriptors of all services of the client port, decoded.
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    let both = [DESCRIPTORS, HEALTH_DESCRIPTORS].concat();
-    DescriptorPool::decode(&*both).expect("descriptors are compiled in")
+    let console = include_bytes!(concat!(env!("OUT_DIR"), "/console.bin"));
+    let all = [DESCRIPTORS, HEALTH_DESCRIPTORS, console].concat();
+    DescriptorPool::decode(&*all).expect("descriptors are compiled in")
 });
 
 impl etcdserverpb::RangeRequest {

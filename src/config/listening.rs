@@ -3,7 +3,7 @@
 use super::flags::{self, Key};
 use super::source::FlagValues;
 use super::{ConfigError, invalid};
-use crate::http::{AllowLists, Url, listener};
+use crate::http::{AllowLists, ConsoleMode, Url, listener};
 
 /// Where to accept connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +80,17 @@ pub(super) fn connections(values: &FlagValues) -> listener::PortSettings {
     }
 }
 
+pub(super) fn console(values: &FlagValues) -> Result<Option<ConsoleMode>, ConfigError> {
+    match values.get(flags::STELE_CONSOLE).as_str() {
+        "off" => Ok(None),
+        "read" => Ok(Some(ConsoleMode::Read)),
+        "write" => Ok(Some(ConsoleMode::Write)),
+        other => invalid(format!(
+            "--stele-console is {other:?}, but must be off, read or write"
+        )),
+    }
+}
+
 /// Each CORS origin must be `*` or a URL without a path.
 pub(super) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
     let origins = values.get(flags::CORS);
@@ -93,5 +104,6 @@ pub(super) fn access(values: &FlagValues) -> Result<AllowLists, ConfigError> {
     Ok(AllowLists {
         origins,
         hosts: values.get(flags::HOST_WHITELIST),
+        needs_named_origins: console(values)?.is_some(),
     })
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::http::{AllowLists, Url, listener};
+use crate::http::{AllowLists, ConsoleMode, Url, listener};
 use crate::logging;
 use crate::space::{CompactWhenFull, DiskReserve};
 use crate::traces::TraceSettings;
@@ -96,6 +96,8 @@ pub struct Config {
     pub auth: Auth,
     /// Whether to serve the JSON gateway at `/v3/`.
     pub has_gateway: bool,
+    /// `None`: `/console/` is not served.
+    pub console: Option<ConsoleMode>,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
     pub cluster: Cluster,
@@ -248,6 +250,7 @@ impl Config {
             access: listening::access(values)?,
             auth: auth::auth(values, &mut notices)?,
             has_gateway: values.get(flags::ENABLE_GRPC_GATEWAY),
+            console: listening::console(values)?,
             heartbeat,
             election_timeout,
             unsafe_no_fsync: values.get(flags::UNSAFE_NO_FSYNC),

@@ -42,6 +42,9 @@ pub struct AllowLists {
     pub origins: Vec<String>,
     /// Host names, without ports.
     pub hosts: Vec<String>,
+    /// Over TLS, refuses other origins unless `origins` names them. The console's users have
+    /// client certificates in their browsers, which present them on behalf of any site.
+    pub needs_named_origins: bool,
 }
 
 pub(super) fn guard(access: Arc<AllowLists>, router: Router) -> Router {
@@ -70,6 +73,12 @@ async fn check(State(access): State<Arc<AllowLists>>, request: Request, next: Ne
         let text = "This server does not answer to that host name. The names it answers to \
                     are set with --host-whitelist.";
         return error(StatusCode::MISDIRECTED_REQUEST, text);
+    }
+    if is_tls && access.needs_named_origins && is_unnamed_origin(&access.origins, request.headers())
+    {
+        let text = "While the console is on, pages of other origins are refused unless --cors \
+                    names them.";
+        return error(StatusCode::FORBIDDEN, text);
     }
     let origin = allowed_origin(&access.origins, request.headers());
     if is_websocket(request.headers()) && origin.is_none() && is_cross_origin(request.headers()) {
@@ -115,6 +124,14 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));
     let is_same = origin.is_some_and(|(_, host)| Some(host) == text(header::HOST));
     headers.contains_key(header::ORIGIN) && !is_same
+}
+
+/// `Sec-Fetch-Site` identifies our own pages where the Host header is missing or a proxy's.
+fn is_unnamed_origin(origins: &[String], headers: &HeaderMap) -> bool {
+    let has = |name, wanted: &str| headers.get(name).is_some_and(|value| value == wanted);
+    is_cross_origin(headers)
+        && !has("sec-fetch-site", "same-origin")
+        && !origins.iter().any(|origin| has("origin", origin))
 }
 
 /// Whether a preflight asks for the header that all gRPC-Web libraries send.

@@ -15,6 +15,8 @@ pub struct ClientInfo {
     pub common_name: Option<Box<str>>,
     /// `None` on a Unix socket.
     pub remote: Option<SocketAddr>,
+    /// The web console has admitted this request.
+    pub is_console: bool,
 }
 
 /// The timeout of a call from the gateway. It replaces the header `grpc-timeout`.

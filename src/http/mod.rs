@@ -6,7 +6,7 @@
 //! http2          sends gRPC streams to `rpc`, and other streams to `services`
 //! http1          runs hyper and sends all requests to `services`
 //! services       translates gRPC-Web, and sends the rest to `routes`
-//! routes         checks `access`, normalises `paths`; `gateway`, `health`, metrics, version
+//! routes         checks `access`, normalises `paths`; `gateway`, `console`, `health`, metrics
 //! ```
 //!
 //! This module knows the member only through [`MemberProbe`] and [`GrpcServer`]. It follows etcd's
@@ -14,6 +14,7 @@
 
 mod access;
 mod connection;
+mod console;
 pub mod dial;
 pub mod dns;
 mod drain;
@@ -35,6 +36,7 @@ mod url;
 
 pub use access::AllowLists;
 pub use axum::Router;
+pub use console::{Console, ConsoleMode};
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub use gateway::Gateway;
 pub use member::{

@@ -10,13 +10,19 @@ use http::{Method, StatusCode, Uri, header};
 
 use super::response::{GetOnly, error, json, method_not_allowed, not_found};
 use super::{
-    AllowLists, ClientInfo, Gateway, MemberProbe, OwnVersions, RouteState, access, health, paths,
+    AllowLists, ClientInfo, Console, Gateway, MemberProbe, OwnVersions, RouteState, access, health,
+    paths,
 };
 use crate::metrics;
 
 /// The paths of a client listener. Without a gateway there is nothing below
 /// `/v3/` (`--enable-grpc-gateway=false`).
-pub fn router(state: RouteState, access: Arc<AllowLists>, gateway: Option<Gateway>) -> Router {
+pub fn router(
+    state: RouteState,
+    access: Arc<AllowLists>,
+    gateway: Option<Gateway>,
+    console: Option<Console>,
+) -> Router {
     let mut router = probes()
         .route("/version", any(version))
         .route("/debug/vars", any(debug_vars));
@@ -26,6 +32,9 @@ pub fn router(state: RouteState, access: Arc<AllowLists>, gateway: Option<Gatewa
         for path in ["/v3/", "/v3/{*path}", "/v3beta/", "/v3beta/{*path}"] {
             router = router.route(path, gateway.clone());
         }
+    }
+    if let Some(console) = console {
+        router = router.merge(console.routes());
     }
     let router = router.fallback(async || not_found()).with_state(state);
     access::guard(access, paths::normalize(router))

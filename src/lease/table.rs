@@ -14,6 +14,7 @@
 //! every key (LEA-10).
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -286,6 +287,27 @@ pub fn next_attached_key(
     let mut rows = generation.rows(Column::Meta, Bounds::until(end));
     rows.seek(&attach_row(id, from));
     Ok(rows.row()?.map(|(row, _)| row[prefix.len()..].to_vec()))
+}
+
+/// Visits the committed keys of one lease or of all, each with its lease, until told to break.
+pub fn scan_attached(
+    engine: &Engine,
+    lease: Option<i64>,
+    mut visit: impl FnMut(i64, &[u8]) -> ControlFlow<()>,
+) -> Result<(), StorageError> {
+    let prefix = lease.map_or(ATTACH_PREFIX.to_vec(), |id| attach_row(id, b""));
+    let end = keys::prefix_end(&prefix).expect("it begins with letters");
+    let generation = engine.generation();
+    let mut rows = generation.rows(Column::Meta, Bounds::until(end));
+    rows.seek(&prefix);
+    while let Some((row, _)) = rows.row()? {
+        let (id, key) = split_row(row, ATTACH_PREFIX)?;
+        if visit(id, key).is_break() {
+            break;
+        }
+        rows.step();
+    }
+    Ok(())
 }
 
 fn lease_row(id: i64) -> Vec<u8> {

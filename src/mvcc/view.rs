@@ -1,6 +1,9 @@
 //! Reads of one pinned state. This is where a request is routed to the current revision or
 //! to the history.
 
+mod changed;
+mod versions;
+
 use super::current::CurrentSource;
 use super::history::HistorySource;
 use super::range::KeyRange;

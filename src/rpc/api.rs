@@ -4,7 +4,6 @@
 //! descriptors. Every request reaches its function through [`Api::run`].
 
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use prost::{Message, Name};
 use tonic::Result;
@@ -14,6 +13,7 @@ use super::auth::AuthService;
 use super::authorizer::{Authorizer, Right};
 use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
+use super::console::ConsoleService;
 use super::contenders::Contenders;
 use super::grpc::{BoxFuture, CallReply, Cardinality, IntoReply, Leadership, Method, RawMessage};
 use super::health::HealthService;
@@ -117,6 +117,17 @@ methods! {
         Unary "QuotaRemove" RootAtApply => quota_remove;
         Unary "QuotaList" InMethod => quota_list; // any login; lists only readable prefixes
     }
+    "stele.console.Console" console {
+        Unary "Session" Console => session;
+        Unary "Search" Console => search;
+        Unary "Versions" Console => versions;
+        Unary "Differences" Console => differences;
+        Unary "Restore" Console => restore;
+        Unary "Health" Console => health;
+        Unary "Leases" Console => leases;
+        Unary "Locks" Console => locks;
+        Unary "SlowCalls" Console => slow_calls;
+    }
     "grpc.health.v1.Health" health {
         Unary "Check" Anybody => check;
         Unary "List" Anybody => list;
@@ -142,6 +153,7 @@ pub(super) struct Api {
     pub(super) auth: AuthService,
     pub(super) contenders: Arc<Contenders>,
     pub(super) space: SpaceService,
+    pub(super) console: ConsoleService,
     pub(super) health: HealthService,
     pub(super) reflection: ReflectionService,
     pub(super) alpha_reflection: ReflectionService,
@@ -151,7 +163,6 @@ pub(super) struct Api {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) auditor: Option<Auditor>,
     pub(super) tracer: Option<Tracer>,
-    pub(super) slow_request: Duration,
     pub(super) max_message_bytes: usize,
 }
 

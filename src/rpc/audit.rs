@@ -21,7 +21,9 @@ use crate::mvcc::prefix_range;
 use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::{etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock};
+use crate::proto::{
+    console, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock,
+};
 
 /// `Snapshot` copies the whole database out, so it is logged as admin and not as a read.
 fn class(path: &str) -> AuditClass {
@@ -33,6 +35,7 @@ fn class(path: &str) -> AuditClass {
         | (_, "Status" | "Hash" | "HashKV") => AuditClass::Read,
         ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => AuditClass::Admin,
         ("stele.space.Space", _) => AuditClass::Admin,
+        ("stele.console.Console", method) if method != "Restore" => AuditClass::Read,
         _ => AuditClass::Write,
     }
 }
@@ -228,6 +231,12 @@ fn describe(message: &dyn Any, line: &mut Line) {
             line.uses_prefix("quota", &quota.prefix);
         };
         space::QuotaRemoveRequest(quota) => line.uses_prefix("quota", &quota.prefix);
+        console::SearchRequest(search) => line.uses("read", &search.key, &search.range_end);
+        console::VersionsRequest(versions) => line.uses("read", &versions.key, &Bytes::new());
+        console::DifferencesRequest(range) => line.uses("read", &range.key, &range.range_end);
+        console::RestoreRequest(restore) => if let Some(range) = &restore.differences {
+            line.uses("write", &range.key, &range.range_end);
+        };
         pb::LeaseGrantRequest(lease) => line.id = Some(format!("{:x}", lease.id));
         pb::LeaseRevokeRequest(lease) => line.id = Some(format!("{:x}", lease.id));
         pb::LeaseTimeToLiveRequest(lease) => line.id = Some(format!("{:x}", lease.id));

@@ -36,6 +36,9 @@ pub(super) enum Right {
     /// The method does its own check, because the rule depends on the request or because etcd
     /// reports another error first.
     InMethod,
+    /// The call must come through the web console, even while authentication is off. The
+    /// method checks the user.
+    Console,
 }
 
 pub struct Authorizer {
@@ -133,6 +136,9 @@ impl Authorizer {
     /// Refuses a caller that lacks `right`. Before refusing, waits for a read barrier and checks
     /// again, because the permission may just have been granted through another member.
     pub(super) async fn require(&self, right: Right, caller: &Caller) -> Result<(), Refusal> {
+        if right == Right::Console && !caller.is_console() {
+            return Err(status::CONSOLE_ONLY);
+        }
         if !matches!(right, Right::User | Right::Root) {
             return Ok(());
         }
@@ -167,7 +173,11 @@ impl Principal {
 
     pub(super) fn require(&self, right: Right) -> Result<(), Denied> {
         self.check(|check| match right {
-            Right::Anybody | Right::Keys | Right::RootAtApply | Right::InMethod => Ok(()),
+            Right::Anybody
+            | Right::Keys
+            | Right::RootAtApply
+            | Right::InMethod
+            | Right::Console => Ok(()),
             Right::User => check.user(),
             Right::Root => check.root(),
         })

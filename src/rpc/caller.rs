@@ -43,6 +43,10 @@ impl Caller {
         self.connection.as_ref()?.remote
     }
 
+    pub(super) fn is_console(&self) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is_console)
+    }
+
     /// The user that the client's certificate names (AUT-27).
     pub(super) fn common_name(&self) -> Option<&str> {
         let connection = self.connection.as_ref().filter(|_| !self.is_proxied)?;

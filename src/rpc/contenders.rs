@@ -265,7 +265,7 @@ pub(super) fn range(name: &Bytes) -> (Bytes, Bytes) {
 }
 
 /// Formats like Go's `%x`: a negative id gets a minus sign.
-fn hex(lease: i64) -> String {
+pub(super) fn hex(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
 }

@@ -20,6 +20,7 @@ mod authorizer;
 mod blocking;
 mod caller;
 mod cluster;
+mod console;
 mod contenders;
 mod election;
 mod grpc;
@@ -41,6 +42,7 @@ mod range_stream;
 mod reader;
 mod reflection;
 mod reservation;
+mod slow_calls;
 mod snapshot;
 mod space;
 pub mod status;
@@ -76,6 +78,7 @@ pub use authorizer::{Authorizer, Principal};
 pub use blocking::max_readers;
 pub use caller::{Call, Caller};
 use cluster::ClusterService;
+use console::ConsoleService;
 use contenders::Contenders;
 use grpc::Leadership;
 pub use grpc::{GrpcConnection, GrpcServices};
@@ -199,6 +202,14 @@ impl Handles {
             consensus: self.consensus.clone(),
             shutdown: self.shutdown.clone(),
         });
+        let cluster = Arc::new(ClusterService {
+            consensus: self.consensus.clone(),
+            published: self.published.clone(),
+            peers: self.peers.clone(),
+            header: self.header(),
+            authorizer: self.authorizer(),
+            settings: settings.clone(),
+        });
         Api {
             kv: contenders.kv.clone(),
             watch: Arc::new(WatchService {
@@ -209,14 +220,12 @@ impl Handles {
                 progress_interval: settings.progress_notify_interval,
             }),
             lease: contenders.lease.clone(),
-            cluster: Arc::new(ClusterService {
-                consensus: self.consensus.clone(),
-                published: self.published.clone(),
-                peers: self.peers.clone(),
-                header: self.header(),
-                authorizer: self.authorizer(),
-                settings: settings.clone(),
-            }),
+            console: ConsoleService::new(
+                contenders.kv.clone(),
+                contenders.lease.clone(),
+                cluster.clone(),
+            ),
+            cluster,
             maintenance: self.maintenance(),
             auth: AuthService {
                 consensus: self.consensus.clone(),
@@ -245,7 +254,6 @@ impl Handles {
             authorizer: self.authorizer(),
             auditor,
             tracer: settings.traces.clone().map(Tracer::start),
-            slow_request: settings.slow_request,
             max_message_bytes,
         }
     }

@@ -135,6 +135,14 @@ pub const RECORD_DAMAGED: Refusal = Refusal {
     code: Code::Unknown,
     text: "stele: a stored record does not decode",
 };
+pub const CONSOLE_ONLY: Refusal = Refusal {
+    code: Code::Unimplemented,
+    text: "stele: this service is private to the web console",
+};
+pub const REVISIONS_OUT_OF_ORDER: Refusal = Refusal {
+    code: Code::InvalidArgument,
+    text: "stele: from_revision must be between 1 and to_revision",
+};
 pub const INVALID_QUOTA: Refusal = Refusal {
     code: Code::InvalidArgument,
     text: "stele: a quota needs a positive max_keys or max_bytes, and neither may be negative",

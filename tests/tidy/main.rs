@@ -101,6 +101,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "snapshot",
             "space",
             "storage",
+            "undo",
             "watch",
             "traces",
         ],

@@ -70,7 +70,7 @@ pub(super) const PATHS: &[(&str, &str)] = &[
     ("stele/quota/list", "Space.QuotaList"),
 ];
 
-pub(super) struct GatewayMethod {
+pub(in crate::http) struct GatewayMethod {
     /// `/package.Service/Method`.
     pub(super) uri: Uri,
     pub(super) input: MessageDescriptor,
@@ -79,8 +79,9 @@ pub(super) struct GatewayMethod {
     pub(super) is_server_streaming: bool,
 }
 
-static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
-    let find = |name: &str| {
+impl GatewayMethod {
+    /// Looks up `Service.Method` in the descriptors.
+    pub(in crate::http) fn named(name: &str) -> Option<GatewayMethod> {
         let (service, name) = name.split_once('.')?;
         let service = proto::POOL.services().find(|each| each.name() == service)?;
         let method = service.methods().find(|each| each.name() == name)?;
@@ -91,8 +92,11 @@ static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|
             is_client_streaming: method.is_client_streaming(),
             is_server_streaming: method.is_server_streaming(),
         })
-    };
-    let method = |&(path, name)| (path, find(name).expect("the table names existing methods"));
+    }
+}
+
+static METHODS: LazyLock<HashMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
+    let method = |&(path, name)| (path, GatewayMethod::named(name).expect("the method exists"));
     PATHS.iter().map(method).collect()
 });
 

@@ -38,7 +38,7 @@ use tower::ServiceExt as _;
 use super::access::is_websocket;
 use super::{ClientInfo, GrpcChannel};
 use crate::h2::STALL_LIMIT;
-use methods::GatewayMethod;
+pub(super) use methods::GatewayMethod;
 
 /// Slack in the size limit of a JSON request. It lets slightly oversized requests reach the
 /// services, which refuse them with etcd's own error.
@@ -82,7 +82,7 @@ impl Gateway {
         self.call(method, request).await
     }
 
-    async fn call(self, method: &'static GatewayMethod, request: Request) -> Response {
+    pub(super) async fn call(self, method: &'static GatewayMethod, request: Request) -> Response {
         match self.to_grpc(method, request).await {
             Ok(call) => {
                 let Ok(response) = self.channel.oneshot(call).await;
@@ -104,8 +104,10 @@ impl Gateway {
         head.headers = metadata::from_headers(&head.headers)?;
         head.method = http::Method::POST;
         head.uri = method.uri.clone();
-        // As in etcd, a certificate does not authenticate a call through the gateway.
-        if let Some(client) = head.extensions.get_mut::<Arc<ClientInfo>>() {
+        // As in etcd, a certificate does not authenticate a call below `/v3/`.
+        if let Some(client) = head.extensions.get_mut::<Arc<ClientInfo>>()
+            && !client.is_console
+        {
             Arc::make_mut(client).common_name = None;
         }
         let body = requests::to_grpc(method, body, self).await?;

@@ -24,9 +24,10 @@ fn fuzzed_heads_are_answered_or_end_the_connection() {
     let access = AllowLists {
         origins: vec!["https://a.example".into()],
         hosts: vec!["a".into()],
+        needs_named_origins: true,
     };
     let state = state(&FakeMember::healthy());
-    let services = with_grpc_web(router(state, Arc::new(access), Some(gateway())));
+    let services = with_grpc_web(router(state, Arc::new(access), Some(gateway()), None));
     fuzz(REQUESTS, |request| {
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let mut answer = Vec::new();

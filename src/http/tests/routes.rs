@@ -77,7 +77,7 @@ pub(super) fn state(fake: &Arc<FakeMember>) -> RouteState {
 }
 
 fn paths(fake: &Arc<FakeMember>) -> Router {
-    router(state(fake), Arc::default(), Some(gateway()))
+    router(state(fake), Arc::default(), Some(gateway()), None)
 }
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
@@ -240,8 +240,9 @@ async fn origins_and_hosts_are_checked() {
     let access = AllowLists {
         origins: vec!["https://a.example".into()],
         hosts: vec!["good.example".into(), "::1".into()],
+        needs_named_origins: false,
     };
-    let router = router(state(&fake), Arc::new(access), None);
+    let router = router(state(&fake), Arc::new(access), None, None);
     let good = ("host", "good.example:2379");
     for (host, status) in [("[::1]:1", 200), ("[::2]:1", 421)] {
         let answer = ask(&router, "GET", "/version", &[("host", host)]).await;
@@ -264,6 +265,7 @@ async fn a_name_in_a_certificate_is_refused_by_the_gateway() {
     let router = paths(&fake);
     let ask = async |common_name: Option<&str>| {
         let connection = Arc::new(ClientInfo {
+            is_console: false,
             is_tls: true,
             common_name: common_name.map(Into::into),
             remote: None,

@@ -5,6 +5,7 @@
 //! [`recorded`] replays what etcd hashed; [`concurrent`] reads while a writer
 //! writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
 
+mod browsing;
 mod concurrent;
 mod corrupt;
 mod costs;

@@ -121,7 +121,7 @@ impl ActiveCall {
             }
             Err(status) => {
                 self.record
-                    .answered(api.tracer.as_ref(), api.slow_request, status.code());
+                    .answered(api.tracer.as_ref(), &api.console.slow_calls, status.code());
                 refuse(transport, 200, &self.content_type, status);
             }
         }
@@ -153,7 +153,7 @@ impl ActiveCall {
                     let reply =
                         ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
                     self.record
-                        .answered(api.tracer.as_ref(), api.slow_request, Code::Ok);
+                        .answered(api.tracer.as_ref(), &api.console.slow_calls, Code::Ok);
                     match reply {
                         CallReply::Encoded(encoded) => {
                             self.send_encoded(encoded, transport, tally);

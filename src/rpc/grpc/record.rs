@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prometheus::IntCounter;
 use tonic::Code;
 
 use super::Method;
 use crate::metrics;
+use crate::rpc::slow_calls::SlowCalls;
 use crate::rpc::status::{self, Refusal};
 use crate::rpc::timing::Steps;
 use crate::traces::{Span, Tracer};
@@ -53,12 +54,13 @@ impl CallRecord {
     }
 
     /// The method has returned. The time that the client takes to read does not count.
-    pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow_request: Duration, code: Code) {
+    pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow: &SlowCalls, code: Code) {
         if let (Some(tracer), Some(span)) = (tracer, self.span.take()) {
             tracer.finish(*span, code as i32, self.steps.times());
         }
         let spent = self.steps.spent();
-        if spent > slow_request && self.method.is_unary() {
+        if spent > slow.threshold && self.method.is_unary() {
+            slow.add(self.method.path, self.remote, code, &self.steps);
             let remote = self.remote.map(|address| address.to_string());
             // Operators search etcd's log for these words.
             tracing::warn!(

@@ -1,0 +1,147 @@
+//! Finds the keys that changed between two revisions, with a limited amount of work per call.
+//!
+//! There are two ways. `Current` and `Deleted` have each key's last change, which is cheap to
+//! check if the range is small or many of its keys changed. The log is cheap to read if the
+//! revisions are close. The second way is tried when the first has used up its budget.
+
+use std::collections::BTreeSet;
+
+use super::View;
+use crate::mvcc::log_row::LogRow;
+use crate::mvcc::record::current_row;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::{KeyRange, RangeEnd, ReadError};
+use crate::storage::{Bounds, Column, StorageError, keys};
+
+/// The budget of each scan. Reading this much takes about ten milliseconds.
+const SCAN_BYTES: usize = if cfg!(test) { 1000 } else { 8 << 20 };
+
+/// Stepping to a row costs about as much as reading this many bytes.
+const ROW_BYTES: usize = 200;
+
+/// One page of [`View::change_candidates`].
+#[derive(Debug, Default)]
+pub struct ChangeCandidates {
+    pub keys: BTreeSet<Vec<u8>>,
+    /// Where the next page begins; `None` on the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+impl ChangeCandidates {
+    /// Adds a key, and keeps only the `limit` lowest ones.
+    fn insert(&mut self, key: &[u8], limit: usize) {
+        if self.covers(key) && self.keys.insert(key.to_vec()) && self.keys.len() > limit {
+            self.next = self.keys.pop_last();
+        }
+    }
+
+    fn covers(&self, key: &[u8]) -> bool {
+        self.next.as_deref().is_none_or(|next| key < next)
+    }
+}
+
+impl View {
+    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`.
+    /// All other keys before the page's `next` are the same in both.
+    pub fn change_candidates(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+        to: i64,
+        limit: usize,
+    ) -> Result<ChangeCandidates, ReadError> {
+        if to > self.revision {
+            return Err(ReadError::FutureRevision);
+        }
+        let mut page = ChangeCandidates::default();
+        if !range.is_empty() {
+            for column in [Column::Deleted, Column::Current] {
+                self.scan_last_changes(column, range, from, limit, &mut page)?;
+            }
+        }
+        // The last changes may all be after `to`, so the log is also preferred for an old `to`.
+        if page.next.is_some() && (page.keys.len() < limit || to < self.revision) {
+            page = self.scan_log(range, from, to, limit)?.unwrap_or(page);
+        }
+        // Checked last, because a compaction may drop files of the log during the read.
+        if from < self.shared.load().compacted_revision {
+            return Err(ReadError::Compacted);
+        }
+        Ok(page)
+    }
+
+    /// Adds the keys of `column` whose last change is after `from`.
+    fn scan_last_changes(
+        &self,
+        column: Column,
+        range: &KeyRange<'_>,
+        from: i64,
+        limit: usize,
+        page: &mut ChangeCandidates,
+    ) -> Result<(), StorageError> {
+        // Without this bound, RocksDB would step over all tombstones of a large deletion.
+        let next = page.next.clone();
+        let end = next.as_deref().map_or(range.end, RangeEnd::Before);
+        let range = KeyRange { end, ..*range };
+        let (start, bounds) = match column {
+            Column::Deleted => (keys::deleted_by_key(range.start), range.deleted_bounds()),
+            _ => (range.start.to_vec(), range.bounds()),
+        };
+        let mut rows = self.snapshot.rows(column, bounds);
+        rows.seek(&start);
+        let mut read_bytes = 0;
+        while let Some((row_key, row)) = rows.row()? {
+            let (key, at) = match column {
+                Column::Deleted => (
+                    keys::parse_deleted_by_key(row_key)?,
+                    Revision::of_deletion(row_key, row)?,
+                ),
+                _ => (row_key, current_row::parse_put(row_key, row)?.0),
+            };
+            if !page.covers(key) {
+                break;
+            }
+            if read_bytes > SCAN_BYTES {
+                page.keys.retain(|kept| kept.as_slice() < key);
+                page.next = Some(key.to_vec());
+                break;
+            }
+            if at.main > from {
+                page.insert(key, limit);
+            }
+            read_bytes += ROW_BYTES + row_key.len() + row.len();
+            rows.step();
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the log between the revisions exceeds the budget.
+    fn scan_log(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+        to: i64,
+        limit: usize,
+    ) -> Result<Option<ChangeCandidates>, StorageError> {
+        if to - from > (SCAN_BYTES / ROW_BYTES) as i64 {
+            return Ok(None);
+        }
+        let bounds = Bounds::until(keys::log(to + 1, 0));
+        let mut rows = self.snapshot.rows(Column::Log, bounds);
+        rows.seek(&keys::log(from + 1, 0));
+        let (mut page, mut read_bytes) = (ChangeCandidates::default(), 0);
+        while let Some((row_key, row)) = rows.row()? {
+            read_bytes += ROW_BYTES + row.len();
+            if read_bytes > SCAN_BYTES {
+                return Ok(None);
+            }
+            let at = Revision::from_log_key(row_key)?;
+            let key = LogRow::parse(at, row)?.fields.key;
+            if range.contains(key) {
+                page.insert(key, limit);
+            }
+            rows.step();
+        }
+        Ok(Some(page))
+    }
+}

@@ -1,0 +1,48 @@
+//! The members and their progress. A browser may not be able to reach the other members, so this
+//! member asks them over the peer connections.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::{Code, Result};
+
+use super::ConsoleService;
+use crate::proto::console::{HealthRequest, HealthResponse, MemberHealth};
+use crate::proto::etcdserverpb::Member;
+use crate::rpc::authorizer::Right;
+use crate::rpc::caller::Call;
+
+/// A slower peer counts as unreachable. This is the default election timeout.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl ConsoleService {
+    pub(in crate::rpc) async fn health(&self, call: Call<HealthRequest>) -> Result<HealthResponse> {
+        self.require(Right::User, &call.caller).await?;
+        let published = &self.cluster.published;
+        let members = published.members().to_vec();
+        Ok(HealthResponse {
+            members: join_all(members.into_iter().map(|member| self.probe(member))).await,
+            alarms: published.alarms().to_vec(),
+        })
+    }
+
+    async fn probe(&self, member: Member) -> MemberHealth {
+        let cluster = &self.cluster;
+        let (is_reachable, applied_index) = if member.id == cluster.header.member_id {
+            (true, cluster.consensus.status().applied_index)
+        } else {
+            match timeout(PEER_TIMEOUT, cluster.peers.applied_index(member.id)).await {
+                Ok(Ok(index)) => (true, index),
+                // An earlier release responds, but does not have the call.
+                Ok(Err(status)) => (status.code() == Code::Unimplemented, 0),
+                Err(_) => (false, 0),
+            }
+        };
+        MemberHealth {
+            member: Some(member),
+            is_reachable,
+            applied_index,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The Console service: the calls that the web console needs besides the public API.
+//!
+//! Reads of keys pass the same barrier and permission check as a Range. They run in the blocking
+//! pool, take turns there, and end after a limited amount of work. The page asks for the rest.
+
+mod health;
+mod history;
+mod leases;
+mod search;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tonic::Result;
+
+use super::authorizer::{Principal, Right};
+use super::blocking::{in_turn, max_readers};
+use super::caller::{Call, Caller};
+use super::cluster::ClusterService;
+use super::guarded_read::guarded_read;
+use super::kv::KvService;
+use super::lease::LeaseService;
+use super::slow_calls::SlowCalls;
+use super::validate;
+use crate::mvcc::View;
+use crate::proto::console::{SessionRequest, SessionResponse, SlowCallsRequest, SlowCallsResponse};
+use crate::proto::etcdserverpb::RangeRequest;
+
+/// A page ends after this many items, which fill a few screens.
+const PAGE_ITEMS: usize = 100;
+
+/// It also ends once its keys have this size, since one key may have a megabyte.
+const PAGE_BYTES: usize = 64 << 10;
+
+/// It also ends after reading this much, which takes some tens of milliseconds.
+const READ_BYTES: usize = 16 << 20;
+
+pub(super) struct ConsoleService {
+    kv: Arc<KvService>,
+    lease: Arc<LeaseService>,
+    cluster: Arc<ClusterService>,
+    turns: Arc<Semaphore>,
+    pub(super) slow_calls: SlowCalls,
+}
+
+impl ConsoleService {
+    pub(super) fn new(
+        kv: Arc<KvService>,
+        lease: Arc<LeaseService>,
+        cluster: Arc<ClusterService>,
+    ) -> ConsoleService {
+        ConsoleService {
+            slow_calls: SlowCalls::new(cluster.settings.slow_request),
+            kv,
+            lease,
+            cluster,
+            turns: Arc::new(Semaphore::new(max_readers())),
+        }
+    }
+
+    pub(super) async fn session(&self, call: Call<SessionRequest>) -> Result<SessionResponse> {
+        let principal = self.require(Right::User, &call.caller).await?;
+        let store = &self.kv.reader.store;
+        Ok(SessionResponse {
+            user: principal.user().unwrap_or_default().to_string(),
+            is_unrestricted: principal.is_unrestricted(),
+            oldest_revision: store.compacted_revision().max(1),
+            revision: store.revision(),
+        })
+    }
+
+    pub(super) async fn slow_calls(
+        &self,
+        call: Call<SlowCallsRequest>,
+    ) -> Result<SlowCallsResponse> {
+        self.require(Right::Root, &call.caller).await?;
+        let calls = self.slow_calls.newest_first();
+        Ok(SlowCallsResponse { calls })
+    }
+
+    async fn require(&self, right: Right, caller: &Caller) -> Result<Principal> {
+        let principal = self.kv.authorizer.recognise(caller).await?;
+        principal.require(right)?;
+        Ok(principal)
+    }
+
+    /// Runs `read` if the caller may read the range.
+    async fn read<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        (key, range_end): (Bytes, Bytes),
+        read: impl FnOnce(&View) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let range = RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        };
+        validate::range(&range)?;
+        let (kv, store) = (&self.kv, self.kv.reader.store.clone());
+        let read = |_| in_turn(&self.turns, move || read(&store.view()?));
+        let (outcome, _) = guarded_read(&kv.consensus, &kv.authorizer, caller, range, read).await?;
+        outcome
+    }
+}
