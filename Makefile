@@ -10,7 +10,7 @@ target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 # Real etcd and its tools.
 reference := $(target)/reference
 clients := etcdctl grpcurl tours pages cluster alerts go go35 streams python targets etcd3gw patroni \
-    browser rust java javascript protoloader examples coredns \
+    browser console rust java javascript protoloader examples coredns \
     secure-etcdctl secure-go secure-python secure-java secure-etcd3gw secure-patroni secure-browser
 
 # Cargo, with the RocksDB that `make prerequisites` has built.
@@ -165,6 +165,7 @@ bench-etcd: server etcd ## etcd's own load generator on etcd and on stele: 15 mi
 .PHONY: lint
 lint: prerequisites ## formatting, clippy, rustdoc and the linters of scripts and workflows
 	scripts/lint-scripts.sh $(target)/tools
+	tests/clients/console/lint.sh $(target)/tools
 	cargo fmt --check
 	cargo fmt --check --manifest-path tests/clients/rust/Cargo.toml
 	$(cargo) clippy $(cargo_flags) $(test_features) --all-targets -- -D warnings

@@ -5,6 +5,7 @@
 #   tests/clients/run.sh go|go35|streams|python|targets|etcd3gw|patroni|browser|rust|java|
 #                        javascript|protoloader|examples|coredns|etcdctl|grpcurl|tours|pages|
 #                        cluster|alerts|chart
+#   tests/clients/run.sh console|console-scale
 #   tests/clients/run.sh secure-go|secure-python|secure-java|secure-etcdctl|secure-etcd3gw|
 #                        secure-patroni|secure-browser
 #
@@ -121,11 +122,16 @@ run_browser() {
         node "$here/browser/main.js" "$work/browser"
 }
 # Node looks for packages beside the program, so that goes where they are installed.
-run_javascript() {
-    mkdir -p "$work/javascript"
-    cp "$here"/javascript/* "$work/javascript/" &&
-        (cd "$work/javascript" && again npm ci --silent --ignore-scripts --no-audit --no-fund) &&
-        node "$work/javascript/$1"
+run_node() {
+    mkdir -p "$work/$1"
+    cp "$here/$1"/* "$work/$1/" &&
+        (cd "$work/$1" && again npm ci --silent --ignore-scripts --no-audit --no-fund) &&
+        node "$work/$1/$2"
+}
+# These programs start their own servers, because they need different options.
+run_console() {
+    STELE_REPOSITORY=$repository STELE_SCREENSHOTS=${STELE_SCREENSHOTS:-$work/screenshots} \
+        run_node console "$1"
 }
 run_java() {
     local project=$here/java output=$work/java said
@@ -145,9 +151,11 @@ run_client() {
     etcd3gw) run_python gateway etcd3gw_session.py ;;
     patroni) run_python gateway patroni_nodes.py ;;
     browser) run_browser ;;
+    console) run_console main.js ;;
+    console-scale) run_console measure.js ;;
     java) run_java ;;
-    javascript) run_javascript main.js ;;
-    protoloader) STELE_PROTO=$repository/proto run_javascript protoloader.js ;;
+    javascript) run_node javascript main.js ;;
+    protoloader) STELE_PROTO=$repository/proto run_node javascript protoloader.js ;;
     examples) run_examples ;;
     chart) run_chart ;;
     rust)

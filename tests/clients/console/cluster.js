@@ -1,0 +1,55 @@
+// Members, alarms, slow requests, snapshots, leases, locks and users.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { inBothSetups } from "./browser.js";
+import { base64 } from "./server.js";
+
+inBothSetups("members are shown until the quorum is lost, and beyond", { size: 3 }, async ({ tab, members }) => {
+  await tab.open("cluster");
+  await tab.sees("Healthy");
+  await tab.sees("leader", "td");
+  await tab.sees(/stele-3(leader|follower)reachable0/, "tr");
+  await members[2].kill();
+  await tab.sees("Degraded");
+  await tab.sees("stele-3followerunreachableunknown", "tr");
+  await members[1].kill();
+  await tab.sees("No quorum");
+});
+
+const flags = ["--warning-unary-request-duration=1ns"];
+inBothSetups("alarms, slow requests and a snapshot", { flags }, async ({ tab, page, server }) => {
+  await server.put("key", "x".repeat(200_000));
+  const { header } = await server.call("maintenance/status");
+  await server.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
+  await tab.open("cluster");
+  await tab.sees("NOSPACE on stele-1");
+  await tab.sees(/KV\/Put.*127\.0\.0\.1.*OKordered and applied/, "tr");
+  const [download] = await Promise.all([page.waitForEvent("download"), tab.use("Download snapshot")]);
+  const file = readFileSync(await download.path());
+  assert(file.length > 200_000);
+  assert.deepEqual(file.subarray(-32), createHash("sha256").update(file.subarray(0, -32)).digest());
+});
+
+inBothSetups("leases, locks, elections, users and roles", {}, async ({ tab, page, server }) => {
+  await Promise.all(
+    Array.from({ length: 101 }, (_, index) => server.call("lease/grant", { ID: index + 1, TTL: 7200 })),
+  );
+  await server.call("lock/lock", { name: base64("/jobs"), lease: 0x2b });
+  // A waiting client has put this key. It sorts before the holder's.
+  await server.put("/jobs/1a", "", 0x1a);
+  await server.call("election/campaign", { name: base64("/primary"), lease: 3, value: base64("db-1") });
+  await server.put("/no/lock", "", 101);
+  await server.addUser("ann", { "/a/": "READWRITE" });
+  await tab.open("leases");
+  await tab.sees("holder");
+  const queues = await tab.texts("[aria-label='Locks and elections'] tbody tr");
+  assert.deepEqual(queues, ["/jobsholder2b2", "waiting, 1 of 11a3", "/primaryholder34db-1"]);
+  await tab.use("Show more");
+  await tab.sees(/^65\d h \d+ min2 h 0 min\/no\/lock$/, "tr");
+  assert.equal(await page.locator("[aria-label=Leases] tbody tr").count(), 101);
+  await tab.use("Users", "link");
+  await tab.sees("annann", "tr");
+  await tab.sees("annread and write prefix /a/", "tr");
+});

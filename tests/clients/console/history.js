@@ -1,0 +1,96 @@
+// Versions, differences, restoring, and live changes.
+
+import assert from "node:assert/strict";
+import { inBothSetups, scenario } from "./browser.js";
+import { base64, below } from "./server.js";
+
+inBothSetups("the sliders compare any two kept revisions", {}, async ({ tab, page, server }) => {
+  await server.put("/a/text", "one\ntwo\nthree\nfour");
+  await server.call("kv/compaction", { revision: await server.put("/a/gone", "x") });
+  await server.put("/a/text", "zero\none\nthree\nfour");
+  await server.put("/other", "x");
+  await server.call("kv/deleterange", { key: base64("/a/gone") });
+  await server.put("/a/new", "x");
+  await tab.open("history?prefix=/a/");
+  await tab.sees("Revisions 3 to 7 are kept");
+  await tab.sees("1 difference");
+  await page.getByRole("slider", { name: "From" }).press("Home");
+  await tab.sees("3 differences");
+  assert.deepEqual(await tab.texts("summary"), ["deleted/a/gone", "created/a/new", "changed/a/text"]);
+  await page.getByRole("slider", { name: "To" }).press("ArrowLeft");
+  await tab.sees("2 differences");
+  await tab.expand("/a/text");
+  assert.equal(await page.textContent(".diff"), "+ zero\n  one\n- two\n  three\n  four");
+
+  // The oldest version was put before the compacted revision.
+  await tab.use("/a/text", "link");
+  await tab.expand("Revision 2");
+  await tab.use("Use this value");
+  await tab.use("Save");
+  await tab.sees("Revision 8", "summary");
+  assert.equal((await server.get("/a/text")).value, base64("one\ntwo\nthree\nfour"));
+});
+
+inBothSetups("a deleted prefix is restored, except for newer keys and ended leases", {}, async ({ tab, server }) => {
+  await server.fill(1100, (number) => [`/a/${number}`, `value ${number}`]);
+  await server.call("lease/grant", { ID: 7, TTL: 1000 });
+  const revision = await server.put("/a/leased", "x", 7);
+  const request_put = { key: base64("/created") };
+  await server.call("kv/txn", { success: [{ request_delete_range: below("/a/") }, { request_put }] });
+  await server.call("lease/revoke", { ID: 7 });
+  await tab.open("keys?key=/a/5");
+  await tab.expand("deleted");
+  await tab.use("All changes of this revision", "link");
+  await tab.use("Show more");
+  await tab.sees("At least 200 differences");
+  await server.put("/a/5", "newer");
+  await tab.use(`Restore revision ${revision}`);
+  await tab.use("Restore");
+  await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (lease ended), 1 skipped (changed again).");
+  const values = await Promise.all(["/a/999", "/a/5", "/a/leased", "/created"].map((key) => server.get(key)));
+  assert.deepEqual(
+    values.map((kv) => kv && atob(kv.value)),
+    ["value 999", "newer", undefined, undefined],
+  );
+});
+
+inBothSetups("a watch counts every change and keeps the last hundred", {}, async ({ tab, page, server }) => {
+  await tab.open("live?prefix=/a/");
+  await tab.sees("Watching");
+  await server.put("/other", "x");
+  await server.fill(500, (number) => [`/a/${number}`, "x"]);
+  await tab.sees("500 changes");
+  await tab.use("Pause");
+  await server.call("kv/deleterange", below("/a/"));
+  await tab.sees("1,000 changes");
+  await tab.sees("created/a/499", "tr:first-child");
+  await tab.use("Resume");
+  await tab.sees("deleted/a/99", "tr:first-child");
+  assert.equal(await page.locator("tbody tr").count(), 100);
+});
+
+scenario("a watch misses nothing when the server restarts", {}, async ({ tab, page, server }) => {
+  await tab.open("live");
+  await tab.sees("Watching");
+  await server.put("before", "");
+  await tab.sees("1 change");
+  await page.context().setOffline(true);
+  await server.kill();
+  await server.start();
+  await server.put("meanwhile", "");
+  await page.context().setOffline(false);
+  await tab.sees("meanwhile");
+  assert.deepEqual(await tab.texts("tbody tr"), ["3createdmeanwhile", "2createdbefore"]);
+});
+
+scenario("a watch continues after a compaction, and says so", {}, async ({ tab, server }) => {
+  await tab.open("live?prefix=/quiet/");
+  await tab.sees("Watching");
+  await server.put("other", "");
+  await server.call("kv/compaction", { revision: await server.put("other", "") });
+  await server.kill();
+  await server.start();
+  await server.put("/quiet/key", "");
+  await tab.sees("Changes before revision 3 may be missing");
+  await tab.sees("/quiet/key", "tr");
+});

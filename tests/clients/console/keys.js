@@ -1,0 +1,156 @@
+// The tree, the search, values and editing.
+
+import assert from "node:assert/strict";
+import { inBothSetups, scenario } from "./browser.js";
+import { base64, below } from "./server.js";
+
+inBothSetups("the tree shows exact sizes, pages and growth, by keyboard", {}, async ({ tab, page, server }) => {
+  await server.fill(150, (number) => [`/a/${1000 + number}`, "abc"]);
+  await server.put("/b/c", "value of c");
+  await server.call("stele/quota/set", { quota: { prefix: base64("/b/"), max_keys: 5000 } });
+  await tab.open();
+  await page.getByRole("treeitem", { name: "a/ 150 keys 1.5 kB" }).waitFor();
+  await page.getByLabel("Show deleted").focus();
+  for (const [keys, selector, text] of [
+    ["Tab ArrowDown ArrowRight", "[role=treeitem]", "1099"],
+    ["End ArrowUp Enter", ":focus", "Previous page"],
+    ["ArrowDown Enter", "h2", "/a/1100"],
+    ["ArrowUp Enter", ":focus", "1000"],
+    ["ArrowLeft ArrowLeft ArrowDown Enter", "[aria-level='3']", "c"],
+    ["ArrowRight", "dl", "Key quota5,000"],
+    ["Space", "pre", "value of c"],
+  ]) {
+    for (const key of keys.split(" ")) await page.keyboard.press(key);
+    await tab.sees(text, selector);
+  }
+  await server.put("/b/d", "more");
+  await server.call("kv/deleterange", below("/a/"));
+  await page.getByRole("treeitem", { name: /^b\/ \+.*\/min 2 keys 22 B/ }).waitFor();
+  await tab.sees("c", "[role=treeitem]:focus");
+  await tab.use("Show deleted", "checkbox");
+  await page.getByRole("treeitem", { name: /^a\/ .*0 keys deleted/ }).waitFor();
+});
+
+inBothSetups("the server searches keys and values below the prefix", {}, async ({ tab, page, server }) => {
+  await server.fill(120, (number) => [`/a/Item${number}`, "hay"]);
+  await server.put("/a/large", `${"hay".repeat(1000)}needle`);
+  await server.put("/b/item", "needle");
+  await tab.open("keys?prefix=/a/");
+  await page.getByLabel("Search").fill("item");
+  await tab.use("Find");
+  await tab.sees("Found 100 in the first 100 keys.");
+  await tab.use("Show more");
+  await tab.sees("Found 120 in 121 keys.");
+  await page.getByLabel("Search").fill("needle");
+  await tab.use("Find");
+  await tab.sees("Found 0 in 121 keys.");
+  await tab.use("Values too", "checkbox");
+  await tab.use("Find");
+  await tab.use("/a/large");
+  await tab.sees("needle", "pre");
+  await tab.checkAccessibility();
+});
+
+inBothSetups("no write overwrites a change unseen", {}, async ({ tab, server }) => {
+  await server.call("lease/grant", { ID: 7, TTL: 1000 });
+  await server.put("taken", "");
+  await tab.open();
+  await tab.use("New key");
+  await tab.type("Key", "taken");
+  await tab.type("Value", "first");
+  await tab.use("Create");
+  await tab.sees("This key already exists.");
+  await tab.type("Key", "free");
+  await tab.use("Create");
+  await tab.sees("first", "pre");
+
+  await tab.use("Edit");
+  await server.put("free", "theirs", 7);
+  await tab.type("Value", "mine \\x41 é");
+  await tab.use("Save");
+  await tab.sees("+ theirs", "dialog ins");
+  assert.equal((await server.get("free")).value, base64("theirs"));
+  await tab.checkAccessibility();
+  await tab.use("Save");
+  await tab.sees("mine", "pre");
+  const { value, lease } = await server.get("free");
+  assert.deepEqual([value, lease], [base64("mine \\x41 é"), "7"]);
+
+  await tab.use("Edit");
+  await server.call("lease/revoke", { ID: 7 });
+  await tab.use("Save");
+  await tab.sees("somebody has deleted this key");
+  await tab.use("Save");
+  await tab.sees("lease not found");
+  await server.put("free", "back");
+  await tab.use("Cancel");
+  await tab.sees("back", "pre");
+
+  await tab.use("Delete");
+  await server.put("free", "again");
+  await tab.use("Delete");
+  await tab.sees("Not deleted");
+  await tab.use("Cancel");
+  await tab.sees("again", "pre");
+  await tab.use("Delete");
+  await tab.use("Delete");
+  await tab.sees("This key does not exist.");
+});
+
+scenario("any bytes are shown as text, and survive links and editing", {}, async ({ tab, page, server }) => {
+  const markup = `<img src=x onerror="alert(1)">&amp;?#%41+`;
+  for (const [bytes, shown] of [
+    [markup, markup],
+    ["a\0\r\x1b\u202e\ufeff", String.raw`a\x00\x0d\x1b\xe2\x80\xae\xef\xbb\xbf`],
+    [Buffer.from("ffc3a9c0afeda080e282", "hex"), String.raw`\xffé\xc0\xaf\xed\xa0\x80\xe2\x82`],
+    ["日本  💀\ufffd", "日本  💀\ufffd"],
+  ]) {
+    await tab.open("live");
+    await tab.sees("Watching");
+    await server.put(bytes, bytes);
+    await tab.use(shown, "link");
+    await tab.sees(shown, "[role=treeitem]");
+    await tab.use("Edit");
+    assert.deepEqual(await tab.texts("main h2, pre, main img"), [shown, shown]);
+    await tab.use("Save");
+    await tab.sees("Version2", "dl");
+    assert.equal((await server.get(bytes)).value, base64(bytes));
+  }
+  await tab.use("Hex");
+  await tab.sees("000000 e6 97 a5 e6 9c ac 20 20 f0", "pre");
+  await assert.rejects(
+    page.evaluate(() => document.body.insertAdjacentHTML("beforeend", "<b>")),
+    /TrustedHTML/,
+  );
+});
+
+scenario("a key and a value of a megabyte can be read completely", {}, async ({ tab, page, server }) => {
+  const large = `${`${"x".repeat(995)} 💀`.repeat(1000)}end`;
+  await server.put("large", large);
+  await server.put(large, "");
+  await tab.open("keys?key=large");
+  const wholeText = async () => {
+    await tab.sees("xxx", "pre");
+    const more = page.getByText("Show more");
+    while (await more.count()) await more.press("Enter");
+    return page.textContent("pre");
+  };
+  assert((await wholeText()) === large, "the value differs");
+  await page.getByRole("treeitem", { name: "… (1 MB)" }).click();
+  await tab.expand("Whole key");
+  assert((await wholeText()) === large, "the key differs");
+});
+
+scenario("JSON keeps its numbers, and Kubernetes objects are recognised", {}, async ({ tab, server }) => {
+  const cases = [
+    ['{"id":12345678901234567890,"a":[],"b":"\\", x:"}', '{ "id": 12345678901234567890, "a": [], "b": "\\", x:" }'],
+    ['{"apiVersion":"a/v1","kind":"Cat","metadata":{"name":"tom"}}', "KindCatAPI versiona/v1Nametom"],
+    ["k8s:enc:aescbc:v1:key1:\0\x01", "Encrypted withaescbc:v1"],
+    ["k8s\0\n\x7fcut", "k8s\\x00 \\x7fcut"],
+  ];
+  for (const [index, [value, shown]] of cases.entries()) {
+    await server.put(`k${index}`, value);
+    await tab.open(`keys?key=k${index}`);
+    await tab.sees(shown, ".block");
+  }
+});

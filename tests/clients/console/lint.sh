@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Checks the types of the console's page, and the format and lints of the page and its tests.
+#
+#   tests/clients/console/lint.sh TOOLS [--write]
+#
+# The linters are installed below the folder TOOLS. With --write, the files are formatted.
+set -euo pipefail
+tools=$(realpath -m "${1:?the folder for the linters}")/console
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+cd "$here/../../.."
+source scripts/apt.sh
+page=$PWD/src/http/console/page
+
+command -v npm >/dev/null || install_packages nodejs npm
+if ! cmp --silent "$here/package-lock.json" "$tools/installed"; then
+    mkdir -p "$tools"
+    cp "$here"/package*.json "$tools"
+    (cd "$tools" && npm ci --silent --ignore-scripts --no-audit --no-fund && cp package-lock.json installed)
+fi
+PATH=$tools/node_modules/.bin:$PATH
+tsc --noEmit --strict --allowJs --checkJs --target es2023 "$page"/*.js "$page"/*.d.ts
+cd "$here"
+biome check --error-on-warnings "${@:2}" "$page" ./*.js

@@ -1,0 +1,95 @@
+// Measures the console on a large store, and the page's memory while it watches a busy prefix.
+//
+//   tests/clients/run.sh console-scale
+//
+// STELE_CONSOLE_KEYS (ten million) and STELE_CONSOLE_SECONDS (60) set the size. Times are taken in
+// the page, and end after the frame that shows the result.
+
+import { browser } from "./browser.js";
+import { createCluster } from "./server.js";
+
+const KEYS = Number(process.env.STELE_CONSOLE_KEYS ?? 10_000_000);
+const WATCH_SECONDS = Number(process.env.STELE_CONSOLE_SECONDS ?? 60);
+const [ROUNDS, MEMORY_SAMPLES, TXN_OPS] = [5, 6, 5000];
+
+/** Ten kinds with 200 namespaces each, in key order. */
+function entry(number) {
+  const folder = Math.floor((number * 2000) / KEYS);
+  return [`/registry/kind-${Math.floor(folder / 200)}/ns-${100 + (folder % 200)}/${1e9 + number}`, "0123456789abcdef"];
+}
+
+/** Runs in the page before its own scripts. */
+function installStopwatch() {
+  globalThis.levelShown = (level) =>
+    new Promise((resolve) => {
+      new MutationObserver((_, observer) => {
+        if (!document.querySelector(`[aria-level="${level}"]`)) return;
+        observer.disconnect();
+        requestAnimationFrame(() => setTimeout(() => resolve(performance.now())));
+      }).observe(document, { childList: true, subtree: true });
+    });
+  globalThis.firstView = globalThis.levelShown(3);
+}
+
+/** Runs in the page. */
+async function openRow([level, index]) {
+  const [start, shown] = [performance.now(), globalThis.levelShown(level + 1)];
+  document.querySelectorAll(`[aria-level="${level}"]`)[index].click();
+  return (await shown) - start;
+}
+
+/** Each round has a new browser profile and opens other prefixes. */
+async function measureTree(server) {
+  const rounds = [];
+  for (let round = 0; round < ROUNDS; round++) {
+    const page = await browser.newPage();
+    await page.addInitScript(installStopwatch);
+    // A new window keeps the browser busy for a moment, which is not the page's time.
+    await page.waitForTimeout(1000);
+    await page.goto(`${server.url}/console/`);
+    rounds.push({
+      "first view, ms": Math.round(await page.evaluate(() => globalThis.firstView)),
+      "100 prefixes, ms": Math.round(await page.evaluate(openRow, [3, round])),
+      "100 keys, ms": Math.round(await page.evaluate(openRow, [4, round])),
+    });
+    await page.close();
+  }
+  console.table(rounds);
+}
+
+async function measureMemory(server) {
+  const page = await browser.newPage();
+  const devtools = await page.context().newCDPSession(page);
+  await page.goto(`${server.url}/console/#live?prefix=/busy/`);
+  await page.getByText("Watching").waitFor();
+  const samples = [];
+  for (let changes = 0; samples.length < MEMORY_SAMPLES; ) {
+    for (const end = Date.now() + (1000 * WATCH_SECONDS) / MEMORY_SAMPLES; Date.now() < end; changes += 500) {
+      // Up to 10,000 changes a second.
+      await Promise.all([server.fill(500, (number) => [`/busy/${number}`, "x".repeat(200)]), page.waitForTimeout(50)]);
+    }
+    await page.getByText(`${changes.toLocaleString("en")} changes`).waitFor();
+    await devtools.send("HeapProfiler.collectGarbage");
+    const { usedSize, embedderHeapUsedSize, backingStorageSize } = await devtools.send("Runtime.getHeapUsage");
+    const { nodes } = await devtools.send("Memory.getDOMCounters");
+    samples.push({
+      changes,
+      "heap, kB": Math.round((usedSize + embedderHeapUsedSize + backingStorageSize) / 1000),
+      nodes,
+    });
+  }
+  console.table(samples);
+}
+
+const [server] = createCluster({ flags: [`--max-txn-ops=${TXN_OPS}`, "--quota-backend-bytes=-1"] });
+try {
+  await server.start();
+  console.time(`filling ${KEYS} keys`);
+  await server.fill(KEYS, entry, TXN_OPS);
+  console.timeEnd(`filling ${KEYS} keys`);
+  await measureTree(server);
+  await measureMemory(server);
+} finally {
+  await browser.close();
+  await server.remove();
+}

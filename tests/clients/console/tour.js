@@ -1,0 +1,96 @@
+// Visits every view of a cluster with realistic data: accessibility, phones, total size, and the
+// screenshots of the documentation. They are written to the folder STELE_SCREENSHOTS.
+
+import assert from "node:assert/strict";
+import { readdirSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { gzipSync } from "node:zlib";
+import { scenario } from "./browser.js";
+import { below, repository } from "./server.js";
+
+const SETTINGS = "/config/shop/checkout";
+const settings = (replicas, timeout) =>
+  JSON.stringify({ image: "shop/checkout:4.2", replicas, database: { host: "db-1.internal", timeout } });
+
+/** An object as kube-apiserver stores it. Each field must be shorter than 128 bytes. */
+function kubernetesObject(kind, namespace, name) {
+  const field = (number, text) => String.fromCharCode(number * 8 + 2, text.length) + text;
+  const metadata = field(1, field(1, name) + field(3, namespace));
+  return `k8s\0${field(1, field(1, "v1") + field(2, kind))}${field(2, metadata)}${field(15, " ".repeat(120)).repeat(kind.length)}`;
+}
+
+async function fillCluster(server) {
+  for (const [kind, count] of Object.entries({ ConfigMap: 212, Event: 1840, Pod: 1175, Secret: 96, Service: 143 })) {
+    await server.fill(count, (number) => {
+      const [namespace, name] = [["shop", "shop", "kube-system", "monitoring"][number % 4], `web-${number}`];
+      return [`/registry/${kind.toLowerCase()}s/${namespace}/${name}`, kubernetesObject(kind, namespace, name)];
+    });
+  }
+  for (const [index, ID] of ["7587869731234567001", "7587869731234598113"].entries()) {
+    await server.call("lease/grant", { ID, TTL: 3600 });
+    await server.put(`/elections/primary/${BigInt(ID).toString(16)}`, `db-${index + 1}`, ID);
+  }
+  await server.addUser("shop", { "/config/shop/": "READWRITE", "/registry/": "READ" });
+  await server.put("/config/flags/new-cart", "true");
+  await server.put("/config/shop/catalog", settings(2, "5s"));
+  return server.put(SETTINGS, settings(3, "5s"));
+}
+
+scenario("a tour of all views", { size: 3, isSecure: true }, async ({ tab, page, server }) => {
+  const screenshot = (name) => page.screenshot({ path: join(process.env.STELE_SCREENSHOTS, `${name}.png`) });
+  async function check(phoneScreenshot) {
+    const desktop = page.viewportSize();
+    await tab.checkAccessibility();
+    await page.setViewportSize({ width: 360, height: 720 });
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, "wider than a phone");
+    if (phoneScreenshot) await screenshot(phoneScreenshot);
+    await page.setViewportSize(desktop);
+  }
+  const from = await fillCluster(server);
+
+  await tab.open("live?prefix=/config/");
+  await tab.sees("Watching");
+  await server.put(SETTINGS, settings(3, "2s"));
+  await server.call("kv/deleterange", below("/config/flags/"));
+  await server.put("/config/shop/search", settings(1, "1s"));
+  await server.put(SETTINGS, settings(8, "2s"));
+  await tab.sees("4 changes");
+  await check();
+
+  await tab.open("keys?prefix=/registry/&key=/registry/pods/shop/web-0");
+  await tab.sees("KindPodAPI versionv1Nameweb-0Namespaceshop");
+  await tab.open("keys");
+  for (const name of ["config/", "shop/", "registry/", "events/", "checkout"]) {
+    await page.getByRole("treeitem", { name }).click();
+  }
+  await tab.sees("shop/checkout:4.2", "pre");
+  await server.fill(60, (number) => [`/registry/events/shop/new-${number}`, kubernetesObject("Event", "shop", "new")]);
+  await tab.sees("/min", "[aria-level='4']");
+  await check("phone");
+  await screenshot("keys");
+
+  await tab.open(`history?prefix=/config/&from=${from}`);
+  await tab.expand(SETTINGS);
+  await tab.sees('"replicas": 8', "ins");
+  await check();
+  await tab.use("Switch between light and dark");
+  assert.equal(await page.evaluate(() => getComputedStyle(document.body).colorScheme), "dark");
+  await page.getByRole("heading", { name: "are kept" }).click();
+  await screenshot("history");
+  await page.evaluate(() => document.documentElement.style.removeProperty("color-scheme"));
+
+  for (const [view, text] of Object.entries({ leases: "holder", users: "read and write", cluster: "Healthy" })) {
+    await tab.open(view);
+    await tab.sees(text);
+    await check();
+  }
+  await screenshot("cluster");
+});
+
+test("the page has less than 60 kB, with each file compressed separately", (context) => {
+  const folder = join(repository, "src/http/console/page");
+  const bytes = readdirSync(folder).reduce((sum, name) => sum + gzipSync(readFileSync(join(folder, name))).length, 0);
+  context.diagnostic(`${bytes} bytes`);
+  assert(bytes < 60_000);
+});
