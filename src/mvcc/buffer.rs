@@ -1,9 +1,9 @@
-//! Many small copies in few allocations.
+//! Packs copies of many small byte strings into a few allocations.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Hands out copies that share a few allocations. The first allocation fits exactly,
-/// because there is often only one copy. Later ones grow from 4 KiB to 1 MiB.
+/// Hands out copies that share a few allocations. The first allocation fits exactly, because there
+/// is often only one copy. Later allocations grow from 4 KiB to 1 MiB.
 #[derive(Default)]
 pub(super) struct Buffer {
     chunk: BytesMut,

@@ -7,9 +7,9 @@ use super::record;
 /// A put or deletion of one key, as etcd stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The number of the command.
+    /// The main revision, which all changes of one command share.
     pub main: i64,
-    /// The position among the changes of the command.
+    /// The position of this change within its command.
     pub sub: u32,
     pub is_tombstone: bool,
     /// The encoded `mvccpb.KeyValue`. For a tombstone it contains only the key.
@@ -17,7 +17,7 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Reads a change that [`FoundChange::parse`] has accepted before.
+    /// Parses a change that [`FoundChange::parse`] has already validated.
     pub fn parse_again(key: &[u8], record: &'a [u8]) -> Result<Change<'a>, &'static str> {
         let (main, sub, is_tombstone) = ChangeKey::parse(key)?;
         Ok(Change {
@@ -45,9 +45,9 @@ pub struct FoundChange<'a> {
     pub change: Change<'a>,
     /// The key that was changed.
     pub user_key: &'a [u8],
-    /// The lease that the key is attached to; 0 is none.
+    /// The lease that the key is attached to; 0 means no lease.
     pub lease: i64,
-    /// 0 for a tombstone, like `version`.
+    /// Both this field and `version` are 0 for a tombstone.
     pub(super) create_revision: i64,
     /// The number of puts since the key was created.
     pub version: i64,
@@ -86,8 +86,8 @@ impl<'a> FoundChange<'a> {
         })
     }
 
-    /// Whether this change can follow `earlier` on the same key. A key that exists cannot
-    /// be created.
+    /// Whether this change can follow `earlier` on the same key. It cannot if it creates a key that
+    /// already exists.
     pub fn can_follow(&self, earlier: &Change<'_>) -> bool {
         let is_created = self.create_revision == self.change.main;
         let existed = !earlier.is_tombstone && earlier.main < self.change.main;

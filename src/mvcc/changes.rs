@@ -1,12 +1,12 @@
 //! The changes that etcd's database would hold, in the order of their revisions.
 //!
-//! After a compaction to C, etcd keeps the last put at or before C of each key that is
-//! live at C, the deletions made at C itself (CMP-4), and every change after C. The last
-//! part is our log. The puts, the *survivors*, are in two places: in `Current` if the key
-//! has not changed since, and otherwise in the log row that replaced them. One pass over
-//! each finds them all, and a [`Sorter`] orders them.
+//! After a compaction to C, etcd keeps the last put at or before C of each key that is live at C,
+//! the deletions made at C itself (CMP-4), and every change after C. Our log holds the changes
+//! after C. The retained puts are called *survivors*. A survivor is in `Current` if its key has not
+//! changed since, and otherwise in the log row that replaced it. One scan of each column finds all
+//! survivors, and a [`Sorter`] orders them.
 //!
-//! HashKV and snapshot files use the same passes, so equal hashes also verify the file.
+//! HashKV and snapshot files share these scans, so matching hashes also verify the file's data.
 
 use super::change::{Change, ChangeKey};
 use super::log_row::{LogRow, Predecessor};
@@ -20,16 +20,16 @@ use crate::storage::{Bounds, Column, RowHead, Snapshot, Sorted, Sorter, StorageE
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
-/// A flag in the summary of a sorted row. The other bits are the length of its record.
+/// Marks a tombstone in a sorted row's `summary`. The other bits hold the record's length.
 const IS_TOMBSTONE: u64 = 1 << 63;
 
-/// All changes of a store at one moment. Later writes and compactions do not affect it, and
-/// compactions free no disk space until it is dropped.
+/// All changes of a store at one moment. Later writes and compactions do not affect it, but
+/// compactions cannot free disk space until this value is dropped.
 pub struct Changes {
     snapshot: Snapshot,
     revision: i64,
     compacted_revision: i64,
-    /// The changes up to the compacted revision. A snapshot visits them twice.
+    /// The changes up to the compacted revision. Cached, because an export visits them twice.
     sorted: OnceLock<Sorted>,
 }
 
@@ -51,7 +51,7 @@ impl Changes {
         })
     }
 
-    /// The store's revision at that moment.
+    /// The store's revision when these changes were captured.
     pub fn revision(&self) -> i64 {
         self.revision
     }
@@ -61,12 +61,12 @@ impl Changes {
         self.compacted_revision
     }
 
-    /// All columns as of the same moment.
+    /// The underlying RocksDB snapshot, for reading other columns at the same point in time.
     pub(crate) fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Visits every change. Stops at the first error of the visitor or the storage.
+    /// Visits every change. Stops at the first error from the visitor or from storage.
     pub fn visit<E: From<StorageError>>(
         &self,
         visit: impl FnMut(Change<'_>) -> Result<(), E>,
@@ -74,8 +74,8 @@ impl Changes {
         self.visit_paced(|| Ok(()), visit)
     }
 
-    /// Like [`Changes::visit`], and calls `pace` for each row that is read for sorting.
-    /// It may sleep, or end the work with an error.
+    /// Like [`Changes::visit`], and calls `pace` for each row that is read for sorting. `pace` may
+    /// sleep, or return an error to abort the visit.
     pub fn visit_paced<E: From<StorageError>>(
         &self,
         pace: impl Fn() -> Result<(), E>,
@@ -148,7 +148,7 @@ impl Changes {
     }
 
     /// Visits the record or stub of each survivor that is still its key's last change at
-    /// `revision`, in no order. Returns whether any key is live at `revision`.
+    /// `revision`, in arbitrary order. Returns whether any key is live at `revision`.
     pub(super) fn read_survivors<E: From<StorageError>>(
         &self,
         revision: i64,

@@ -11,14 +11,14 @@ use crate::storage::{Bounds, Column, Generation, Lookup as _, StorageError, keys
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A longer list would not help the operator.
+/// The most problems that are reported. A longer list would not help the operator.
 const MAX_PROBLEMS: usize = 100;
 
 /// The result of [`Store::check`].
 #[derive(Debug, Default)]
 pub struct Checked {
     pub rows: u64,
-    /// At most 100.
+    /// Limited to the first 100.
     pub problems: Vec<StorageError>,
     /// The number of live keys for each lease id.
     pub keys_of_leases: HashMap<i64, usize>,
@@ -127,7 +127,7 @@ impl Check {
 
     fn log(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let at = Revision::from_log_key(key)?;
-        // A crash has interrupted a sweep. Readers ignore its rows.
+        // Rows above the store's revision are left from an interrupted sweep. Readers ignore them.
         if at.main > self.revision {
             return Ok(());
         }
@@ -205,7 +205,7 @@ impl Check {
         Ok(())
     }
 
-    /// Checks that a stub has its record.
+    /// If `stored` is a stub, checks that the record it points to exists.
     fn whole(&self, stored: &[u8]) -> Result<(), StorageError> {
         Values::of(self.generation.columns()).whole(stored)?;
         Ok(())

@@ -1,7 +1,7 @@
 //! Removes the rows that a compaction has made unreadable.
 //!
-//! A compaction to R takes effect when it is committed: reads below R are refused. Its rows
-//! are removed afterwards in short steps, which resume after a restart:
+//! A compaction to R takes effect when it is committed: reads below R are refused. The compacted
+//! rows are removed afterwards in short steps, which resume after a restart:
 //!
 //! 1. The `Deleted` rows of deletions at or before R. They are indexed by revision, so a
 //!    step reads only the rows that it removes.
@@ -11,8 +11,8 @@
 //!    with later ones stay until another compaction or a defragmentation. R's own rows
 //!    always stay, because a watch from R must see its deletions (CMP-4).
 //!
-//! `Current` has no history and is not touched. A later log row contains the record that it
-//! replaced, so it needs no removed row.
+//! `Current` has no history and is not touched. Each remaining log row contains the record that it
+//! replaced, so it does not depend on any removed row.
 
 use super::meta;
 use super::revision::{NEVER_COMPACTED, Revision};
@@ -22,13 +22,13 @@ use crate::storage::{Batch, Bounds, Column, Generation, StorageError, keys};
 
 /// The progress of the removal.
 pub(super) struct Compaction {
-    /// If this is raised, a running removal continues to the new target.
+    /// The target revision. If it is raised, a running removal continues to the new target.
     pub(super) scheduled_revision: i64,
     pub(super) finished_revision: i64,
-    /// The rows of deletions before this one are done. It never moves back: RocksDB
-    /// would have to step over everything that was removed.
+    /// Cursor: the key of the next deletion row to remove. It never moves back, because RocksDB
+    /// would then have to skip over all the rows that were already removed.
     next_deletion: Vec<u8>,
-    /// The same cursor for superseded values.
+    /// Like `next_deletion`, but for the rows of superseded values.
     next_value: Vec<u8>,
     /// The first row before `next_value` that has to wait for the next compaction.
     first_kept_value: Option<Vec<u8>>,
@@ -55,7 +55,8 @@ impl Compaction {
             scheduled_revision,
             finished_revision,
             next_deletion: keys::deleted_by_revision(finished_revision.max(0), 0).to_vec(),
-            // A restored store has such rows below its compacted revision.
+            // Start at the first row, because a restored store can have superseded values below its
+            // compacted revision.
             next_value: keys::SUPERSEDED_VALUES.to_vec(),
             first_kept_value: None,
         })
@@ -93,7 +94,7 @@ impl Compaction {
         Ok(false)
     }
 
-    /// True when there are more rows to look at.
+    /// Removes the rows of compacted deletions. Returns true if more rows may remain.
     fn clear_deleted(
         &mut self,
         generation: &Generation,
@@ -117,7 +118,7 @@ impl Compaction {
         Ok(true)
     }
 
-    /// True when there are more rows to look at.
+    /// Removes superseded large values. Returns true if more rows may remain.
     fn clear_values(
         &mut self,
         generation: &Generation,

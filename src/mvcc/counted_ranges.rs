@@ -1,17 +1,17 @@
-//! Ranges at old revisions that had to be counted key by key.
+//! Caches the key counts of ranges at old revisions that had to be counted key by key.
 //!
-//! Every page of a list reports how many keys are left. The count index cannot tell if
-//! the revision is long past or most keys were deleted since. Then the first page reads
-//! them all, and each later page subtracts its own keys from the count kept here.
+//! Every page of a list reports how many keys are left. The count index does not help when the
+//! revision is very old, or when most keys have been deleted since. In that case the first page
+//! reads all keys, and each later page subtracts its own keys from the count kept here.
 
 use super::range::KeyRange;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// About how many lists can be paged at a time without counting again.
+/// The cache size. About this many paginated lists can run concurrently without recounting.
 const MAX_KEPT: usize = 128;
 
-/// Ranges with longer bounds are not kept, which limits the memory to 1 MB.
+/// A range is not cached if its start and end keys exceed this size. That caps the cache at 1 MB.
 const MAX_BOUNDS_BYTES: usize = 8 << 10;
 
 /// Shared by all readers. A count at a past revision never changes.

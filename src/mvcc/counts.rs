@@ -5,11 +5,11 @@
 //! sums the blocks inside it and reads the two partial blocks at its edges. An overwrite that
 //! keeps the value's length changes nothing.
 //!
-//! The apply thread owns the [`CountIndex`], and every commit publishes an immutable
-//! [`Counts`]. The two share memory: a commit copies only the list of groups and the groups
-//! that it changes, without their fences. Readers need no lock.
+//! The apply thread owns the [`CountIndex`], and every commit publishes an immutable [`Counts`].
+//! The two share memory: a commit copies only the groups of blocks that it changes, and the list of
+//! groups. Fences are not copied. Readers need no lock.
 //!
-//! The index is saved in `Meta` from time to time. A start loads it and replays the log.
+//! The index is saved in `Meta` periodically. At startup, it is loaded and updated from the log.
 
 mod index;
 mod saved;
@@ -23,21 +23,23 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A block above the maximum is split. A block below the minimum is merged with a neighbour
-/// if both together fit the target. Smaller blocks mean cheaper edges and a larger index:
-/// at 64, a million keys take 1.5 MB and an edge about 10 us.
+/// A block above the maximum is split. A block below the minimum is merged with a neighbour if the
+/// result is within the target size. Smaller blocks make the edges of a range cheaper to read, but
+/// enlarge the index. With 64 keys per block, the index takes 1.5 MB per million keys, and reading
+/// an edge takes about 10 us.
 const TARGET_BLOCK_KEYS: i64 = if cfg!(test) { 4 } else { 64 };
 const MAX_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS * 3 / 2;
 const MIN_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS / 4;
 
-/// A commit that changes a block copies its whole group.
+/// Groups are kept small, because a commit that changes a block copies its whole group.
 const MAX_GROUP_BLOCKS: usize = if cfg!(test) { 3 } else { 128 };
 
 /// The counts of one revision; cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Counts {
     revision: i64,
-    /// The bytes may be older than the counts, but only by overwrites.
+    /// The revision at which the byte sizes are exact. It may be lower than `revision`, but only if
+    /// all changes in between are overwrites.
     bytes_revision: i64,
     /// Never empty. The first fence is the empty key, so every key belongs to a block.
     groups: Arc<Vec<Arc<Group>>>,
@@ -46,7 +48,7 @@ pub(super) struct Counts {
 /// A fence, and the size of the keys from there to the next fence.
 type Block = (Bytes, Size);
 
-/// Neighbouring blocks. Fences ascend strictly, also across groups.
+/// A run of adjacent blocks. Fences are strictly ascending, both within and across groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
     /// Shared by all versions of the group until a block is split or merged.
@@ -59,10 +61,10 @@ struct Group {
 /// The part of a range that the index can count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WholeBlocks {
-    /// First key of the part; everything before it in the range is an edge.
+    /// The start of the first whole block. The keys of the range before it form the lower edge.
     pub(super) first: Bytes,
-    /// End of the part, exclusive, and start of the other edge. `None` when
-    /// the part reaches to the end of all keys.
+    /// The exclusive end of the last whole block, where the upper edge starts. `None` if the blocks
+    /// extend to the end of the key space.
     pub(super) last: Option<Bytes>,
     pub(super) size: Size,
 }
@@ -125,8 +127,8 @@ impl Counts {
         self.bytes_revision
     }
 
-    /// The size of a range, and the part of it that comes from the index. The rest is read
-    /// from `columns`.
+    /// Returns the size of a range, and the whole blocks within it. The blocks are measured with
+    /// the index, and the remaining keys are read from `columns`.
     pub(super) fn measure(
         &self,
         columns: Columns<'_>,
@@ -223,9 +225,9 @@ impl Counts {
         head + between + tail
     }
 
-    /// Derives the counts of another revision from the creations and deletions between the
-    /// two. The bytes are not updated. Returns `None` if a compaction has dropped a part of
-    /// that log.
+    /// Derives the counts of another revision from the creations and deletions between the two
+    /// revisions. Byte sizes are not updated. Returns `None` if a compaction has dropped log rows
+    /// that are needed.
     pub(super) fn as_of(
         &self,
         revision: i64,
@@ -238,8 +240,8 @@ impl Counts {
         }
         let (older, newer) = (self.revision.min(revision), self.revision.max(revision));
         let sign = if newer == revision { 1 } else { -1 };
-        // Sum first: going backwards, a key that was created and deleted would make its
-        // block's count negative for a moment.
+        // Sum the changes before applying them. When moving to an older revision, a key that was
+        // created and then deleted could otherwise make its block's count briefly negative.
         let mut growth = BTreeMap::<Position, i64>::new();
         let is_whole = size::visit_log(columns, (older, newer), false, |change| {
             let keys = change.growth().keys;
@@ -268,7 +270,7 @@ impl Counts {
     }
 }
 
-/// Changes of size by block. Valid only until a block is split or merged.
+/// The size change of each block. Valid only until a block is split or merged.
 #[derive(Debug, Default)]
 pub(super) struct BlockGrowth {
     blocks: Vec<(Position, Size)>,

@@ -11,17 +11,17 @@ use crate::storage::{Column, Columns, Rows, StorageError, keys};
 pub(super) struct CurrentSource<'a> {
     rows: Rows<'a>,
     revision: i64,
-    /// The end given to the last seek.
+    /// The `end` argument of the last seek.
     end: Option<Vec<u8>>,
-    /// `next` has already returned the iterator's row.
+    /// True if `next` has already returned the row at the iterator's position.
     is_on_row: bool,
     counts: &'a Counts,
     columns: Columns<'a>,
 }
 
 impl<'a> CurrentSource<'a> {
-    /// `columns` must be at `revision`. `counts` may be slightly older, because a commit
-    /// publishes them after its write.
+    /// `columns` must be at `revision`. `counts` may be slightly older, because a commit writes to
+    /// the engine before it publishes the new counts.
     pub(super) fn new(
         columns: Columns<'a>,
         revision: i64,
@@ -78,7 +78,7 @@ impl<'a> Source<'a> for CurrentSource<'a> {
         if self.is_on_row {
             self.step();
         }
-        // Callers stop at the first `None`.
+        // Safe even past the end, because callers do not call `next` again after `None`.
         self.is_on_row = true;
         Ok(self.peek()?)
     }

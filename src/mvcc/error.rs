@@ -5,7 +5,7 @@ use thiserror::Error;
 
 #[derive(Error, Debug, Clone, PartialEq, Eq)]
 pub enum ReadError {
-    /// The revision is below the compacted one (RNG-10). A compaction must be above it (CMP-1).
+    /// A read is below the compacted revision (RNG-10), or a compaction is not above it (CMP-1).
     #[error("the revision has been compacted")]
     Compacted,
     /// The revision has not been written yet (RNG-9).

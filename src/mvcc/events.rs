@@ -26,16 +26,16 @@ impl EventKind {
     }
 }
 
-/// One change, as the encoded `mvccpb.Event`. `prev_kv` is its last field, so
-/// the event without it is a prefix.
+/// One change, as the encoded `mvccpb.Event`. `prev_kv` is its last field, so truncating the bytes
+/// gives the event without `prev_kv`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub key: Bytes,
     pub kind: EventKind,
     pub encoded: Bytes,
     pub without_prev_len: usize,
-    /// There is a `prev_kv` that was left out because no watcher
-    /// wanted it. [`Store::events`](super::Store::events) has it.
+    /// True if the event's `prev_kv` was left out because no watcher wanted it.
+    /// [`Store::events`](super::Store::events) can read the complete event.
     pub lacks_prev: bool,
 }
 
@@ -55,8 +55,8 @@ impl Event {
 pub struct RevisionEvents {
     pub revision: i64,
     pub events: Vec<Event>,
-    /// Set if there are too many events to keep. Then `events` is empty, and watchers of
-    /// these keys read them with [`Store::events`](super::Store::events).
+    /// Set if there are too many events to keep in memory. `events` is then empty, and watchers of
+    /// these keys read the events with [`Store::events`](super::Store::events).
     pub in_log: Option<ChangedKeys>,
 }
 
@@ -71,13 +71,13 @@ impl RevisionEvents {
 #[derive(Clone, Copy)]
 pub struct EventsRequest<'a> {
     pub from_revision: i64,
-    /// The page ends with the revision that reaches either limit. Unwanted events count
-    /// too.
+    /// The page ends after the revision that reaches `max_revisions` or `max_bytes`. Events that
+    /// are filtered out also count towards these limits.
     pub max_revisions: usize,
     pub max_bytes: usize,
     /// Whether the events include previous values.
     pub with_prev: bool,
-    /// Whether the events of a key are wanted; others are left out.
+    /// A filter on keys. Events are left out if it returns false for their key.
     pub wants: &'a dyn Fn(&[u8]) -> bool,
 }
 
@@ -115,7 +115,7 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
         return Err(ReadError::Compacted);
     }
     let mut page = PageBuilder::new(shared, &committed, request);
-    // The engine may already have later revisions, but the writer sends those to the hub.
+    // Stop at the published revision. The writer sends any later revisions to the hub itself.
     let end = keys::log(store_revision.max(0) + 1, 0);
     let mut rows = committed.generation.rows(Column::Log, Bounds::until(end));
     rows.seek(&keys::log(page.first_revision, 0));
@@ -142,8 +142,8 @@ pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<Event
             Revision::new(next_revision, 0),
         ));
     }
-    // Rows may have been dropped during the read. A compaction publishes its revision
-    // first.
+    // A compaction may have dropped rows during the read. This check detects that, because a
+    // compaction publishes its revision before it drops anything.
     let compacted_revision = shared.load().compacted_revision;
     if from_revision < compacted_revision {
         return Err(ReadError::Compacted);
@@ -207,8 +207,8 @@ impl<'a> PageBuilder<'a> {
             .map_or(self.first_revision, |last| last.revision + 1)
     }
 
-    /// Adds an empty revision if the compacted one comes next. Its changes may be missing,
-    /// because a restored store has only those that the compaction kept.
+    /// If the next expected revision is the compacted revision, adds it without events. Its rows
+    /// may be missing, because a restored store has only the changes that the compaction kept.
     fn push_lost(&mut self) {
         if self.next_revision() == self.committed.compacted_revision {
             self.begin_revision();

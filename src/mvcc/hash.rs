@@ -4,8 +4,8 @@
 //! in revision order (MNT-20, MNT-21). Like etcd, it leaves out deletions at the compacted
 //! revision, and puts up to that revision that were replaced later.
 //!
-//! Puts up to the compacted revision have to be sorted first. CRCs can be concatenated,
-//! so only the CRC and the length of each are sorted, not its record.
+//! Puts up to the compacted revision have to be sorted first. CRCs can be concatenated, so the
+//! sorter holds only each put's CRC and length instead of its record.
 
 use super::ReadError;
 use super::change::{Change, ChangeKey};
@@ -44,7 +44,7 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
         _ => revision,
     };
     let mut hash = crc32c::crc32c(SEED);
-    // A negative revision comes before every change, as in etcd.
+    // As in etcd, a negative revision hashes no changes at all.
     if hash_revision > 0 {
         // MNT-21: if no key is live, etcd also hashes the puts that were replaced later.
         if compacted_revision > 0 && !append_survivors(&mut hash, &changes, hash_revision)? {
@@ -86,7 +86,7 @@ fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<
     Ok(is_any_live)
 }
 
-/// Pushes either a stub, or no value and a summary with the length and CRC of the change.
+/// Adds a put to the sorter. A stub is added as is; a record is reduced to its length and CRC.
 fn push(sorter: &mut Sorter, Revision { main, sub }: Revision, stored: &[u8]) {
     let head = |summary| RowHead { main, sub, summary };
     // Large values are stored in revision order, so they are best read after the sort.
@@ -104,12 +104,12 @@ fn append_change(hash: u32, change: Change<'_>) -> u32 {
     crc32c::crc32c_append(hash, change.record)
 }
 
-/// Appends `len` bytes of which only the CRC is known. A CRC is linear: shift the first
-/// one through `len` zeros and add the second. `crc32c::crc32c_combine` gives the same
-/// result, but builds matrices in every call, which is far slower for short records.
+/// Extends `hash` by `len` bytes, given only their CRC. CRCs are linear, so it is enough to feed
+/// `len` zero bytes into `hash` and XOR the result with `crc`. `crc32c::crc32c_combine` gives the
+/// same result, but builds matrices in every call, which is far slower for short records.
 fn append_crc(hash: u32, crc: u32, len: usize) -> u32 {
     static ZEROS: [u8; 2048] = [0; 2048];
-    // The crate inverts its input and its output.
+    // The `crc32c` crate inverts its input and its output, so undo both inversions.
     let mut shifted = !hash;
     for done in (0..len).step_by(ZEROS.len()) {
         shifted = crc32c::crc32c_append(shifted, &ZEROS[..ZEROS.len().min(len - done)]);

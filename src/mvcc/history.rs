@@ -17,17 +17,16 @@ use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use crate::storage::{Column, Rows, Snapshot, StorageError, keys};
 
-/// A count that read more keys than this is kept for the next page. With the count
-/// index it reads two blocks, which have fewer.
+/// A count is cached for the next page if computing it read more keys than this. A count that uses
+/// the index reads only two blocks, and stays below this threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
-/// A snapshot as of an older revision. The revision must not be compacted in
-/// the snapshot.
+/// Reads an older revision from a snapshot. That revision must not be compacted in the snapshot.
 pub(super) struct HistorySource<'a> {
     walk: Walk<'a>,
     live: Rows<'a>,
     deleted: Rows<'a>,
-    /// The end given to the last seek.
+    /// The `end` argument of the last seek.
     end: Option<Vec<u8>>,
     counts: &'a Counts,
     /// Keys looked at so far, live or not.
@@ -62,8 +61,8 @@ impl<'a> HistorySource<'a> {
         }
     }
 
-    /// Steps over the next live or deleted key; `None` at the end. If the key was live at
-    /// the revision, returns its sub-revision and fills `key` and `stored`.
+    /// Consumes the next live or deleted key, or returns `None` at the end. If the key was live at
+    /// the target revision, returns its sub-revision and fills `key` and `stored`.
     fn advance(&mut self) -> Result<Option<Option<u32>>, ReadError> {
         let is_before_end = |key: &[u8]| self.end.as_deref().is_none_or(|end| key < end);
         let live = self.live.row()?.filter(|(key, _)| is_before_end(key));
@@ -155,7 +154,7 @@ impl<'a> Source<'a> for HistorySource<'a> {
             return Ok(None);
         }
         let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
-        // A compaction may have dropped a file with part of a revision during the read.
+        // During the read, a compaction may have dropped a log file that held part of a revision.
         let is_reliable = compacted_revision() <= nearest.revision().min(self.walk.target);
         let Some(counts) = counts.filter(|_| is_reliable) else {
             return Ok(None);
@@ -177,8 +176,9 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Starts at the change `at`, which put `last` or deleted the key. If the key was live
-    /// at the target, copies its record or stub to `out` and returns its sub-revision.
+    /// Walks back from the key's last change. `at` is that change's revision, and `last` is its
+    /// record or stub, or `None` for a deletion. If the key was live at the target, copies its
+    /// record or stub to `out` and returns its sub-revision.
     fn back(
         &mut self,
         key: &[u8],
@@ -221,8 +221,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A compaction publishes its revision before it drops files. Any other missing row is
-    /// corruption.
+    /// Returns the error for a missing log row. A compaction publishes its revision before it drops
+    /// files, so if the target revision is not compacted, the store is corrupt.
     fn missing(&self, at: Revision) -> ReadError {
         if self.shared.load().compacted_revision > self.target {
             ReadError::Compacted

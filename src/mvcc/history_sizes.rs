@@ -10,13 +10,13 @@
 //!             on disk, sorted by key, with sums   in memory
 //! ```
 //!
-//! A change only appends to the [`tail`]. A full tail is sorted once and becomes a
-//! [`segment`]. A query seeks twice in each segment and scans the tail. A compaction deletes
-//! whole segments. The blocks of [`counts`](super::counts) cannot do this job: the history of
-//! one block has no bound, and a compaction would have to read all the log that it drops.
+//! A change only appends to the [`tail`]. A full tail is sorted once and becomes a [`segment`]. A
+//! query seeks twice in each segment and scans the tail. A compaction deletes whole segments. The
+//! blocks of [`counts`](super::counts) cannot do this job: one block's history can grow without
+//! limit, and a compaction would have to read every log row that it drops.
 //!
-//! The index is derived from the log. A start replays the log since the last save, or all of
-//! it in a state without the index.
+//! The index is derived from the log. Startup replays the log written since the last save, or the
+//! whole log if the state has no saved index.
 
 pub(super) mod segment;
 mod tail;
@@ -37,8 +37,8 @@ pub(super) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;
 /// The row of `Meta` with the [`SavedHistory`].
 const ROW: &[u8] = b"history";
 
-/// A save is due after this much log, plus a multiple of the save's own size. That keeps
-/// saves below 3 % of the written bytes.
+/// A save is due once the log has grown by this many bytes plus a multiple of the saved index's
+/// size. That keeps saves below 3 % of the bytes written.
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 const LOG_BYTES_PER_SAVED_BYTE: usize = if cfg!(test) { 1 } else { 32 };
 
@@ -60,7 +60,7 @@ pub(super) struct HistorySizes {
 }
 
 impl HistorySizes {
-    /// The history in each of the ranges.
+    /// Returns the size of the history in each of the ranges.
     pub(super) fn measure(
         &self,
         columns: Columns<'_>,
@@ -158,7 +158,7 @@ impl HistoryIndex {
         Arc::make_mut(&mut self.segments).push(segment);
     }
 
-    /// Saves and publishes the index if that is due. It must have all changes up to `revision`.
+    /// Saves and publishes the index when due. All changes up to `revision` must have been added.
     pub(super) fn advance(
         &mut self,
         revision: i64,
@@ -176,7 +176,7 @@ impl HistoryIndex {
         Ok(())
     }
 
-    /// Deletes compacted segments. Readers must already know the compacted revision.
+    /// Deletes compacted segments. The compacted revision must already be published to readers.
     pub(super) fn compact(
         &mut self,
         revision: i64,

@@ -3,10 +3,10 @@
 //! Every get and every put needs the latest record of its key, and a look-up in RocksDB
 //! costs more than the rest of the operation.
 //!
-//! The cache is never older than the engine, because a commit updates it *before* it
-//! writes. Otherwise a get could return an old value after a list had shown the new one.
-//! So an entry can be uncommitted, and a reader uses it only if it is not newer than the
-//! reader's revision. Deleted keys are not cached, since compactions remove their rows.
+//! The cache is never older than the engine, because a commit updates it *before* it writes.
+//! Otherwise a get could return an old value after a list had shown the new one. In exchange, an
+//! entry can be uncommitted, so a reader ignores entries that are newer than its own revision.
+//! Deleted keys are not cached, since compactions remove their rows.
 
 use super::record;
 use super::revision::Revision;
@@ -16,10 +16,10 @@ use parking_lot::{Mutex, MutexGuard};
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 
-/// Enough that threads rarely want the same lock, and that a table grows in short steps.
+/// With this many shards, threads rarely contend for a lock, and resizing one table is quick.
 const SHARDS: usize = if cfg!(test) { 2 } else { 64 };
 
-/// An entry's slot in the table, spare slots, and the allocator's rounding.
+/// Memory per entry besides its record: its table slot, spare slots, and allocator rounding.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 pub(super) struct KeyCache {
@@ -35,7 +35,7 @@ struct Shard {
     hand: usize,
     /// The revision of the last commit that changed a key of this shard.
     changed_revision: i64,
-    /// Entries of earlier epochs are ignored, and evicted like the others.
+    /// Entries from earlier epochs are ignored. They stay until normal eviction removes them.
     epoch: u64,
 }
 
@@ -54,7 +54,8 @@ impl KeyCache {
         }
     }
 
-    /// The last put of `key` as of a committed `revision`, and its record or stub.
+    /// Returns the revision and the record or stub of the key's last put, as seen by a reader at
+    /// `revision`. That revision must be committed.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(Revision, Bytes)> {
         let shard = self.shard(key);
         let entry = shard.entries.get(key)?;
@@ -78,8 +79,8 @@ impl KeyCache {
         shard.set(key, put, self.max_shard_bytes);
     }
 
-    /// Records that the commit of `revision` may change any key. Freeing all entries would
-    /// take tens of milliseconds.
+    /// Records that the commit of `revision` may change any key. This only starts a new epoch,
+    /// because freeing all entries would take tens of milliseconds.
     pub(super) fn invalidate(&self, revision: i64) {
         for mut shard in self.shards.iter().map(Mutex::lock) {
             shard.changed_revision = revision;
@@ -87,14 +88,14 @@ impl KeyCache {
         }
     }
 
-    /// Frees all entries, and refuses later offers.
+    /// Frees all entries. Later calls to `offer` have no effect.
     pub(super) fn close(&self) {
         for shard in &self.shards {
             let empty = Shard {
                 changed_revision: i64::MAX,
                 ..Shard::default()
             };
-            // Freed after the lock is released.
+            // The binding delays freeing the old entries until the lock is released.
             let _old = std::mem::replace(&mut *shard.lock(), empty);
         }
     }
@@ -154,7 +155,7 @@ mod tests {
 
     const AT: Revision = Revision { main: 2, sub: 0 };
 
-    /// Only the key is valid: the cache reads nothing else.
+    /// Builds a fake record in which only the key is valid. The cache reads no other field.
     fn record(key: u8, len: usize) -> Vec<u8> {
         let mut record = vec![record::KEY_FIELD, 1, key];
         record.resize(len, 0);

@@ -9,12 +9,12 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
     latest: Latest,
-    /// The record or stub before the revision of `latest`. It is the `prev_kv` of further
-    /// changes in that revision (WAT-19).
+    /// The key's record or stub just before the revision of its latest change. If that revision
+    /// changes the key again, this is still the `prev_kv` (WAT-19).
     before: Option<Bytes>,
     /// Whether the engine has the key in `Current`.
     was_live: bool,
-    /// The revision in the engine's row of `Deleted`, if it has one.
+    /// The revision stored in the key's `Deleted` row, if the engine has such a row.
     deleted_at: Option<Revision>,
 }
 
@@ -118,7 +118,7 @@ impl KeyState {
         }
     }
 
-    /// The record or stub before revision `main`, which may have changed the key already.
+    /// The record or stub just before revision `main`, even if that revision has changed the key.
     pub(super) fn stored_before(&self, main: i64) -> Option<&Bytes> {
         match &self.latest {
             Latest::Live { at, .. } | Latest::Deleted { at } if at.main == main => {

@@ -1,4 +1,4 @@
-//! Fills an empty store with the changes of another one.
+//! Fills an empty store with the changes of another store.
 //!
 //! No commands are run. The rows are built directly from the changes and bypass RocksDB's
 //! memtables. The caller supplies each key's previous change.
@@ -25,7 +25,7 @@ pub struct Loader<'e> {
 /// The state of a key before a change.
 #[derive(Clone, Copy, Debug)]
 pub struct Earlier<'a> {
-    /// Its last change.
+    /// The key's previous change.
     pub change: Change<'a>,
     /// The key's record before the revision of `change`.
     pub before: Option<&'a [u8]>,
@@ -41,8 +41,8 @@ impl<'e> Loader<'e> {
         }
     }
 
-    /// For a caller that calls [`Loader::last`] in key order. No value is then written to
-    /// a temporary file.
+    /// Creates a loader that requires [`Loader::last`] to be called in key order. In return, it
+    /// does not have to write values to a temporary file.
     pub fn for_sorted_keys(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
         Loader {
             engine,
@@ -51,7 +51,7 @@ impl<'e> Loader<'e> {
         }
     }
 
-    /// Adds a change to the history, in revision order. Changes before the compacted
+    /// Adds a change to the history. Calls must be in revision order. Changes before the compacted
     /// revision get no log row.
     pub fn log(
         &mut self,
@@ -77,7 +77,8 @@ impl<'e> Loader<'e> {
             let parts = [&put_at.to_bytes()[..]];
             self.rows.put(Column::Deleted, &row_key, &parts)?;
         }
-        // The next compaction finds superseded large values through the rows written above.
+        // A compacted change needs no log row. The rows written above are enough for the next
+        // compaction to find superseded large values.
         if change.main < self.compacted_revision {
             return Ok(());
         }

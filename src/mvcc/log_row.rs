@@ -8,13 +8,13 @@
 //! |---|---|
 //! | 1 | bits 0-1 kind of predecessor, bit 2 tombstone, bit 3 creation |
 //! | 4 | length of the event without `prev_kv` (u32, big-endian) |
-//! | 0, 4 or 12 | none; inline: its sub (u32); elsewhere: its revision |
-//! | rest | the event: type, `kv`, and last `prev_kv` where there is one |
+//! | 0, 4 or 12 | the predecessor, if any: its sub (u32) if inline, otherwise its revision |
+//! | rest | the event: type, `kv`, and finally `prev_kv` if there is one |
 //!
-//! An *inline* predecessor is the event's `prev_kv`. Reads and watches then need no second
-//! row, so rows below the compacted revision can be dropped. The two differ only if a
-//! transaction changes a key twice (TXN-23, TXN-24): `prev_kv` is the pair before the
-//! transaction (WAT-19), and the predecessor is another row of the same revision.
+//! An *inline* predecessor is the event's `prev_kv`. Reads and watches then need no second row, so
+//! rows below the compacted revision can be dropped. The predecessor and `prev_kv` differ only if a
+//! transaction changes a key twice (TXN-23, TXN-24): `prev_kv` is the pair before the transaction
+//! (WAT-19), and the predecessor is another row of the same revision.
 
 use super::record::{self, Fields};
 use super::revision::Revision;
@@ -30,7 +30,7 @@ use std::ops::Range;
 pub(super) enum Predecessor<'a> {
     /// The key is new, or its deletion is compacted.
     None,
-    /// Deleted at this revision.
+    /// The key was deleted at this revision.
     Tombstone(Revision),
     /// A put in another row of the same revision.
     Put(Revision),
@@ -62,8 +62,8 @@ const KIND_MASK: u8 = 3;
 const IS_TOMBSTONE: u8 = 1 << 2;
 const IS_CREATE: u8 = 1 << 3;
 
-/// The most bytes in a row besides its two records: flags, length, predecessor, type and
-/// two field headers.
+/// The maximum size of a row, excluding its two records: flags, length, predecessor, type and two
+/// field headers.
 const MAX_FRAME_LEN: usize = 1 + 4 + super::revision::ENCODED_LEN + 2 + 2 * 11;
 
 /// Field `type` with value DELETE; a put leaves the field out.
@@ -88,7 +88,7 @@ impl Kv<'_> {
     }
 }
 
-/// Appends a row to `row`. Returns where the event starts in it and where `kv` is.
+/// Appends an encoded log row to `row`. Returns the event's offset and the byte range of `kv`.
 /// `prev` is the event's `prev_kv`, and must equal the record of an inline predecessor.
 pub(super) fn encode(
     row: &mut Vec<u8>,
@@ -97,7 +97,7 @@ pub(super) fn encode(
     prev: Option<&[u8]>,
 ) -> (usize, Range<usize>) {
     if let Predecessor::Inline { stored, .. } = predecessor {
-        // They are usually the same slice, which saves comparing the bytes.
+        // `stored` and `prev` are usually the same slice, so compare pointers before bytes.
         let is_prev = |prev: &[u8]| std::ptr::eq(stored, prev) || stored == prev;
         assert!(
             prev.is_some_and(is_prev),
@@ -130,7 +130,7 @@ pub(super) fn encode(
     (row.len(), encode_event(row, kv, prev))
 }
 
-/// Appends an `mvccpb.Event` to `out`. Returns where `kv` is in it.
+/// Appends an `mvccpb.Event` to `out`. Returns the byte range of `kv` within `out`.
 pub(super) fn encode_event(out: &mut Vec<u8>, kv: Kv<'_>, prev: Option<&[u8]>) -> Range<usize> {
     let (len, version) = kv.len_and_version();
     let prev_len = prev.map_or(0, |prev| field_len(prev.len()));
@@ -153,7 +153,7 @@ pub(super) fn encode_event(out: &mut Vec<u8>, kv: Kv<'_>, prev: Option<&[u8]>) -
     start..start + len
 }
 
-/// The length of a field with `len` bytes in it.
+/// The encoded length of a field whose content is `len` bytes long.
 fn field_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
@@ -230,7 +230,7 @@ impl<'a> LogRow<'a> {
     }
 }
 
-/// The content of a field that must fill `bytes` exactly.
+/// Returns a field's content, or `None` unless `bytes` is exactly one field with this tag.
 pub(super) fn take_field(bytes: &[u8], tag: u8) -> Option<&[u8]> {
     let mut rest = bytes.strip_prefix(&[tag])?;
     let len = prost::encoding::decode_varint(&mut rest).ok()?;

@@ -6,7 +6,7 @@ use crate::storage::{Batch, Column, Lookup, StorageError};
 pub(super) const APPLIED: &[u8] = b"applied";
 /// The compacted revision (i64).
 pub(super) const COMPACT_SCHEDULED: &[u8] = b"compact/scheduled";
-/// The compaction whose removal is done (i64).
+/// The revision (i64) of the last compaction whose rows have all been removed.
 pub(super) const COMPACT_FINISHED: &[u8] = b"compact/finished";
 
 /// Reads a row that holds a revision.

@@ -1,9 +1,9 @@
 //! The key space with all its revisions.
 //!
-//! This module lays out keys and their history in the columns of
-//! [`storage`](crate::storage). It serves current and old revisions, events, counts and
-//! hashes. One [`Writer`] changes it on the apply thread, and any number of [`Store`]
-//! handles read it without waiting for a commit. It knows nothing of permissions or leases.
+//! This module lays out keys and their history in the columns of [`storage`](crate::storage). It
+//! serves current and old revisions, events, counts and hashes. One [`Writer`] changes the key
+//! space on the apply thread, and any number of [`Store`] handles read it without waiting for a
+//! commit. The module knows nothing of permissions or leases.
 //!
 //! # One key's life
 //!
@@ -21,13 +21,13 @@
 //! created      2          2          -          5          5
 //! ```
 //!
-//! Each column shows the state after the command above it. A put replaces the key's row in
-//! `Current` and adds a row to `Log` with the new and the old record. A deletion moves the
+//! Each column of the diagram shows the state after the command above it. A put replaces the key's
+//! row in `Current` and adds a row to `Log` with the new and the old record. A deletion moves the
 //! key from `Current` to `Deleted`, and the next put moves it back.
 //!
 //! - **The current state** is read from `Current` alone. Its row with the empty key holds
 //!   the store's revision.
-//! - **Revision 3, read at 5**: `Current` shows that `a` last changed at 5. Row 5 points to
+//! - **A read of revision 3**: `Current` shows that `a` last changed at 5. Row 5 points to
 //!   the deletion at 4. Row 4 contains `y`, put at 3, which is the answer. For a key that
 //!   does not exist any more, the walk starts in `Deleted`.
 //! - **The events from 3 on** are rows 3 to 5 of `Log`, ready to send.
@@ -46,7 +46,7 @@
 //! | large values and deletions | `values`, `unread`, `sweep` |
 //! | watch, compact | `events`, `compaction` |
 //! | the whole store | `changes`, `hash`, `load`, `check` |
-//! | byte formats | `record`, `log_row`, `meta`, and etcd's in `change` |
+//! | byte formats | `record`, `log_row`, `meta`, `change` (etcd's format) |
 
 mod buffer;
 mod change;

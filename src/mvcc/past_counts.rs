@@ -7,8 +7,7 @@
 use super::counts::Counts;
 use parking_lot::Mutex;
 
-/// Shared by all readers. The counts of a revision never change, even if another state is
-/// installed.
+/// Shared by all readers. The counts of a revision never change, even if a snapshot is installed.
 #[derive(Default)]
 pub(super) struct PastCounts {
     /// Oldest first.
@@ -16,12 +15,12 @@ pub(super) struct PastCounts {
 }
 
 impl PastCounts {
-    /// Counts share most of their memory. Each needs a few kilobytes of its own, or a whole
-    /// index if all blocks have changed since.
+    /// Cached counts share most of their memory with the current index. Each entry needs a few
+    /// kilobytes of its own, or as much as a whole index if all blocks have changed since.
     const MAX_KEPT: usize = 8;
 
-    /// The kept or `current` counts that are closest to `revision`. Drops compacted ones,
-    /// because the log that would correct them is gone.
+    /// Returns the counts closest to `revision`, either from the cache or `current`. Evicts the
+    /// counts of compacted revisions, because the log rows needed to adjust them are gone.
     pub(super) fn nearest(
         &self,
         revision: i64,

@@ -1,7 +1,8 @@
 //! Everything that was staged since the last commit.
 //!
-//! RocksDB takes whole batches, so until the commit later commands find changed keys
-//! here. A key that several commands of one batch change is written once.
+//! Changes reach RocksDB only at the commit. Until then, later commands look up changed keys here.
+//! If several commands in one batch change the same key, only its final state is written to
+//! `Current`.
 
 use super::counts::CountIndex;
 use super::events::{Event, RevisionEvents};
@@ -29,17 +30,17 @@ pub(super) struct Pending {
     /// Each change that replaced a large value, and the revision of that value.
     superseded: Vec<(Revision, Revision)>,
     sweeps: Vec<Sweep>,
-    /// One for each finished command that changed a key.
+    /// The events of each finished command that changed a key.
     revisions: Vec<RevisionEvents>,
     /// Ranges of `Meta` that are deleted before the rows in `meta` are written.
     deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
     meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
-    /// The rows of a refused sweep could not be erased, so the commit must fail.
+    /// Set if a rejected command's sweep could not be erased. The commit must then fail.
     pub(super) failed_roll_back: Option<StorageError>,
 }
 
-/// A new row of `Log`, with the size of its key before and after.
+/// A new row of `Log`, with the size of its key-value pair before and after the change.
 pub(super) struct StagedRow {
     pub(super) at: Revision,
     pub(super) row: Bytes,
@@ -48,7 +49,7 @@ pub(super) struct StagedRow {
     pub(super) after: Size,
 }
 
-/// The start of a command, to which it can be rolled back.
+/// Marks the start of a command, so that the command can be rolled back.
 pub(super) struct Mark {
     log: usize,
     values: usize,
@@ -92,7 +93,7 @@ impl Pending {
         }
     }
 
-    /// Adds a log row and the state in which it leaves its key.
+    /// Adds a log row and the resulting state of its key.
     pub(super) fn add_change(&mut self, staged: StagedRow, state: KeyState) {
         let key = staged.key.clone();
         // The batch has the record twice: in `Log` and in `Current`.
@@ -153,12 +154,13 @@ impl Pending {
         self.bytes = mark.bytes;
     }
 
-    /// All staged rows. Each column's are in key order, which the memtable inserts fastest.
+    /// Builds a batch of all staged rows. Within each column, rows are added in key order, because
+    /// the memtable inserts sorted keys fastest.
     pub(super) fn to_batch(&self) -> Batch {
         let copied_bytes = self.keys.iter().map(|(key, state)| {
             key.len() + state.stored().map_or(0, Bytes::len) + 2 * keys::REVISION_LEN
         });
-        // A little more for the revision and the applied index.
+        // Reserve a little extra room for the revision and the applied index.
         let operations = self.log.len() + self.keys.len() + 2;
         let mut batch = Batch::with_capacity(operations, copied_bytes.sum::<usize>() + 32);
         for StagedRow { at, row, .. } in &self.log {

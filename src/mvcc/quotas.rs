@@ -1,7 +1,7 @@
 //! Quotas: limits on the live keys and bytes under a prefix.
 //!
-//! The quotas are replicated rows of `Meta`. Their usage is measured when a state is opened or
-//! a quota is set, and then updated by each command, so a check reads nothing.
+//! The quotas are replicated rows of `Meta`. Their usage is measured when a state is opened or a
+//! quota is set, and then updated by each command, so checking a quota needs no storage reads.
 
 use super::counts::Counts;
 use super::range::{KeyRange, prefix_range};
@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Rows of `Meta`: this prefix and the quota's prefix -> `Quota`.
+/// Each `Quota` is stored in `Meta` under this prefix plus the key prefix that it limits.
 const ROW_PREFIX: &[u8] = b"quota/";
 
-/// A commit copies 16 bytes for each quota, and each has four metrics.
+/// Quotas are limited in number, because each adds four metrics and a 16-byte copy per commit.
 const MAX_QUOTAS: usize = if cfg!(test) { 8 } else { 1000 };
 
-/// The same on every member.
+/// Why a write or a quota change was refused. Every member gets the same error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum QuotaError {
     #[error("prefix quota exceeded: the prefix would have {needed} keys, but its limit is {limit}")]
@@ -35,20 +35,20 @@ pub enum QuotaError {
     NotFound,
 }
 
-/// The growth that one command causes, by the position of the quota.
+/// The growth that one command causes under each quota, keyed by the quota's position in the list.
 pub(super) type QuotaGrowth = BTreeMap<usize, Size>;
 
 /// Cheap to clone. The three lists are parallel and sorted by prefix.
 #[derive(Clone, Default)]
 pub(super) struct Quotas {
     quotas: Arc<Vec<Quota>>,
-    /// The position of the nearest quota that encloses this one.
+    /// For each quota, the position of the nearest quota that encloses it.
     parents: Arc<Vec<Option<usize>>>,
     used: Arc<Vec<Size>>,
 }
 
 impl Quotas {
-    /// `counts` must be up to date, including their bytes.
+    /// `counts` must be up to date, including its byte sizes.
     pub(super) fn open(generation: &Generation, counts: &Counts) -> Result<Quotas, StorageError> {
         let quotas = quotas_in(generation)?;
         let used = quotas.iter().map(|it| measure(it, generation, counts));
@@ -81,7 +81,8 @@ impl Quotas {
         quota: &Quota,
         used: Size,
     ) -> Result<(), QuotaError> {
-        // The request's prefix would keep the whole raft entry in memory.
+        // Copy the prefix, because a slice of the request would keep the whole raft entry in
+        // memory.
         let prefix = Bytes::copy_from_slice(&quota.prefix);
         let copy = Quota { prefix, ..*quota };
         match self.search(&quota.prefix) {
@@ -120,7 +121,7 @@ impl Quotas {
         }
     }
 
-    /// Refuses only a number that grows, so a prefix above its limit can always shrink.
+    /// Checks a limit only if its usage grows, so a prefix above its limit can always shrink.
     pub(super) fn check(&self, sums: &QuotaGrowth) -> Result<(), QuotaError> {
         for (&at, &growth) in sums {
             let (quota, size) = (&self.quotas[at], self.used[at] + growth);
@@ -146,8 +147,9 @@ impl Quotas {
         self.quotas.binary_search_by_key(&prefix, |it| &it.prefix)
     }
 
-    /// The quotas that cover `key`, innermost first. `end` is the key's place in the list.
-    /// Every such quota is the one just before that place, or encloses it.
+    /// The quotas that cover `key`, innermost first. `end` is the position where the key would be
+    /// inserted in the sorted list. Only the quota at `end - 1` and its ancestors can cover the
+    /// key.
     fn covering(&self, key: &[u8], end: usize) -> impl Iterator<Item = usize> {
         std::iter::successors(end.checked_sub(1), |&at| self.parents[at])
             .skip_while(|&at| !key.starts_with(&self.quotas[at].prefix))

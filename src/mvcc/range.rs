@@ -48,7 +48,7 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// Whether the range can contain no key (RNG-6).
+    /// Whether the bounds exclude every possible key (RNG-6).
     pub fn is_empty(&self) -> bool {
         matches!(self.end, RangeEnd::Before(end) if end <= self.start)
     }
@@ -74,7 +74,7 @@ impl<'a> KeyRange<'a> {
     pub(super) fn deleted_bounds(&self) -> Bounds {
         match self.upper_bound() {
             Some(end) => Bounds::until(keys::deleted_by_key(&end)),
-            // The rows by user key end where those by revision begin.
+            // The rows indexed by user key end where the rows indexed by revision begin.
             None => Bounds::until(keys::DELETED_BY_REVISION),
         }
     }
@@ -104,7 +104,7 @@ impl<'a> DisjointRanges<'a> {
         self.starts.iter().copied().zip(ends)
     }
 
-    /// The range that contains `key`.
+    /// The position of the range that contains `key`.
     pub(super) fn position(&self, key: &[u8]) -> Option<usize> {
         let after = self.starts.partition_point(|start| *start <= key);
         let contains = |at: &usize| self.ends[*at].as_deref().is_none_or(|end| key < end);

@@ -1,8 +1,8 @@
 //! Records: the state of a key after one change, encoded as `mvccpb.KeyValue` with fields
 //! in number order and defaults left out.
 //!
-//! The same bytes are stored, sent and hashed. So a list copies records without parsing
-//! them, and `keys_only` returns a prefix of each.
+//! The same bytes are stored, sent and hashed. A list can therefore copy records without parsing
+//! them, and `keys_only` just truncates each record.
 //!
 //! # Stubs
 //!
@@ -16,7 +16,7 @@
 //! | 4 | length of the whole record (u32, big-endian) |
 //! | rest | the record without its value |
 //!
-//! Throughout `mvcc`, `stored` names bytes that are either a record or a stub.
+//! Throughout `mvcc`, a variable called `stored` holds either a record or a stub.
 //! [`Values`](super::values::Values) turns stubs into whole records.
 
 use super::revision::Revision;
@@ -36,7 +36,7 @@ const STUB_HEAD_LEN: usize = 9;
 /// version, create revision, value and lease are absent (a tombstone).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fields<'a> {
-    /// For a stub, the record without its value.
+    /// The encoded record. For a stub, it lacks the value.
     pub(super) record: &'a [u8],
     pub(super) stub: Option<StubHead>,
     pub(super) key: &'a [u8],
@@ -49,7 +49,7 @@ pub(super) struct Fields<'a> {
     pub(super) before_value: usize,
     /// Length of the part up to the end of the value.
     pub(super) after_value: usize,
-    /// Length of the part that holds the key alone.
+    /// Length of the part up to the end of the key.
     pub(super) after_key: usize,
 }
 
@@ -94,7 +94,7 @@ pub(super) fn encode_stub(record: &[u8], sub: u32, out: &mut Vec<u8>) {
     out.put_slice(&record[fields.after_value..]);
 }
 
-/// The length of the whole record for a record or stub.
+/// The length of the whole record, including its value, even if `stored` is a stub.
 pub(super) fn whole_len(stored: &[u8]) -> usize {
     match split_stub(stored) {
         Some((stub, _)) if is_stub(stored) => stub.whole_len,
@@ -205,7 +205,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Takes `field` if it comes next. An absent field is empty.
+/// Consumes `field` if it comes next. An absent field is empty.
 #[inline(always)]
 fn take_bytes<'a>(rest: &mut &'a [u8], field: u8) -> Result<&'a [u8], &'static str> {
     let len = take_int64(rest, field).map_err(|_| "a length is malformed")?;
@@ -213,7 +213,7 @@ fn take_bytes<'a>(rest: &mut &'a [u8], field: u8) -> Result<&'a [u8], &'static s
         .ok_or("a field is longer than its record")
 }
 
-/// Takes `field` if it comes next. An absent field is 0.
+/// Consumes `field` if it comes next. An absent field is 0.
 #[inline(always)]
 fn take_int64(rest: &mut &[u8], field: u8) -> Result<i64, &'static str> {
     let Some(after) = rest.strip_prefix(&[field]) else {

@@ -3,10 +3,10 @@
 use crate::storage::{Column, StorageError, keys};
 use std::fmt;
 
-/// One change. `main` counts the commands that changed something, `sub` the
-/// changes within one of them (REV-2). Clients see only `main`.
+/// Identifies one change. `main` counts the commands that changed something, and `sub` counts the
+/// changes within one command (REV-2). Clients see only `main`.
 ///
-/// A new store is at main revision 1 (REV-1), so the first change has main 2.
+/// A new store is at main revision 1 (REV-1), so the first change has main revision 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Revision {
     pub(super) main: i64,

@@ -1,7 +1,8 @@
 //! Applies the filters, order, limit and `keys_only` of a range request (RNG-12 to RNG-24).
 //!
-//! A plain list copies records without parsing them. A list with a limit stops there and
-//! takes its count from the index. The records of a result share a few large buffers.
+//! A plain list copies records without parsing them. A list with a limit stops reading at the
+//! limit, and gets its count from the count index. The records of a result share a few large
+//! buffers.
 
 use super::ReadError;
 use super::buffer::Buffer;
@@ -20,9 +21,9 @@ use std::ops::ControlFlow;
 pub struct RangeResult {
     /// Encoded `mvccpb.KeyValue`s.
     pub kvs: Vec<Bytes>,
-    /// Keys were left out because of the limit.
+    /// True if keys were left out because of the limit.
     pub more: bool,
-    /// The caller stopped the read. The result has no records and no count.
+    /// True if the caller stopped the read. The result then has no records and no count.
     pub is_cut: bool,
     /// The number of keys in the range, regardless of limit and filters.
     pub count: i64,
@@ -40,7 +41,8 @@ pub struct RangeProgress {
     pub held_bytes: usize,
 }
 
-/// Called before each record is collected. If it breaks, the result has no records.
+/// Called before each record is collected. Returning `Break` aborts the read and discards its
+/// records.
 pub(super) type OnProgress<'a> = dyn FnMut(RangeProgress) -> ControlFlow<()> + 'a;
 
 /// Answers a request for one key. `stored` is `None` if the key does not exist.
@@ -68,8 +70,8 @@ pub(super) fn select_one(
     Ok(result)
 }
 
-/// Answers `request` from `source`, which the caller has chosen for the requested
-/// revision. The result may contain stubs. `revision` is the store's (GEN-7).
+/// Answers `request` from `source`, which the caller has chosen for the requested revision. The
+/// result may contain stubs. `revision` is the store's current revision (GEN-7).
 pub(super) fn select<'s>(
     source: &mut impl Source<'s>,
     request: &RangeRequest,
@@ -100,9 +102,9 @@ struct Plan<'a> {
     request: &'a RangeRequest,
     /// `None`: no limit (RNG-17).
     limit: Option<usize>,
-    /// `None`: key order, as read.
+    /// `None` keeps the records in key order.
     sort: Option<Sort>,
-    /// The limit, if reading may stop there.
+    /// Equals `limit` if reading may stop at the limit, and is `None` if all keys must be read.
     stop_at: Option<usize>,
     has_filters: bool,
     content: Content,
@@ -120,8 +122,8 @@ enum Content {
     Whole,
     /// Everything before the value: `keys_only` (RNG-20).
     BeforeValue,
-    /// `keys_only` sorted by value. The value is dropped after the sort, but the lease
-    /// stays (RNG-20, RNG-21).
+    /// For a `keys_only` request that sorts by value. The value is dropped after the sort, but the
+    /// lease stays (RNG-20, RNG-21).
     WholeThenValueDropped,
 }
 
@@ -175,8 +177,8 @@ impl<'a> Plan<'a> {
             }
             let content = self.content_of(row.key, row.stored)?;
             if self.stop_at == Some(result.kvs.len()) {
-                // One extra record shows that there are more. A sort may move it into the
-                // result.
+                // Keep one record beyond the limit, to show that there are more. Sorting may move
+                // this record into the result.
                 result.kvs.push(buffer.copy(content));
                 let start = &keys::successor(row.key);
                 result.count += source.count(&KeyRange { start, ..*range })?;
@@ -282,7 +284,7 @@ impl Sort {
     }
 }
 
-/// One sort uses only one of the variants.
+/// All keys within one sort have the same variant.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey {
     Number(i64),

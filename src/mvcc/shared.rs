@@ -13,9 +13,9 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-/// One for each store. A commit or an install replaces [`Committed`] atomically.
+/// Each store has one instance. A commit or an install replaces [`Committed`] atomically.
 pub(super) struct Shared {
-    /// For sizes and writes. Reads use the generation in [`Committed`].
+    /// Used only for size queries and writes. Reads use the generation in [`Committed`].
     pub(super) engine: Arc<Engine>,
     committed: ArcSwap<Committed>,
     pub(super) past_counts: PastCounts,
@@ -24,14 +24,15 @@ pub(super) struct Shared {
     /// because they would otherwise read the whole deletion from the log.
     pub(super) sweep_commit: RwLock<()>,
     finished_revision: AtomicI64,
-    /// The highest revision that a view found in the engine before it was published.
+    /// The highest revision that a view has seen in the engine before the writer published it.
     viewed_revision: AtomicI64,
     /// The number of watchers that want previous values. While it is 0, the writer does not
     /// read large previous values for events.
     previous_wanted: Arc<AtomicUsize>,
 }
 
-/// The state as of the last commit. Its fields belong together, even during an install.
+/// The state as of the last commit. Its fields are consistent with each other, even while a
+/// snapshot is being installed.
 #[derive(Clone)]
 pub(super) struct Committed {
     /// May be ahead of `revision`, because a commit writes before it publishes.
@@ -41,7 +42,7 @@ pub(super) struct Committed {
     pub(super) counts: Counts,
     pub(super) history: Arc<HistorySizes>,
     pub(super) quotas: Quotas,
-    /// Belongs to the generation.
+    /// Each generation has its own cache.
     pub(super) key_cache: Arc<KeyCache>,
 }
 
@@ -68,7 +69,7 @@ impl Shared {
         self.committed.store(Arc::new(committed));
     }
 
-    /// No later read may report a lower revision.
+    /// A revision that a view has already seen. No later read may report a lower one.
     pub(super) fn viewed_revision(&self) -> i64 {
         self.viewed_revision.load(Ordering::Acquire)
     }

@@ -1,21 +1,22 @@
 //! Shortcuts for the walk from a key's last change back to an old revision.
 //!
-//! The walk takes one look-up for each change of the key, but it may start at any
-//! change after the target revision. Two searches in the log find an earlier start:
+//! The walk takes one look-up for each change of the key, but it does not have to start at the last
+//! change: any change after the target revision will do. Two searches in the log look for a
+//! starting point closer to the target:
 //!
 //! ```text
 //!  target                                              last change
 //!    |--> scan              ?   ?  probes       ?         walk <--|
 //! ```
 //!
-//! - The *scan* reads on from the target. It soon finds a key that was changed often
-//!   at that time. All keys of one read share it.
+//! - The *scan* reads forward from the target. It quickly finds a key that changed often around
+//!   that revision. All keys of one read share the same scan.
 //! - The *probes* bisect the log. They find a key that was idle at the target and
 //!   changed often later.
 //!
-//! Both get a budget that grows with the steps of the walk, so a read that they cannot
-//! help is slower by a small factor at most. A search that misses a change costs time
-//! and never changes the result.
+//! Each search has a budget that grows with the length of the walk. If the searches do not help,
+//! they slow the read by at most a small factor. A search that misses a change only costs time; the
+//! result stays the same.
 
 use super::log_row::LogRow;
 use super::range::KeyRange;
@@ -23,31 +24,31 @@ use super::revision::Revision;
 use crate::storage::{Bounds, Column, Rows, Snapshot, StorageError, keys};
 use std::collections::HashMap;
 
-/// Shorter walks do not scan: most keys have few versions.
+/// A walk starts scanning only after this many steps, because most keys have few versions.
 const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };
 
 /// Scanning this many rows is cheaper than one look-up.
 const SCAN_ROWS_PER_STEP: usize = 4;
 
-/// Shorter walks do not probe: a bisection takes some 20 seeks. It is repeated with
-/// longer probes whenever the number of steps has doubled.
+/// A walk starts probing only after this many steps, because a bisection takes about 20 seeks. The
+/// bisection is repeated with longer probes each time the number of steps doubles.
 const PROBE_FROM_STEP: usize = if cfg!(test) { 2 } else { 32 };
 
-/// A probe reads one row for this many steps, which makes a bisection about as
-/// expensive as the walk before it.
+/// A probe reads one row per this many steps walked. That makes a bisection about as expensive as
+/// the walk so far.
 const STEPS_PER_PROBE_ROW: usize = 2;
 
-/// Memory for the keys that the scan has passed: some 30,000.
+/// The memory limit for remembering scanned keys. It is enough for about 30,000 keys.
 const MAX_SCANNED_BYTES: usize = if cfg!(test) { 8 << 10 } else { 4 << 20 };
 
-/// The searches of one read.
+/// The state of the scan and the probes during one read.
 pub(super) struct Shortcuts<'a> {
     snapshot: &'a Snapshot,
     target: i64,
     range: KeyRange<'a>,
-    /// Opened by the first long walk.
+    /// The scan's iterator, opened by the first walk that needs it.
     scan: Option<Rows<'a>>,
-    /// The first change of each key of the range that the scan has passed.
+    /// For each key in the range, the first change that the scan has seen.
     scanned: HashMap<Vec<u8>, Revision>,
     scanned_bytes: usize,
 }
@@ -64,8 +65,9 @@ impl<'a> Shortcuts<'a> {
         }
     }
 
-    /// Where a walk continues that has reached the change `at` of `key` in `steps`
-    /// steps: at this change, or at an earlier one that is still after the target.
+    /// Returns the change from which the walk for `key` should continue. `at` is the walk's current
+    /// position, and `steps` is its length so far. The result is either that position or an earlier
+    /// change that is still after the target.
     pub(super) fn skip(
         &mut self,
         key: &[u8],
@@ -103,7 +105,7 @@ impl<'a> Shortcuts<'a> {
             rows
         });
         find(rows, key, SCAN_ROWS_PER_STEP, |other, at| {
-            // Keys are read in ascending order.
+            // The read visits keys in ascending order, so only higher keys will be needed later.
             let is_needed = other > key && self.range.contains(other);
             let has_room = self.scanned_bytes < MAX_SCANNED_BYTES;
             if is_needed && has_room && !self.scanned.contains_key(other) {

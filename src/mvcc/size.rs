@@ -10,11 +10,12 @@ use crate::storage::{Bounds, Column, Columns, StorageError, keys};
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub};
 
-/// The indexes publish sizes at least once in this many changes, because publishing each
-/// overwrite would copy too much. A reader gets the rest from the log, in about 0.1 ms.
+/// The indexes publish their sizes after at most this many changes. Publishing after every
+/// overwrite would copy too much. Readers get the unpublished changes from the log, in about 0.1
+/// ms.
 pub(super) const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 256 };
 
-/// A number of keys, or of old versions, and their bytes. A difference can be negative.
+/// A count of keys or old versions, and their total bytes. Both can be negative in a difference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) keys: i64,
@@ -73,7 +74,7 @@ impl Sum for Size {
     }
 }
 
-/// The size of one key before and after a change. It is zero while the key does not exist.
+/// The size of a pair before and after a change. It is zero while the key does not exist.
 #[derive(Clone, Copy)]
 pub(super) struct SizeChange<'a> {
     pub(super) at: Revision,
@@ -97,8 +98,8 @@ impl SizeChange<'_> {
     }
 }
 
-/// Visits the changes after revision `older` up to `newer`, in order. Returns false if some
-/// are missing from the log. `is_bulk` keeps the rows out of the block cache.
+/// Visits the changes in the revisions `older + 1..=newer`, in order. Returns false if some are
+/// missing from the log. `is_bulk` keeps the rows out of the block cache.
 pub(super) fn visit_log(
     columns: Columns<'_>,
     (older, newer): (i64, i64),

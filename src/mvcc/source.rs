@@ -17,7 +17,7 @@ pub(super) struct LiveKey<'a> {
 }
 
 pub(super) trait Source<'a>: Sized {
-    /// Restarts at `start`. Stops before `end`, or else at the end of the source's range.
+    /// Moves to `start`. Iteration stops before `end` if given, or else at the end of the range.
     fn seek(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), ReadError>;
 
     /// The next live key. The bytes stay valid until the next call.
@@ -26,11 +26,11 @@ pub(super) trait Source<'a>: Sized {
     /// Resolves the stubs that this source yields.
     fn values(&self) -> Values<'a>;
 
-    /// The part of `range` that the count index covers. `None` if the keys must be read, or
-    /// if that is cheaper.
+    /// The part of `range` that the count index covers. `None` if the index cannot be used, or if
+    /// reading the keys is cheaper.
     fn whole_blocks(&mut self, range: &KeyRange<'_>) -> Result<Option<WholeBlocks>, ReadError>;
 
-    /// Like [`count`]; a source may know a cheaper way.
+    /// Defaults to [`count`]. A source can override this with a cheaper method.
     fn count(&mut self, range: &KeyRange<'_>) -> Result<i64, ReadError> {
         count(self, range)
     }

@@ -28,9 +28,9 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// A command between [`Writer::begin`](super::Writer::begin) and [`Staged::finish`]. It
-/// sees its own changes and those of earlier commands. All its changes make one revision
-/// (REV-2). Dropping it without `finish` undoes them.
+/// A command between [`Writer::begin`](super::Writer::begin) and [`Staged::finish`]. It sees its
+/// own changes and those of earlier commands. All its changes make one revision (REV-2). Dropping
+/// it without `finish` undoes its changes.
 pub struct Staged<'a> {
     shared: &'a Arc<Shared>,
     committed: &'a Committed,
@@ -43,8 +43,8 @@ pub struct Staged<'a> {
     compacted_revision: i64,
     /// `None` after a sweep has begun: watchers then read the revision from the log.
     events: Option<Vec<Event>>,
-    /// The key last read from the engine. A transaction usually changes the key that it
-    /// has just compared, and a key that is being created is never in the cache.
+    /// Remembers the key last read from the engine, because a transaction usually changes the key
+    /// that it has just compared. The key cache does not help if the key does not exist yet.
     last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
     is_finished: bool,
 }
@@ -159,7 +159,7 @@ impl<'a> Staged<'a> {
         }
     }
 
-    /// A key as this command sees it.
+    /// The state of a key as this command sees it.
     fn state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
         let committed = self.committed;
         if let Some(state) = self.pending.keys().get(key) {
@@ -179,7 +179,7 @@ impl<'a> Staged<'a> {
         Ok(state)
     }
 
-    /// A large value is left out unless the caller `needs_value`.
+    /// Reads a live pair. A large value is left out unless `needs_value` is true.
     fn pair(&self, key: &[u8], needs_value: bool) -> Result<Option<KeyValue>, StorageError> {
         let Some(mut stored) = self.state(key)?.stored().cloned() else {
             return Ok(None);
@@ -204,7 +204,7 @@ impl<'a> Staged<'a> {
         at
     }
 
-    /// Stages a put or a tombstone for a key in `state`, whose size is `before`.
+    /// Stages a put or a tombstone. `state` and `before` are the key's previous state and size.
     fn change(
         &mut self,
         state: &KeyState,
@@ -221,7 +221,8 @@ impl<'a> Staged<'a> {
         let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
         let sent_prev = prev.filter(|_| !lacks_prev);
 
-        // The event is a slice of the log row, unless watchers would find a stub there.
+        // Normally the event is a slice of the log row. If that slice would contain a stub, the
+        // event is encoded separately, with the whole values.
         let (mut separate_event, mut stub) = (None, Vec::new());
         if is_large || sent_prev.is_some_and(record::is_stub) {
             let mut event = Vec::new();
@@ -245,7 +246,7 @@ impl<'a> Staged<'a> {
         let (start, place) = log_row::encode(&mut row, in_row, state.predecessor(at.main), prev);
         let row = Bytes::from(row);
         let stored = row.slice(place.clone());
-        // Not the request's key, which would keep the whole raft entry in memory.
+        // Take the key from the row. The request's key would keep the whole raft entry in memory.
         let key = row.slice_ref(record::key_of(&stored).expect("keys are not empty"));
         if let Some(events) = &mut self.events {
             let end = if lacks_prev { place.end } else { row.len() };
@@ -298,7 +299,7 @@ impl Drop for Staged<'_> {
 }
 
 impl Reads for Staged<'_> {
-    /// A request with a revision does not see this command's changes (TXN-15). It is
+    /// A request with a revision does not see this command's changes (TXN-15). Such a request is
     /// answered from the engine, so earlier commands must be committed.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
         let revision = self.revision();

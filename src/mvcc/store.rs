@@ -17,16 +17,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// A handle for reading, cheap to clone and usable from any thread. Reads see only whole
-/// commits. Reads of keys never wait for one.
+/// A handle for reading, cheap to clone and usable from any thread. Reads see only whole commits.
+/// Reads of keys never wait for a commit.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
 }
 
 impl Store {
-    /// Opens the key space in an engine; on an empty one, creates it at
-    /// revision 1 (REV-1).
+    /// Opens the key space in an engine. If the engine is empty, starts at revision 1 (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
         let write = |batch| engine.write(batch);
@@ -45,7 +44,8 @@ impl Store {
         &self.shared
     }
 
-    /// The revision of the last commit; 1 on a new store. Never below an earlier view's.
+    /// The revision of the last commit, or 1 in a new store. It is never lower than a revision that
+    /// a view has already reported.
     pub fn revision(&self) -> i64 {
         let published = self.shared.load().revision;
         published.max(self.shared.viewed_revision())
@@ -56,7 +56,8 @@ impl Store {
         self.shared.load().compacted_revision
     }
 
-    /// The last compaction whose removal is done; -1 before the first.
+    /// The revision of the last compaction whose rows have all been removed, or -1 if there is
+    /// none.
     pub fn compaction_finished_revision(&self) -> i64 {
         self.shared.finished_revision()
     }
@@ -81,12 +82,12 @@ impl Store {
         Ok(self.measure(prefix)?.usage.unwrap_or_default())
     }
 
-    /// Like [`Store::usage`], with the revisions at which it was measured.
+    /// Like [`Store::usage`], but also returns the revisions at which the prefix was measured.
     pub fn measure(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {
         UsageReader::run(&self.shared, |reader| reader.usage(prefix))
     }
 
-    /// One page of a prefix's children with their exact sizes, but without growth.
+    /// One page of a prefix's children with their exact sizes. The `growth` fields are left unset.
     pub fn children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
         UsageReader::run(&self.shared, |reader| reader.children(request))
     }
@@ -160,8 +161,8 @@ impl Store {
             return Ok(None);
         };
         match select::select_one(stored, Values::of(columns), request, revision) {
-            // A large value can be replaced and compacted meanwhile. If it is really
-            // damaged, the view reports that.
+            // The large value may have been replaced and compacted during this read. The caller
+            // retries with a view, which reports any real corruption.
             Err(ReadError::Storage(StorageError::Corrupt { .. })) => Ok(None),
             result => result.map(Some),
         }
@@ -172,14 +173,14 @@ impl Store {
         View::new(&self.shared)
     }
 
-    /// Reads a page of events from the log: whole revisions, and at least one if any
-    /// exists.
+    /// Reads a page of events from the log. A page contains only whole revisions, and at least one
+    /// if any is available.
     pub fn events(&self, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
         events::read(&self.shared, request)
     }
 
-    /// The number of watchers that want previous values, which the watch hub maintains. It
-    /// affects only speed; see [`Event::lacks_prev`](super::Event).
+    /// The number of watchers that want previous values. The watch hub maintains this counter,
+    /// which affects only speed; see [`Event::lacks_prev`](super::Event).
     pub fn previous_wanted(&self) -> Arc<AtomicUsize> {
         self.shared.previous_wanted()
     }
@@ -189,8 +190,8 @@ impl Store {
         Changes::new(&self.shared)
     }
 
-    /// The hash etcd would give for the same history (MNT-19 to MNT-21); 0 is
-    /// the current revision. Reads everything, on the caller's thread.
+    /// The hash etcd would give for the same history (MNT-19 to MNT-21). Revision 0 means the
+    /// current revision. Reads the whole store on the caller's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         hash::hash_kv(&self.shared, revision)
     }

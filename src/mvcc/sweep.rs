@@ -1,12 +1,12 @@
 //! Deletes very many keys in bounded memory.
 //!
-//! A command is committed as one batch, which is in memory several times. So after
-//! [`SWEEP_AFTER`] changes, further deletions form a *sweep*. Its rows of `Log` and
-//! `Deleted` are written in slices before the commit. The commit then deletes the rows of
+//! A command is committed as one batch, and several copies of that batch are in memory at once. To
+//! limit this, deletions after the first [`SWEEP_AFTER`] changes form a *sweep*. The sweep's `Log`
+//! and `Deleted` rows are written in slices before the commit. The commit then deletes the rows of
 //! `Current`, with one range deletion if possible. Watchers read the revision from the log.
 //!
 //! Rows above the store's revision are uncommitted and ignored. A key in both `Current` and
-//! `Deleted` is live. Such rows are erased if the command fails, or at the next start after
+//! `Deleted` is live. Uncommitted rows are erased if the command fails, or at the next start after
 //! a crash.
 //!
 //! Invariant: every committed key in a [`Sweep`] is deleted, unless
@@ -26,10 +26,10 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The deletions that a command stages in memory: about 10 MB.
+/// The number of changes that a command stages in memory before it starts a sweep: about 10 MB.
 pub(super) const SWEEP_AFTER: usize = if cfg!(test) { 3 } else { 16 << 10 };
 
-/// The size of one write.
+/// A sweep writes its rows in slices of this size.
 const SLICE_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
 
 /// Rows of `Current` that the next commit deletes.
@@ -44,7 +44,7 @@ pub(super) struct Sweep {
 pub(super) enum SweptKeys {
     /// All committed keys in `first..=last`.
     Range { first: Bytes, last: Bytes },
-    /// Keys with surviving keys between them.
+    /// Individual keys. Used when other keys between them must not be deleted.
     Set(BTreeSet<Bytes>),
 }
 
@@ -63,8 +63,8 @@ impl ChangedKeys {
         }
     }
 
-    /// Whether a key of `range` was changed. Also true if `range` had no keys but overlaps
-    /// a range that was swept.
+    /// Whether a key of `range` was changed. This gives a false positive if `range` contained no
+    /// keys but overlaps a swept range.
     pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
         self.parts.iter().any(|part| match &**part {
             SweptKeys::Range { first, last } => {
@@ -87,7 +87,7 @@ impl Sweep {
         }
     }
 
-    /// Where a scan continues that has reached the swept `key`.
+    /// Returns the key at which a scan should resume after it reaches `key`, which is swept.
     pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
         match &*self.swept {
             SweptKeys::Range { last, .. } => keys::successor(last),
@@ -113,13 +113,13 @@ impl Sweep {
 ///
 /// Each kind of row has its own batch, because the memtable inserts ascending keys fastest.
 pub(super) struct SweepBuilder {
-    /// Rows of `Log`, and of `Deleted` by revision. They are written first, since
-    /// [`erase_after`] finds the others through them.
+    /// The rows of `Log`, and the `Deleted` rows that are indexed by revision. They are written
+    /// first, because [`erase_after`] uses them to find the other rows.
     by_revision: Batch,
     by_key: Batch,
     superseded: Batch,
     scratch: Vec<u8>,
-    /// Its pages go to `by_key`. `None` before the first deletion.
+    /// The sweep's history segment, whose pages go to `by_key`. `None` before the first deletion.
     history: Option<SegmentBuilder>,
     growth: BlockGrowth,
     log_bytes: usize,
@@ -199,8 +199,8 @@ impl SweepBuilder {
     }
 }
 
-/// Removes the rows above `revision`. A sweep leaves them if its command fails, or if the
-/// state is copied or the process dies before the commit. `write` applies a batch to
+/// Removes the rows above `revision`. A sweep leaves such rows behind if its command fails, or if
+/// the state is copied or the process dies before the commit. `write` applies a batch to
 /// `generation`.
 pub(super) fn erase_after(
     generation: &Generation,
@@ -233,7 +233,7 @@ pub(super) fn erase_after(
         }
         rows.step();
     }
-    // These come last, because a repeated attempt needs them to find the others.
+    // Erase the rows indexed by revision last, because a retry needs them to find the other rows.
     let end = keys::log(i64::MAX, u32::MAX);
     batch.delete_range(Column::Deleted, &first_deletion, keys::SUPERSEDED_VALUES);
     let (first_value, last_value) = (

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Records and stubs in result order. Pins their state like a [`View`](super::View), so it
-/// should not wait long for a client.
+/// Records and stubs in result order. Like a [`View`](super::View), this pins a RocksDB snapshot,
+/// so it should not be held for long while waiting for a client.
 pub struct Unread {
     snapshot: Snapshot,
     stored: VecDeque<Bytes>,

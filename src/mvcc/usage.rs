@@ -1,8 +1,8 @@
 //! Answers queries for the size of a prefix and of its children.
 //!
 //! Live sizes come from [`counts`](super::counts), and old versions from
-//! [`history_sizes`](super::history_sizes). Both may be a few changes behind the snapshot, and
-//! the log supplies those.
+//! [`history_sizes`](super::history_sizes). Both indexes may be a few changes behind the snapshot.
+//! The missing changes are read from the log.
 
 use super::range::{DisjointRanges, KeyRange, prefix_range};
 use super::record::current_row;
@@ -13,14 +13,14 @@ use crate::proto::space::{Child, ChildrenRequest, ChildrenResponse, Usage, Usage
 use crate::storage::{Column, Columns, Rows, StorageError, keys};
 use bytes::Bytes;
 
-/// A child costs a seek and up to two blocks of keys, so a full page takes about 50 ms.
+/// Each child needs a seek and reads up to two blocks of keys, so a full page takes about 50 ms.
 const MAX_CHILDREN: i64 = 1000;
 const DEFAULT_CHILDREN: i64 = 100;
 
 /// Keeps a page of long keys below the 4 MB that gRPC clients accept by default.
 const MAX_PAGE_KEY_BYTES: usize = 512 << 10;
 
-/// One snapshot, and the indexes as they were just before it.
+/// A snapshot, and the indexes as they were just before it was taken.
 pub(super) struct UsageReader<'a> {
     committed: &'a Committed,
     columns: Columns<'a>,
@@ -28,7 +28,7 @@ pub(super) struct UsageReader<'a> {
 }
 
 impl UsageReader<'_> {
-    /// Runs `read` on a snapshot that has all rows which the indexes refer to.
+    /// Calls `read` with a snapshot that contains every row that the indexes refer to.
     pub(super) fn run<T>(
         shared: &Shared,
         read: impl FnOnce(UsageReader<'_>) -> Result<T, StorageError>,
@@ -38,7 +38,8 @@ impl UsageReader<'_> {
             let committed = shared.load();
             let snapshot = committed.generation.snapshot_with_log();
             drop(no_sweep);
-            // A compaction publishes its revision before it removes anything.
+            // Retry if a compaction has begun. It publishes its revision before it removes any
+            // rows.
             if shared.load().compacted_revision != committed.compacted_revision {
                 continue;
             }
@@ -74,7 +75,7 @@ impl UsageReader<'_> {
         for (child, usage) in page.children.iter_mut().zip(self.measure(&ranges)?) {
             child.usage = Some(usage);
         }
-        // A running compaction has not removed all rows of its deletions yet.
+        // Drop empty children. They come from `Deleted` rows that a compaction has yet to remove.
         let unused = Some(Usage::default());
         page.children.retain(|child| child.usage != unused);
         Ok(page)
@@ -122,7 +123,7 @@ impl UsageReader<'_> {
         Ok(page)
     }
 
-    /// Each range is a `key` and a `range_end`. They must ascend and not overlap.
+    /// Each range is a `key` and a `range_end`. The ranges must ascend and not overlap.
     fn measure(&self, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Usage>, StorageError> {
         let (counts, history) = (&self.committed.counts, &self.committed.history);
         let compacted = self.committed.compacted_revision;
@@ -138,7 +139,7 @@ impl UsageReader<'_> {
             let Some(range) = ranges.position(change.key) else {
                 return Ok(());
             };
-            // The keys outside the whole blocks were read from the snapshot.
+            // Only the whole blocks need correcting. Other keys were read from the snapshot.
             if let (size, Some(blocks)) = &mut live[range]
                 && change.at.main > counts.bytes_revision()
                 && blocks.contains(change.key)
@@ -171,8 +172,8 @@ impl UsageReader<'_> {
     }
 }
 
-/// Returns the first row key `>= start`. An iterator that is already there does not seek,
-/// because it would step over the same removed rows again.
+/// Returns the first row key `>= start`. Does not seek if the iterator is already at that row,
+/// because a seek would step over the same removed rows again.
 fn advance<'r>(
     rows: &'r mut Rows<'_>,
     start: &[u8],

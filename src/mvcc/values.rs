@@ -1,8 +1,8 @@
 //! Reads large values.
 //!
-//! A record with a large value is stored only in `Values`, under the revision of its put.
-//! Other rows hold its [stub](super::record), so overwrites never copy the value. It is
-//! removed when a [compaction](super::compaction) passes the change that replaced it.
+//! A record with a large value is stored only in `Values`, under the revision of its put. Other
+//! rows hold its [stub](super::record), so overwrites never copy the value. The record is removed
+//! when a [compaction](super::compaction) passes the change that replaced it.
 
 use super::buffer::Buffer;
 use super::record::{self, Fields};
@@ -11,7 +11,7 @@ use crate::storage::{Column, Columns, StorageError, Value};
 use bytes::Bytes;
 use std::ops::Deref;
 
-/// Records are read in batches of this size. In a larger batch more of them share a block.
+/// Records are read in batches of this size. Larger batches let more records share one block read.
 const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// Turns stubs into whole records.
@@ -25,7 +25,7 @@ pub(super) struct Values<'a> {
     pub(super) staged: &'a [(Revision, Bytes)],
 }
 
-/// A record with its value, not copied.
+/// A reference to a whole record, including its value.
 pub(super) enum Whole<'a> {
     Borrowed(&'a [u8]),
     Pinned(Value<'a>),
@@ -48,7 +48,7 @@ impl<'a> Values<'a> {
         Values { columns, staged }
     }
 
-    /// The whole record for a record or stub.
+    /// Returns `stored` itself if it is a record, or reads the whole record if it is a stub.
     #[inline]
     pub(super) fn whole(self, stored: &'a [u8]) -> Result<Whole<'a>, StorageError> {
         if !record::is_stub(stored) {

@@ -24,11 +24,11 @@ use std::sync::Arc;
 /// The reads of a transaction, whether it is read-only ([`View`]) or also writes
 /// ([`Staged`](super::Staged)).
 pub trait Reads {
-    /// Answers a range request. A revision of 0 or less means this state.
+    /// Answers a range request. A revision of 0 or less means this state's own revision.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError>;
 
-    /// Visits the live pairs of a range in key order until told to break. Large
-    /// values may be missing in the pairs unless the caller `needs_values`.
+    /// Visits the live pairs of a range in key order until `visit` returns `Break`. Large values
+    /// may be left out unless `needs_values` is true.
     fn scan(
         &self,
         key: &[u8],
@@ -46,8 +46,8 @@ pub trait Reads {
 /// The state at one moment. A view keeps RocksDB from removing replaced rows, so it should
 /// not outlive its request.
 ///
-/// A compaction never makes reads of the pinned revision fail (CMP-10). A caller that must
-/// stop in that case (RST-9) checks
+/// A compaction never makes reads of the pinned revision fail (CMP-10). A caller that must stop
+/// once that revision is compacted (RST-9) checks
 /// [`Store::compacted_revision`](super::Store::compacted_revision).
 pub struct View {
     shared: Arc<Shared>,
@@ -163,7 +163,7 @@ impl Reads for View {
     }
 }
 
-/// Visits the pairs of a range in key order until told to break.
+/// Visits the pairs of a range in key order until `visit` returns `Break`.
 pub(super) fn scan<'s>(
     source: &mut impl Source<'s>,
     range: &KeyRange<'_>,

@@ -15,8 +15,8 @@ use crate::proto::space::Quota;
 use crate::storage::{Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
 use std::sync::Arc;
 
-/// The only writer of a store, owned by the apply thread. Everything that it has staged
-/// becomes visible together and durable together.
+/// The only writer of a store, owned by the apply thread. Its staged changes become visible
+/// atomically, and also become durable atomically.
 pub struct Writer {
     shared: Arc<Shared>,
     /// A copy of the state that was last published.
@@ -24,7 +24,7 @@ pub struct Writer {
     applied: (u64, u64),
     counts: CountIndex,
     history: HistoryIndex,
-    /// Includes the staged commands.
+    /// The quotas and their usage, including the effects of staged commands.
     quotas: Quotas,
     compaction: Compaction,
     /// Includes a compaction that is only staged.
@@ -33,7 +33,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Without `write` the state is not repaired, and may only be read.
+    /// If `write` is `None`, the state is not repaired and must only be read.
     pub(super) fn open(
         generation: Arc<Generation>,
         engine: Arc<Engine>,
@@ -74,8 +74,8 @@ impl Writer {
         })
     }
 
-    /// Loads the key space of `next` and, only if that succeeds, switches the engine and
-    /// the readers to it. The writer must be clean.
+    /// Loads the key space of the new state. If that succeeds, switches the engine and the readers
+    /// to the new state. There must be no staged changes.
     ///
     /// Running reads finish on the old state. The two states agree on every revision
     /// that both have.
@@ -100,7 +100,7 @@ impl Writer {
         engine.switch(next)?;
         shared.publish(loaded.committed.clone());
         shared.set_finished_revision(loaded.compaction.finished_revision);
-        // Otherwise a view of the old state would keep the cache's memory.
+        // Free the old cache now. Otherwise a view of the old state would keep it in memory.
         self.committed.key_cache.close();
         *self = Writer { shared, ..loaded };
         Ok(())
@@ -147,8 +147,8 @@ impl Writer {
         self.pending.is_empty()
     }
 
-    /// Raises the compacted revision. After the next commit, reads below it are refused
-    /// and [`Writer::compaction_step`] has work. The writer must be clean.
+    /// Raises the compacted revision. After the next commit, reads below it are refused and
+    /// [`Writer::compaction_step`] has work. There must be no staged changes.
     pub fn compact(&mut self, revision: i64) -> Result<(), ReadError> {
         assert!(self.is_clean(), "a compaction must follow a commit");
         if revision <= self.compacted_revision {
@@ -162,7 +162,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Creates or replaces a quota. The writer must be clean. The outer error is fatal.
+    /// Creates or replaces a quota. There must be no staged changes. The outer error is fatal.
     pub fn set_quota(&mut self, quota: &Quota) -> Result<Result<(), QuotaError>, StorageError> {
         assert!(self.is_clean(), "only committed keys can be measured");
         self.counts.update_bytes();
@@ -199,7 +199,7 @@ impl Writer {
         }
         let lock = || self.shared.sweep_commit.write();
         let _sweep_commit = pending.has_sweeps().then(lock);
-        // Before the write: the cache must never be older than the engine.
+        // Update the cache first, because it must never be older than the engine.
         pending.update_cache(&self.committed.key_cache, revision);
         self.shared.engine.write(batch)?;
 
@@ -210,7 +210,8 @@ impl Writer {
         self.committed.compacted_revision = compacted;
         self.committed.quotas = self.quotas.clone();
         if pending.changes_counts() {
-            // Updating the counts takes a while. Readers correct the old ones from the log.
+            // Publish early, because updating the counts takes a while. Meanwhile, readers use the
+            // log to correct the old counts.
             self.shared.publish(self.committed.clone());
         }
         let write = |batch| self.shared.engine.write(batch);

@@ -18,15 +18,16 @@ pub(in crate::mvcc) struct CountIndex {
     unbalanced: BTreeSet<Bytes>,
     /// Growth from overwrites that is not in `counts` yet.
     deferred: BlockGrowth,
-    /// The changes since the bytes in `counts` were exact.
+    /// The number of changes since the byte sizes in `counts` were last exact.
     unpublished_changes: usize,
     saved: SavedCounts,
     log_bytes_since_save: usize,
 }
 
-/// A start replays the log since the last save: about 0.1 s for this many bytes.
+/// Startup replays the log written since the last save. This many bytes take about 0.1 s to replay.
 const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 32 << 20 };
-/// Limits saves of a large index to a twelfth of the written bytes. A block takes about 56.
+/// A large index is saved less often, so that saves add at most a twelfth to the bytes written. A
+/// saved block takes about 56 bytes.
 const SAVE_EVERY_LOG_BYTES_PER_BLOCK: usize = if cfg!(test) { 1 } else { 12 * 56 };
 
 impl CountIndex {
@@ -98,7 +99,7 @@ impl CountIndex {
         true
     }
 
-    /// [`CountIndex::add`] for many deletions.
+    /// Like [`CountIndex::add`], but for all deletions of a sweep.
     #[must_use]
     pub(in crate::mvcc) fn add_sweep(&mut self, growth: &BlockGrowth, log_bytes: usize) -> bool {
         self.log_bytes_since_save += log_bytes;
@@ -107,7 +108,7 @@ impl CountIndex {
     }
 
     fn adjust(&mut self, at: Position, growth: Size) -> bool {
-        // Only overwrites may be deferred, so the next `advance` must update all bytes.
+        // Byte sizes may lag only by overwrites, so force the next `advance` to update them.
         self.unpublished_changes = MAX_UNPUBLISHED_CHANGES;
         let keys = self.counts.adjust(at, growth);
         if !(MIN_BLOCK_KEYS..=MAX_BLOCK_KEYS).contains(&keys) {
@@ -126,8 +127,8 @@ impl CountIndex {
         self.unpublished_changes = 0;
     }
 
-    /// Moves the index to `revision`, which must be the engine's, and rebalances its
-    /// blocks.
+    /// Moves the index to `revision` and rebalances its blocks. The engine must be at that
+    /// revision.
     pub(in crate::mvcc) fn advance(
         &mut self,
         generation: &Generation,
@@ -158,7 +159,7 @@ impl CountIndex {
         let end = self.counts.fence(self.counts.next(at));
         let start = &group.fences[at.block];
         let expected = group.sizes[at.block];
-        // Equal sizes avoid a small last block.
+        // Split into equal parts, so that the last block is not too small.
         let keys = expected.keys.unsigned_abs();
         let block_len = keys.div_ceil(keys.div_ceil(TARGET_BLOCK_KEYS.unsigned_abs())) as i64;
         let bounds = Bounds {
@@ -175,8 +176,8 @@ impl CountIndex {
         Ok(())
     }
 
-    /// Merges a small block with a neighbour. If it is alone in its group, merges the group
-    /// with the previous one.
+    /// Merges a small block with a neighbour. If the block is alone in its group, merges that group
+    /// with the previous group.
     fn merge(&mut self, at: Position) {
         let group = &self.counts.groups[at.group];
         let pair = match at.block {
@@ -198,7 +199,7 @@ impl CountIndex {
         let groups = Arc::make_mut(&mut self.counts.groups);
         let removed = groups.remove(group);
         let blocks = groups[group - 1].blocks().chain(removed.blocks()).collect();
-        // The small block now has a neighbour.
+        // The small block now has a neighbour, so queue it for another merge attempt.
         self.unbalanced.extend(removed.fences.iter().cloned());
         groups.splice(group - 1..group, Group::many(blocks));
     }
@@ -210,14 +211,16 @@ impl CountIndex {
         groups.splice(group..=group, Group::many(all));
     }
 
-    /// A save is also due before a compaction drops the log that a start would replay.
+    /// A save is due after enough log has been written, and before a compaction drops log rows that
+    /// startup would need to replay.
     pub(in crate::mvcc) fn is_save_due(&self, compacted_revision: i64) -> bool {
         let blocks = self.counts.groups.len() * MAX_GROUP_BLOCKS;
         let log_bytes = SAVE_EVERY_LOG_BYTES.max(blocks * SAVE_EVERY_LOG_BYTES_PER_BLOCK);
         self.log_bytes_since_save > log_bytes || self.saved.revision() < compacted_revision.max(0)
     }
 
-    /// Adds the index to a batch. Its revision may be older than the rest of the batch.
+    /// Writes the index to a batch. The index may be at an older revision than the rest of the
+    /// batch.
     pub(in crate::mvcc) fn save(&mut self, batch: &mut Batch) {
         self.update_bytes();
         self.saved.replace(&self.counts, batch);
@@ -225,14 +228,14 @@ impl CountIndex {
     }
 }
 
-/// Reads the keys from `start` on and cuts them into blocks of `block_len`,
-/// the first of which has `start` as its fence.
+/// Reads the keys from `start` onwards and divides them into blocks of `block_len` keys. The first
+/// block's fence is `start`.
 fn count_blocks(
     mut rows: Rows<'_>,
     start: &[u8],
     block_len: i64,
 ) -> Result<Vec<Block>, StorageError> {
-    // The empty key is the store's revision, not a key.
+    // Skip the row with the empty key, which holds the store's revision.
     rows.seek(if start.is_empty() { b"\0" } else { start });
     let mut blocks = vec![(Bytes::copy_from_slice(start), Size::ZERO)];
     while let Some((key, row)) = rows.row()? {

@@ -1,4 +1,4 @@
-//! The counts on disk, so that a start need not read every key.
+//! Stores the count index on disk, so that startup does not have to read every key.
 //!
 //! There is one row for each group. A save writes only the groups that have changed.
 //!
@@ -15,14 +15,15 @@ use std::sync::Arc;
 const HEAD_ROW: &[u8] = b"sizes";
 /// The key of a group's row is this prefix and the group's first fence.
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
-/// The rows of earlier releases, which have no bytes. Ours need other names, because a member
-/// of such a release may receive this state. It counts again if its own rows are missing.
+/// Earlier releases saved counts without byte sizes under this prefix. Our rows use different keys,
+/// because a member running such a release may receive this state in a snapshot. That member then
+/// finds none of its own rows, and recounts.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.
 const NEVER_SAVED: i64 = -1;
 
-/// The content of the rows.
+/// An in-memory copy of the saved rows.
 #[derive(Clone, Debug)]
 pub(super) struct SavedCounts {
     revision: i64,
@@ -98,7 +99,7 @@ impl SavedCounts {
         );
         let mut saved = self.groups.iter().peekable();
         for group in counts.groups.iter() {
-            // These groups were merged or have a new first fence.
+            // Delete the rows of saved groups that have since been merged or got a new first fence.
             while let Some(gone) = saved.next_if(|saved| saved.fences[0] < group.fences[0]) {
                 batch.delete(Column::Meta, &gone.row_key());
             }

@@ -1,14 +1,16 @@
-//! A segment holds the sizes of the old versions of some revisions, sorted by key.
+//! A segment covers a span of revisions, and holds the sizes of their old versions, sorted by key.
 //!
-//! Its rows are in `Meta` and never change. Its id is a change (main, sub) of its last revision.
+//! A segment's rows are in `Meta` and never change. Its id is the (main, sub) pair of a change in
+//! its last revision.
 //!
 //! | row | value |
 //! |---|---|
-//! | `history/pages/`, id, the page's last key | the size of all earlier pages; then for each key: the length that it shares with the previous key, the length of the rest, the rest, its size |
+//! | `history/pages/`, id, the page's last key | the size of all earlier pages; then for each key: the length of the prefix shared with the previous key, the suffix length, the suffix, its size |
 //! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
 //!
-//! Numbers in a page are varints, and a size is versions and bytes. The row of versions is read
-//! only while the segment is partly compacted, so a sweep's segment does not need one.
+//! Numbers in a page are varints. A size is two numbers: a version count and a byte count. The
+//! `versions` row is read only while the segment is partly compacted. A sweep's segment covers a
+//! single revision, so it does not need that row.
 
 use super::tail::OldVersion;
 use crate::mvcc::range::DisjointRanges;
@@ -23,10 +25,10 @@ const PAGES: &[u8] = b"history/pages/";
 const VERSIONS: &[u8] = b"history/versions/";
 const VERSION_BYTES: usize = 8;
 
-/// About 100 keys, of which a query decodes half.
+/// A page holds about 100 keys. On average, a query decodes half of them.
 const PAGE_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
 
-/// The lowest and highest key stay in memory, cut to this length.
+/// A segment's lowest and highest keys are kept in memory, truncated to this length.
 const MAX_BOUND_BYTES: usize = if cfg!(test) { 2 } else { 64 };
 
 #[derive(Clone, prost::Message)]
@@ -57,7 +59,7 @@ impl HistorySegment {
         Size { keys, bytes }
     }
 
-    /// The size of the uncompacted versions among those at these positions in key order.
+    /// Sums the uncompacted versions in a part of the `versions` row. `positions` selects the part.
     fn uncompacted(&self, row: &[u8], positions: Range<i64>, compacted: i64) -> Option<Size> {
         let offset = |position: i64| position as usize * VERSION_BYTES;
         let versions = row.get(offset(positions.start)..offset(positions.end))?;
@@ -74,7 +76,7 @@ impl HistorySegment {
     }
 }
 
-/// The uncompacted history that the segments have in each of the ranges.
+/// For each range, sums the size of the uncompacted history over all segments.
 pub(super) fn measure(
     columns: Columns<'_>,
     segments: &[HistorySegment],
@@ -107,7 +109,7 @@ pub(super) fn measure(
     Ok(sizes)
 }
 
-/// Whether a segment ends after `revision`.
+/// Whether any stored segment ends after `revision`.
 pub(super) fn any_after(columns: Columns<'_>, revision: i64) -> Result<bool, StorageError> {
     let mut rows = columns.rows(Column::Meta, Bounds::until(VERSIONS));
     rows.seek(&[PAGES, &keys::log(revision + 1, 0)].concat());
@@ -135,7 +137,7 @@ struct PageCursor {
 }
 
 impl PageCursor {
-    /// The size of all keys below `bound`, which must not be lower than in the last call.
+    /// The size of all keys below `bound`. The bound must not decrease from one call to the next.
     fn size_below(
         &mut self,
         bound: &[u8],
@@ -187,7 +189,7 @@ pub(in crate::mvcc) struct SegmentBuilder {
 }
 
 impl SegmentBuilder {
-    /// Starts a segment of the single revision `id.main`.
+    /// Starts a segment that covers only the revision `id.main`.
     pub(in crate::mvcc) fn new(id: Revision) -> SegmentBuilder {
         SegmentBuilder {
             segment: HistorySegment {
@@ -211,7 +213,8 @@ impl SegmentBuilder {
         let mut segment = builder.finish(&mut rows);
         let mut row = Vec::with_capacity(versions.len() * VERSION_BYTES);
         for version in versions {
-            // Each revision without an old version has created a key.
+            // The distance fits in a u32: every revision in between has either added a version to
+            // this segment or created a key.
             row.put_u32(u32::try_from(id.main - version.revision).expect("fewer than 2^32 keys"));
             row.put_u32(version.bytes);
             segment.first_revision = segment.first_revision.min(version.revision);

@@ -1,22 +1,22 @@
-//! The newest old versions, in memory and in revision order.
+//! The most recent additions to the history, kept in memory in revision order.
 //!
-//! They are stored in chunks that readers share. Each version is its revision (i64), its bytes
-//! (u32), the length of its key (u32), and the key.
+//! They are stored in chunks that readers share. Each version is encoded as its revision (i64), its
+//! size in bytes (u32), the length of its key (u32), and the key.
 
 use crate::mvcc::size::SizeChange;
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-/// The limits of a tail. A longer one means fewer segments, but every query scans it (about
+/// The limits of a tail. A longer tail means fewer segments, but every query scans the tail (about
 /// 0.2 ms), and writes wait while it is sorted (about 3 ms).
 const MAX_VERSIONS: usize = if cfg!(test) { 12 } else { 32 << 10 };
 const MAX_BYTES: usize = 4 << 20;
 
-/// Publishing the tail copies its last chunk.
+/// Chunks are small, because publishing the tail copies its last chunk.
 const CHUNK_BYTES: usize = if cfg!(test) { 50 } else { 16 << 10 };
 
 #[derive(Clone, Copy)]
 pub(super) struct OldVersion<'a> {
-    /// The revision that added it to the history.
+    /// The revision at which this version became history.
     pub(super) revision: i64,
     pub(super) bytes: u32,
     pub(super) key: &'a [u8],
@@ -93,8 +93,8 @@ pub(super) fn versions(chunks: &[Bytes]) -> impl Iterator<Item = OldVersion<'_>>
 /// The versions in key order.
 ///
 /// This sort is the largest cost that the index adds to a put. Comparing whole keys would read
-/// their long common prefixes again and again, so it sorts integers made of the next few bytes,
-/// and looks further only where those are equal.
+/// their long common prefixes repeatedly. Instead, this function packs the next few bytes of each
+/// key into an integer, sorts the integers, and reads further bytes only to break ties.
 pub(super) fn sorted(chunks: &[Bytes]) -> Vec<OldVersion<'_>> {
     let versions: Vec<_> = versions(chunks).collect();
     let mut order: Vec<(u64, usize)> = (0..versions.len()).map(|index| (0, index)).collect();
@@ -115,7 +115,8 @@ pub(super) fn sorted(chunks: &[Bytes]) -> Vec<OldVersion<'_>> {
 
 const DIGIT_BYTES: usize = 7;
 
-/// The first seven bytes, padded with zeros, and then the length, or 255 if more bytes follow.
+/// Packs the key's first seven bytes, padded with zeros, into an integer. The eighth byte is the
+/// key's length, or 255 if the key is longer than seven bytes.
 fn first_digit(key: &[u8]) -> u64 {
     if let Some(bytes) = key.first_chunk() {
         return u64::from_be_bytes(*bytes) | 0xff;

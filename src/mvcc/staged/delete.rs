@@ -13,7 +13,7 @@ use crate::storage::{Column, StorageError, keys};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// Keys that a deletion reads before it changes them: about 100 KB.
+/// A deletion reads keys in chunks of this many, which take about 100 KB.
 const CHUNK_KEYS: usize = if cfg!(test) { 3 } else { 1024 };
 
 impl Staged<'_> {
@@ -61,8 +61,8 @@ impl Staged<'_> {
         let (Some(first), Some(last)) = (doomed.first().cloned(), doomed.last().cloned()) else {
             return Ok(());
         };
-        // The keys of a lease are usually neighbours. Scan their range, and switch to
-        // look-ups once the scan has passed more other keys than doomed ones.
+        // The keys of a lease are usually neighbours. Scan their range, and switch to look-ups once
+        // the scan has skipped more keys than it has deleted.
         let mut sweep = SweepBuilder::new(&self.shared.engine);
         let (mut from, end) = (first.to_vec(), keys::successor(&last));
         let (mut deleted, mut others) = (0_u64, 0);

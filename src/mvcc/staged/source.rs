@@ -23,8 +23,8 @@ pub(super) struct StagedSource<'a> {
     staged: Peekable<btree_map::Range<'a, Bytes, KeyState>>,
     /// The end of the source's range.
     upper_bound: Option<Vec<u8>>,
-    /// Which of the two have the last key, and so must advance next. If both have it, the staged
-    /// state takes precedence.
+    /// These two flags say which iterators are on the key last returned, and must advance next. If
+    /// both are on that key, the staged state takes precedence.
     is_on_stored: bool,
     is_on_staged: bool,
 }

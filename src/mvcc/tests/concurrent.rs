@@ -12,9 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The writer keeps an invariant that depends on the revision alone: there are
-/// [`keys_at`] keys, all of the value [`value_at`], and `even` exists at even
-/// revisions only.
+/// The writer keeps an invariant that depends on the revision alone: there are [`keys_at`] keys,
+/// all with the value [`value_at`], and the key `even` exists at even revisions only.
 const RING: i64 = 40;
 
 fn keys_at(revision: i64) -> i64 {
@@ -46,7 +45,7 @@ fn ring(limit: i64) -> RangeRequest {
     list("key/", "key0", 0, limit)
 }
 
-/// Checks one answer about the ring as of `revision`.
+/// Checks that a list of the ring's keys matches the invariant at `revision`.
 fn check_ring(result: &crate::mvcc::RangeResult, limit: usize, revision: i64) {
     assert_eq!(result.count, keys_at(revision), "count at {revision}");
     assert_eq!(result.kvs.len(), limit.min(result.count as usize));
@@ -119,7 +118,7 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
     assert!(round > 0);
 }
 
-/// A view reads the engine, and a get reads the cache.
+/// The two could disagree, because a view reads the engine while a get reads the cache.
 #[test]
 fn a_get_is_never_older_than_an_earlier_view() {
     let mut fixture = Fixture::new();
@@ -130,7 +129,7 @@ fn a_get_is_never_older_than_an_earlier_view() {
         for _ in 0..200 {
             let mut staged = fixture.writer.begin();
             staged.put(bytes("z"), Bytes::new(), 0).unwrap();
-            // Too large for the cache. They make the commit longer.
+            // These keys are too large for the cache. Their purpose is to slow down the commit.
             for key in 0..20 {
                 let key = format!("{key:0500}").into();
                 staged.put(key, Bytes::new(), 0).unwrap();
@@ -204,7 +203,7 @@ fn read_while_writing(mut fixture: Fixture, kept_revisions: i64) {
 /// Repeatedly installs a state that is some revisions ahead, and continues writing to it.
 #[test]
 fn readers_see_one_state_or_the_other_while_one_is_installed() {
-    // The two stores have different limits for large values.
+    // The two stores have different thresholds for large values.
     let mut source = Fixture::with(0);
     write_revision(&mut source, 2);
     source.commit();
@@ -237,7 +236,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
                 source.commit();
             }
             if round % 3 == 1 {
-                // Drops all or part of the log that the target has.
+                // This drops some or all of the revisions that the target still has in its log.
                 source.compact(revision - 5 * round);
             }
             let incoming = target.dir.path().join("incoming");

@@ -112,7 +112,7 @@ fn a_check_finds_each_missing_row() {
 fn saved_counts_that_cannot_be_decoded_are_replaced() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
-    // The second is a row of an earlier release.
+    // The second key is in the format of an earlier release.
     let row_keys = [&b"sizes/a"[..], b"counts/\0\0\0\0"];
     for row_key in row_keys {
         overwrite(&fixture, Column::Meta, row_key, b"another layout");

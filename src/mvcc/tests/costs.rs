@@ -1,4 +1,4 @@
-//! An operation costs in proportion to its result, however long the history is.
+//! Checks that an operation's cost depends on the size of its result, not of the history.
 
 use super::{Fixture, bytes, get, list, temp_dir};
 use crate::mvcc::{EventsRequest, ReadError, Reads as _};
@@ -15,7 +15,7 @@ fn fixture() -> Fixture {
     Fixture::open_with(temp_dir(), &settings)
 }
 
-/// Puts `keys` keys in turn, `rounds` times, each put in a revision of its own.
+/// Puts each key once per round. `keys` is the number of keys. Each put gets its own revision.
 fn fill(fixture: &mut Fixture, prefix: &str, keys: usize, rounds: usize) {
     for put in 0..keys * rounds {
         let key = format!("{prefix}/{:04}", put % keys);
@@ -83,7 +83,7 @@ fn an_old_revision_of_many_hot_keys() {
     assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
 }
 
-/// Visits all changes twice, as a snapshot does, and expects these revisions.
+/// Visits all changes twice, as a snapshot does, and checks their revisions.
 fn visit_twice(fixture: &Fixture, expected: impl Iterator<Item = i64> + Clone) {
     let changes = fixture.store.changes().unwrap();
     for mut expected in [expected.clone(), expected] {
@@ -191,7 +191,7 @@ fn a_compaction_starts_where_the_last_one_ended() {
 fn sizes_are_updated_and_queried_without_a_scan() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 1000, 1);
-    // One look-up for each key, which a put needs anyway.
+    // Tracking sizes adds no reads to the one look-up per key that a put needs anyway.
     assert_touches_at_most(20, || fill(&mut fixture, "a", 20, 3));
     fixture.delete("a/05", "a0");
     let store = fixture.store.clone();

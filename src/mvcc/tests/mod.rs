@@ -1,9 +1,8 @@
 //! Tests of the key space as a whole.
 //!
-//! [`random`] runs random histories against [`model`], a plain map of
-//! histories; [`vectors`] holds fixed cases;
-//! [`recorded`] replays what etcd hashed; [`concurrent`] reads while a writer
-//! writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
+//! [`random`] runs random histories against [`model`], a plain map of histories; [`vectors`] holds
+//! fixed cases; [`recorded`] compares hashes with those recorded from etcd; [`concurrent`] reads
+//! while a writer writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
 
 mod browsing;
 mod concurrent;
@@ -28,7 +27,7 @@ struct Fixture {
     store: Store,
     writer: Writer,
     large_value_bytes: usize,
-    /// Last, so that it is removed when the engine has closed.
+    /// Declared last, so that the directory is removed after the engine has closed.
     dir: TempDir,
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Model {
     pub(super) revision: i64,
     pub(super) compacted_revision: i64,
-    /// Every change ever, per key in order. `None` is a deletion.
+    /// The full history of each key, oldest first. `None` is a deletion.
     histories: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
     /// All changes in order: revision, sub, key, new state.
     log: Vec<(i64, i64, Bytes, Option<KeyValue>)>,
@@ -40,7 +40,7 @@ impl Model {
             .as_ref()
     }
 
-    /// A change within the command that makes revision `main`.
+    /// Records one change in revision `main`.
     fn change(&mut self, main: i64, key: &Bytes, kv: Option<KeyValue>) {
         let sub = self.log.iter().filter(|(at, ..)| *at == main).count() as i64;
         self.log.push((main, sub, key.clone(), kv.clone()));
@@ -114,7 +114,7 @@ impl Model {
         usage
     }
 
-    /// The answer to a range request whose header shows `revision`.
+    /// The expected answer to a range request. `revision` is the store's current revision.
     pub(super) fn range(
         &self,
         request: &RangeRequest,
@@ -165,7 +165,7 @@ impl Model {
         };
         let (order, target) = (request.sort_order, request.sort_target);
         if order == 0 && target != 0 && filters == [0; 4] {
-            // RNG-15: the limit comes first, with one key too many.
+            // RNG-15: the limit applies before the sort, and keeps one extra key.
             kvs.truncate(limit.saturating_add(1));
         }
         let more = kvs.len() > limit;
@@ -239,7 +239,7 @@ impl Model {
         revisions
     }
 
-    /// MNT-20 and MNT-21, over every entry etcd would have kept.
+    /// Computes HashKV (MNT-20, MNT-21) over every change that etcd would have kept.
     pub(super) fn hash_kv(&self, revision: i64) -> u32 {
         let compacted = self.compacted_revision;
         let newest = |at: i64| -> BTreeSet<(i64, i64)> {
@@ -277,7 +277,7 @@ impl Model {
     }
 }
 
-/// The same pair as the client's message.
+/// Converts a pair to the client's message type.
 fn plain(kv: &KeyValue) -> crate::proto::client::mvccpb::KeyValue {
     Message::decode(kv.encode_to_vec().as_slice()).unwrap()
 }

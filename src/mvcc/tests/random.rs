@@ -60,7 +60,7 @@ enum Change {
     DeleteKeys(BTreeSet<Bytes>),
 }
 
-/// Keys with shared prefixes and extreme bytes, few enough to repeat.
+/// Generates keys with shared prefixes and extreme byte values, from a set small enough to repeat.
 fn any_key() -> impl Strategy<Value = Bytes> {
     let byte = prop::sample::select(vec![0u8, 1, b'a', b'b', 0xff]);
     let any = prop::collection::vec(byte, 1..4).prop_map(Bytes::from);
@@ -86,7 +86,7 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Small numbers, so that they match existing revisions.
+/// Generates range requests. Their revisions are small, so that they are likely to exist.
 fn any_request() -> impl Strategy<Value = RangeRequest> {
     let bound = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     (
@@ -152,7 +152,7 @@ struct Pair {
     model: Model,
     /// The model as of the last commit, which readers see.
     committed: Model,
-    /// The same for every commit, by applied index.
+    /// The model as of each commit, keyed by applied index.
     commits: BTreeMap<u64, Model>,
     views: Vec<(View, Model)>,
 }
@@ -279,7 +279,7 @@ impl Pair {
             assert_eq!(staged.range(&read), model.range(&read, shown), "{read:?}");
             check_scan(&staged, &model, &read, main);
         }
-        // Old revisions do not include them.
+        // Reads at old revisions do not include the command's changes.
         if is_clean && read.revision > 0 {
             let expected = committed.range(read, committed.revision);
             let got = staged.range(read).map(|got| {
@@ -324,7 +324,7 @@ impl Pair {
         self.commits.insert(index + 1, self.model.clone());
     }
 
-    /// After a crash, all columns are at the same commit, no older than the last flush.
+    /// After a crash, all columns must reflect the same commit, and include everything flushed.
     fn crash(&mut self) {
         self.check_views();
         let fixture = self.fixture.take().expect("open").crash();
@@ -537,7 +537,7 @@ proptest! {
             super::sizes::check(&pair.fixture().store.clone(), &pair.committed);
         }
         pair.check(&requests);
-        // And once more when everything is removed and reopened.
+        // Check again after finishing the compaction and reopening the store.
         while pair.fixture().writer.compaction_step(3).unwrap() {}
         pair.step(&Step::Flush);
         pair.step(&Step::Reopen);

@@ -79,7 +79,7 @@ fn records_are_read_later_part_by_part() {
     }
 }
 
-/// VEC-6, and the prev_kv rules of WAT-19 at a compacted revision.
+/// Covers VEC-6, and the prev_kv rules of WAT-19 at a compacted revision.
 #[test]
 fn events_carry_the_pair_before_their_revision() {
     let mut fixture = Fixture::new();

@@ -1,8 +1,8 @@
 //! Finds the keys that changed between two revisions, with a limited amount of work per call.
 //!
-//! There are two ways. `Current` and `Deleted` have each key's last change, which is cheap to
-//! check if the range is small or many of its keys changed. The log is cheap to read if the
-//! revisions are close. The second way is tried when the first has used up its budget.
+//! There are two methods. The first checks each key's last change in `Current` and `Deleted`. It is
+//! cheap if the range is small or many of its keys have changed. The second reads the log, and is
+//! cheap if the two revisions are close. It is tried when the first has used up its budget.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ pub struct ChangeCandidates {
 }
 
 impl ChangeCandidates {
-    /// Adds a key, and keeps only the `limit` lowest ones.
+    /// Adds a key. If the page then exceeds `limit`, its highest key is left for the next page.
     fn insert(&mut self, key: &[u8], limit: usize) {
         if self.covers(key) && self.keys.insert(key.to_vec()) && self.keys.len() > limit {
             self.next = self.keys.pop_last();
@@ -41,8 +41,8 @@ impl ChangeCandidates {
 }
 
 impl View {
-    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`.
-    /// All other keys before the page's `next` are the same in both.
+    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`. All
+    /// other keys before the page's `next` are the same at both revisions.
     pub fn change_candidates(
         &self,
         range: &KeyRange<'_>,
@@ -59,7 +59,8 @@ impl View {
                 self.scan_last_changes(column, range, from, limit, &mut page)?;
             }
         }
-        // The last changes may all be after `to`, so the log is also preferred for an old `to`.
+        // Try the log if the scan ran out of budget. Also try it if the end revision (`to`) is in
+        // the past, because the keys found so far may have changed only after that revision.
         if page.next.is_some() && (page.keys.len() < limit || to < self.revision) {
             page = self.scan_log(range, from, to, limit)?.unwrap_or(page);
         }
@@ -70,7 +71,7 @@ impl View {
         Ok(page)
     }
 
-    /// Adds the keys of `column` whose last change is after `from`.
+    /// Adds the keys in `column` whose last change has a revision greater than `from`.
     fn scan_last_changes(
         &self,
         column: Column,

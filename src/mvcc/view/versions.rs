@@ -13,8 +13,9 @@ use crate::storage::{Column, StorageError, keys};
 type KeyChange = (Revision, EventKind);
 
 impl View {
-    /// About `limit` puts and deletions of `key`, newest first. `start` is 0 for the first page,
-    /// and then the `next` of the previous one, which is always the revision of a put.
+    /// Returns about `limit` puts and deletions of `key`, newest first. For the first page, `start`
+    /// is 0. For later pages it is the previous page's `next` field, which is always the revision
+    /// of a put.
     pub fn versions(
         &self,
         key: &[u8],
