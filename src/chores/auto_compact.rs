@@ -25,11 +25,11 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 /// How much history to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Everything.
+    /// Keep all history.
     Off,
-    /// This many revisions (CMP-11).
+    /// Keep this many revisions (CMP-11).
     Revision(i64),
-    /// The revisions that are younger than this (CMP-12).
+    /// Keep the revisions that are younger than this duration (CMP-12).
     Periodic(Duration),
 }
 
@@ -157,8 +157,9 @@ impl Schedule for ByAge {
     fn sample(&mut self, revision: i64, is_leader: bool, now: Instant) -> Option<i64> {
         let oldest = *self.samples.front().expect("never empty");
         let is_old_enough = now.saturating_duration_since(self.last_success) >= self.wait;
-        // `oldest` was read before this sample evicts it, as in etcd's v3compactor/periodic.go. So
-        // every compaction but the first keeps the period plus one sampling interval.
+        // As in etcd's v3compactor/periodic.go, `oldest` is read before the new sample evicts it.
+        // As a result, every compaction after the first keeps one extra sampling interval of
+        // history.
         self.samples.push_back(revision);
         if self.samples.len() > self.max_samples() {
             self.samples.pop_front();

@@ -6,12 +6,12 @@
 //! build on wrong data.
 //!
 //! With the feature `InitialCorruptCheck`, a member also compares itself with its peers before it
-//! serves clients ([`check_first`]). It already takes part in raft by then, because its state dates
-//! from the last flush until the log has been replayed.
+//! serves clients ([`check_first`]). Raft must already be running by then: until the log has been
+//! replayed, the member's state is only as recent as its last flush.
 //!
-//! A hash also depends on the compacted revision, so hashes are compared only if that is equal. The
-//! checks run in the order of etcd's `etcdserver/corrupt.go`. etcd always trusts the leader's hash;
-//! we trust the majority's, if there is a majority.
+//! A hash also depends on the compacted revision, so two hashes are compared only if their
+//! compacted revisions are equal. The checks run in the order of etcd's `etcdserver/corrupt.go`.
+//! etcd always trusts the leader's hash; we trust the majority's, if there is a majority.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -126,7 +126,8 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     let own = own_answer(&subject.store).await;
     let (at, own) = own.map_err(|error| error.to_string())?;
     let answers = ask_others(subject, at).await;
-    // After the barrier, no healthy peer can have reported a revision later than ours.
+    // The barrier brings this member up to date. A peer that has reported a later revision than we
+    // have afterwards must be corrupt.
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = Answer {
@@ -138,8 +139,8 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     Ok(judge(subject.member_id, own, now, &answers, members))
 }
 
-/// Returns the ids of the corrupt members. `own` is the leader's own hash, and `now` contains its
-/// revisions after all peers have responded.
+/// Returns the ids of the corrupt members. `own` is the leader's own hash, and `now` holds the
+/// leader's revisions, read after all peers have responded.
 fn judge(
     own_id: u64,
     own: Answer,
@@ -172,7 +173,7 @@ fn judge(
 async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
     let store = store.clone();
     let hashing = tokio::task::spawn_blocking(move || store.hash_kv(0));
-    // It panics only if the store does, which stops this member anyway.
+    // The task panics only if the store panics, and that stops this member anyway.
     let found = hashing.await.expect("hashing does not panic")?;
     let answer = Answer {
         hash: found.hash,

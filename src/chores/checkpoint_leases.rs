@@ -2,8 +2,8 @@
 //!
 //! Without checkpoints, a new leader restarts every lease with its full TTL, so an abandoned lease
 //! can last hours longer (LEA-30, LEA-32). The lessor reports a lease as due five minutes after its
-//! last renewal or checkpoint. The numbers come from etcd's `lease/lessor.go`, although etcd has
-//! checkpoints off by default.
+//! last renewal or checkpoint. The constants below come from etcd's `lease/lessor.go`, although
+//! etcd has checkpoints off by default.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

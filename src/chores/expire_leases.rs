@@ -4,10 +4,10 @@
 //! own revision (LEA-14, LEA-15). This loop keeps no state: if a proposal is lost or the leader
 //! changes, the lessor reports the lease again.
 //!
-//! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). So
-//! each proposal names the term in which the lease was found expired, and has no effect in an entry
-//! of another term. Only this leader can append entries of that term, and no other member could
-//! renew the lease during it.
+//! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). To
+//! guard against that, each proposal carries the term in which the lease was found expired, and is
+//! ignored if its entry has a different term. Within one term, only that term's leader can append
+//! entries or renew leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ async fn revoke(consensus: &Consensus, term: u64, ids: &[i64]) -> std::ops::Cont
     for (id, outcome) in outcomes {
         match outcome {
             Ok(_) => metrics::DEBUGGING_SERVER_LEASE_EXPIRED_TOTAL.inc(),
-            // A client has revoked it meanwhile, or another member leads now.
+            // A client has already revoked the lease, or the leader has changed.
             Err(ProposeError::Rejected(
                 CommandError::LeaseNotFound | CommandError::LeaderChanged,
             )) => {}

@@ -15,7 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::consensus::Consensus;
 
-/// A chore's timer. Ticks missed during a slow round are not made up in a burst.
+/// A chore's timer. Ticks missed during a slow round do not fire in a burst afterwards.
 struct Rounds(Interval);
 
 impl Rounds {

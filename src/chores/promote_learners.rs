@@ -1,8 +1,8 @@
 //! Promotes learners that have caught up (feature `AutoPromoteLearners`), which saves the operator
 //! a second step after adding a member.
 //!
-//! Each round promotes at most one learner, so the next is checked against the new set of voters.
-//! The rules are the same as when a client requests the promotion.
+//! Each round promotes at most one learner, so that each promotion is checked against the new set
+//! of voters. The rules are the same as when a client requests the promotion.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Alarms, which commands raise and disarm. An active alarm blocks the commands that would make the
-//! problem worse (MNT-4 to MNT-10).
+//! Raises and disarms alarms. An active alarm blocks the commands that would make the problem worse
+//! (MNT-4 to MNT-10).
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::storage::{Batch, Column, Lookup, MetaRows as _, StorageError};
 
-/// Rows of `Meta`: this prefix, member id, alarm type (both big-endian).
+/// An alarm's key in `Meta` is this prefix, the member id and the alarm type (both big-endian).
 const PREFIX: &[u8] = b"alarm/";
 
 /// The active alarms, as pairs of member id and alarm type.
@@ -94,7 +94,7 @@ impl Machine {
                 self.writer.delete_meta(&encode_key(alarm));
                 vec![message(alarm)]
             }
-            // An unknown action crashes older versions of etcd (MNT-11).
+            // Unknown actions are ignored. They crash older versions of etcd (MNT-11).
             Ok(AlarmAction::Activate | AlarmAction::Deactivate) | Err(_) => Vec::new(),
         };
         if request.action != AlarmAction::Get as i32 {
@@ -107,8 +107,8 @@ impl Machine {
         }
     }
 
-    /// Updates the alarm's metric. Only members get one, because a request can name any id and each
-    /// label stays in memory.
+    /// Updates the alarm's metric, but only if the id belongs to a member. A request can contain
+    /// any id, and each new label would stay in memory.
     fn show(&self, alarm: (u64, i32)) {
         let Ok(kind) = AlarmType::try_from(alarm.1) else {
             return;

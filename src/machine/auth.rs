@@ -55,7 +55,8 @@ impl Machine {
     }
 
     /// Returns the token: the secret plus this entry's index (AUT-24). If the auth revision has
-    /// changed since the password was verified, the login fails and the proposer verifies again.
+    /// changed since the password was verified, the login fails and the proposer verifies the
+    /// password again.
     pub(super) fn login(&mut self, index: u64, request: &Login) -> Result<String, ApplyError> {
         let permissions = self.auth.permissions();
         if !permissions.is_enabled() {
@@ -89,7 +90,7 @@ impl Machine {
     }
 
     /// Adopts the users and roles of an installed snapshot (etcd issue 14571). All simple tokens
-    /// are dropped, because the skipped commands may have revoked some.
+    /// are dropped, because a command covered by the snapshot may have revoked some of them.
     pub(super) fn replace_auth(&mut self, auth: table::AuthTable) {
         self.auth = auth;
         self.effects.tokens.push(TokenChange::AllLost);

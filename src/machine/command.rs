@@ -66,7 +66,7 @@ pub enum Reply {
     Alarm(AlarmResponse),
     /// All members after the change, ordered by id (CLU-2).
     MemberChange(Vec<Member>),
-    /// The token.
+    /// The new auth token.
     Login(String),
     /// The reply of all other commands.
     Done(()),
@@ -76,11 +76,11 @@ pub enum Reply {
 #[derive(Debug)]
 pub struct Deletion {
     pub response: DeleteRangeResponse,
-    /// If there are many deleted pairs, they are here instead of in `response`, and are read later.
+    /// A large deletion returns its deleted pairs here instead of in `response`, to be read later.
     pub previous: Option<mvcc::Unread>,
 }
 
-/// Why a command changed nothing. The same on every member.
+/// Why a command was rejected without changing anything. Every member gets the same error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CommandError {
     #[error("required revision has been compacted")]
@@ -114,13 +114,13 @@ pub enum CommandError {
     LastVoter,
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// Proposed by the leader of another term: see `LeaseExpiry`.
+    /// The command was proposed by the leader of another term; see `LeaseExpiry`.
     #[error("the leader has changed")]
     LeaderChanged,
     /// A change to users or roles was invalid.
     #[error(transparent)]
     Auth(AuthError),
-    /// A login while auth is disabled.
+    /// A client tried to log in while auth is disabled.
     #[error("authentication is not enabled")]
     AuthNotEnabled,
     /// Users or roles have changed since the password was verified.

@@ -10,7 +10,7 @@ use crate::proto::etcdserverpb::{AlarmMember, Member};
 use crate::proto::space::Quota;
 use crate::storage::StorageError;
 
-/// Consistent with the [`Changes`] that it was read from.
+/// All fields are from the same point in time as the [`Changes`] that they were read from.
 #[derive(Debug, Clone)]
 pub struct Contents {
     /// Index and term of the last entry applied.
@@ -29,7 +29,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads everything into memory. Only leases can be large: 10,000 take a megabyte.
+    /// Reads everything into memory. Only the lease list can be large: 1 MB per 10,000 leases.
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();
         let members = Members::open(state)?;

@@ -7,14 +7,14 @@ use super::version::{self, Version};
 use crate::proto::etcdserverpb::Member;
 use crate::storage::{Batch, Column, Engine, StorageError};
 
-/// An etcd cluster as of one entry.
+/// The state of an etcd cluster after it has applied a given raft entry.
 #[derive(Debug, Clone, Default)]
 pub struct ImportedCluster {
     /// Index and term of that entry.
     pub applied: (u64, u64),
     pub members: Vec<Member>,
     pub removed: Vec<u64>,
-    /// The target, while a downgrade is enabled.
+    /// The target version, while a downgrade is enabled.
     pub downgrade: Option<Version>,
 }
 
@@ -35,7 +35,7 @@ impl ImportedCluster {
         for id in &self.removed {
             put(&members::removed_key(*id), b"");
         }
-        // Otherwise no user could log in until the last member has started.
+        // Without a cluster version, no user could log in until the last member had started.
         put(version::CLUSTER, &Version::OWN.required().encode_to_vec());
         if let Some(target) = self.downgrade {
             put(version::DOWNGRADE, &target.encode_to_vec());

@@ -1,8 +1,8 @@
 //! Installs a snapshot, which is a copy of another member's state.
 //!
 //! A member receives a snapshot when it joins or falls too far behind. All rows are replaced except
-//! the one with this member's identity. Everything that startup would read is read from the
-//! snapshot before the switch, so an unreadable snapshot never replaces a working state.
+//! the one with this member's identity. Before switching over, the member loads the snapshot as it
+//! would at startup, so an unreadable snapshot never replaces a working state.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::storage::{Batch, Column, Engine, StorageError};
 /// A snapshot's raft metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
-    /// Index and term of the last entry applied to it.
+    /// Index and term of the last entry that the snapshot includes.
     pub applied: (u64, u64),
     /// The members as of that entry.
     pub conf: Conf,
@@ -32,8 +32,9 @@ pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError
 }
 
 impl Machine {
-    /// Durably replaces the state with the snapshot in `dir`, whose last entry is `applied`.
-    /// Nothing may be staged. The effects of the next commit report the replacement.
+    /// Durably replaces the state with the snapshot in `dir`. `applied` is the index and term of
+    /// the snapshot's last entry. There must be no staged changes. The next commit reports the
+    /// replacement in its effects.
     ///
     /// # Errors
     /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer
@@ -56,7 +57,8 @@ impl Machine {
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
         }
-        // Check this first, because an unsupported cluster version would explain any other failure.
+        // Check versions first: an unsupported one could cause misleading errors in the steps
+        // below.
         let versions = Versions::open(state)?;
         let leases = LeaseTable::open(state)?;
         let auth = AuthTable::open(state)?;

@@ -21,8 +21,8 @@ pub(super) struct KvCommand<'a> {
     attachments: Vec<(Bytes, i64, i64)>,
 }
 
-/// If more pairs are deleted, their large values are read later, and only on the member that
-/// responds. Reading them during apply would delay other commands on every member.
+/// If a command deletes more pairs than this, their large values are read later, and only on the
+/// member that responds. Reading them during apply would delay other commands on every member.
 const MAX_READ_PAIRS: usize = if cfg!(test) { 2 } else { 128 };
 
 impl Machine {
@@ -60,7 +60,7 @@ impl Machine {
 }
 
 impl KvCommand<'_> {
-    /// Keeps the changes if the quotas allow them, and returns the attachments.
+    /// Keeps the changes if the quotas allow them, and returns the changed lease attachments.
     fn finish(self) -> Result<Vec<(Bytes, i64, i64)>, ApplyError> {
         self.staged.check_quotas()?;
         self.staged.finish();
@@ -112,7 +112,7 @@ impl KvCommand<'_> {
         })
     }
 
-    /// If there are more than `max_read_pairs` previous pairs, they are returned unread.
+    /// If more than `max_read_pairs` pairs are deleted, reading their large values is deferred.
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,

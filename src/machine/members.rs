@@ -2,8 +2,8 @@
 //!
 //! Bootstrap and membership changes set the ids and peer URLs. Each member publishes its own name
 //! and client URLs when it starts (CLU-14). The list is also raft's configuration
-//! ([`Machine::conf`]). The machine decides each change before raft applies it, so the two cannot
-//! differ after a crash.
+//! ([`Machine::conf`]). The machine accepts or rejects each change before raft applies it, so the
+//! list and raft's configuration cannot differ after a crash.
 //!
 //! A removed id is never reused, because peers would mistake the new member for the removed one.
 
@@ -18,20 +18,21 @@ use crate::mvcc::Writer;
 use crate::proto::etcdserverpb::Member;
 use crate::storage::{Batch, Column, Engine, Lookup, MetaRows as _, StorageError};
 
-/// Rows of `Meta`: this prefix and the member id (big-endian) -> `Member`.
+/// Each `Member` is stored in `Meta` under this prefix plus its id (big-endian).
 const PREFIX: &[u8] = b"member/";
 
-/// Rows of `Meta`: this prefix and the id (big-endian) of a removed member.
+/// Each removed member has a row in `Meta` under this prefix plus its id (big-endian).
 const REMOVED_PREFIX: &[u8] = b"removed/";
 
-/// Row of `Meta`: the last term (big-endian) whose membership changes are ignored. See
-/// [`Machine::force_alone`].
+/// This row of `Meta` holds a term (big-endian). Membership changes from that term or earlier are
+/// ignored. See [`Machine::force_alone`].
 const FORCED: &[u8] = b"forced";
 
 /// Row of `Meta`: cluster id and member id, both big-endian.
 const IDENTITY: &[u8] = b"identity";
 
-/// This member's ids. They are fixed at bootstrap, regardless of later options (CLU-14, CLU-15).
+/// The cluster id and this member's id. Both are fixed at bootstrap, and do not change if the
+/// member restarts with different options (CLU-14, CLU-15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub cluster_id: u64,
@@ -149,8 +150,8 @@ impl Members {
         }
     }
 
-    /// Returns the member as the change leaves it, or `None` if it is removed. The checks run in
-    /// etcd's order (`membership/cluster.go`).
+    /// Validates a change and returns the updated member, or `None` for a removal. The checks run
+    /// in etcd's order (`membership/cluster.go`).
     fn changed(&self, change: &MemberChange) -> Result<Option<Member>, CommandError> {
         let mut member = change.member.clone().unwrap_or_default();
         match (change.kind(), self.by_id.get(&member.id).cloned()) {
@@ -180,7 +181,7 @@ impl Members {
         }
     }
 
-    /// No other member may have one of these URLs.
+    /// Fails if another member already uses one of the given member's peer URLs.
     fn check_urls(&self, member: &Member) -> Result<(), CommandError> {
         let mut others = self.by_id.values().filter(|other| other.id != member.id);
         let is_used = others.any(|other| {
@@ -214,7 +215,7 @@ impl Machine {
             client_ur_ls: published.client_ur_ls.clone(),
             ..known.clone()
         };
-        // Releases from before versioning publish no version.
+        // Releases that predate cluster versions do not publish a version.
         let version = request.version.unwrap_or(Version::FIRST);
         self.versions.set(&mut self.writer, member.id, version);
         self.members.put(&mut self.writer, member);
@@ -259,7 +260,7 @@ impl Machine {
         self.writer.put_meta(FORCED, &last_term.to_be_bytes());
         self.members_changed();
         self.commit_staged()?;
-        // This change is not in the raft log, so no replay would repeat it after a crash.
+        // Flush, because this change is not in the raft log and cannot be replayed after a crash.
         self.engine.flush()
     }
 

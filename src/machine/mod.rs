@@ -2,7 +2,7 @@
 //!
 //! The state consists of the key space ([`mvcc::Writer`]), leases, users and roles, alarms and
 //! members. The machine is deterministic: it uses no clock and no randomness, and does not know
-//! which member runs it. The proposer decides anything that depends on those.
+//! which member runs it. Any decision that needs such input is made by the proposer.
 //!
 //! Applied commands are *staged*. [`Machine::commit`] writes all staged changes and the applied
 //! index in one atomic batch (invariant 2 of ARCHITECTURE.md). There are two kinds of failure: a
@@ -62,7 +62,7 @@ pub struct Effects {
     pub leases: Vec<LeaseChange>,
     /// Issued and revoked tokens.
     pub tokens: Vec<TokenChange>,
-    /// The new permissions are in [`Published`].
+    /// Whether the permissions changed. The new ones are in [`Published`].
     pub permissions_changed: bool,
     /// Whether the member list or any member's attributes changed.
     pub members_changed: bool,
@@ -92,7 +92,7 @@ pub enum ApplyFault {
     Unknown(#[from] UnknownCommand),
 }
 
-/// Headers of replies carry the revision only.
+/// Builds a reply header, which carries only the revision.
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,
@@ -110,14 +110,14 @@ pub struct Machine {
     members: Members,
     versions: Versions,
     published: Arc<Published>,
-    /// Effects of commits since the last [`Machine::commit`] returned.
+    /// The effects accumulated since [`Machine::commit`] last returned.
     effects: Effects,
-    /// Index and term of the last entry applied, committed or staged.
+    /// Index and term of the last applied entry, even if its changes are still staged.
     applied: (u64, u64),
 }
 
 impl Machine {
-    /// Opens the state in `engine`, empty or as the last commit left it.
+    /// Opens the last committed state in `engine`. The engine may be empty.
     pub fn open(engine: Arc<Engine>) -> Result<(Machine, mvcc::Store), StorageError> {
         let (store, writer) = mvcc::Store::open(engine.clone())?;
         let machine = Machine {
@@ -201,7 +201,7 @@ impl Machine {
         }
     }
 
-    /// Makes everything staged, and the applied index, visible in one write.
+    /// Writes all staged changes and the applied index in one batch, which makes them visible.
     pub fn commit(&mut self) -> Result<Effects, StorageError> {
         self.commit_staged()?;
         self.publish_permissions();
@@ -294,8 +294,8 @@ impl Machine {
         })
     }
 
-    /// Revokes an expired lease, but only if it was found expired in the entry's own term. After a
-    /// leader change, the lease has been extended (etcd issue 15247).
+    /// Revokes an expired lease, but only if it was found expired in the entry's own term. A new
+    /// leader extends all leases, so an earlier expiry is stale (etcd issue 15247).
     fn expire(&mut self, term: u64, expiry: &LeaseExpiry) -> Result<(), ApplyError> {
         if expiry.term != term {
             return Err(CommandError::LeaderChanged.into());

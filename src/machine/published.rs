@@ -36,13 +36,13 @@ impl Published {
         self.removed.load().binary_search(&id).is_ok()
     }
 
-    /// The permissions as of the last commit. To keep them for long, clone the `Arc` and drop the
-    /// guard.
+    /// The permissions as of the last commit. To hold them for a long time, clone the `Arc` and
+    /// drop the guard.
     pub fn permissions(&self) -> Guard<Arc<Permissions>> {
         self.permissions.load()
     }
 
-    /// The version that all members support. `None` until a member has published its own.
+    /// The version that all members support. `None` until a member has published its version.
     pub fn cluster_version(&self) -> Option<Version> {
         self.versions.load().cluster
     }
@@ -57,7 +57,7 @@ impl Published {
         self.versions.load().downgrade
     }
 
-    /// Whether every member knows this command.
+    /// Whether every member supports this command.
     pub fn may_propose(&self, body: &Body) -> bool {
         let knows = |version: Option<Version>| {
             known_since(body) <= version.unwrap_or(Version::FIRST).commands

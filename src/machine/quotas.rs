@@ -1,7 +1,7 @@
 //! Sets quotas on prefixes. [`mvcc`] stores them and tracks their usage.
 //!
-//! A member without quotas would accept writes that the others refuse. So the first quota
-//! raises the cluster version, which keeps earlier releases from joining.
+//! A member whose release lacks quota support would accept writes that the others refuse. Setting
+//! the first quota therefore raises the cluster version, which keeps such releases from joining.
 
 use prost::Message as _;
 
@@ -21,7 +21,7 @@ impl Machine {
     }
 }
 
-/// Adds a quota to the first state of a new cluster.
+/// Adds a quota to the initial state of a new cluster.
 pub fn put_quota(batch: &mut Batch, quota: &Quota) {
     mvcc::put_quota(batch, quota);
     batch.put_meta(version::CLUSTER, &Version::QUOTAS.encode_to_vec());

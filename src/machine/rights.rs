@@ -1,8 +1,8 @@
 //! Authorizes each command when it is applied.
 //!
-//! The check uses the permissions left by the preceding commands, so all members decide alike and
-//! no command can overtake a revocation. Commands from a member itself are always allowed. Clients
-//! may not propose the internal commands.
+//! The check uses the permissions left by the preceding commands, so all members reach the same
+//! decision and a revoked permission cannot be used by any later command. Commands from a member
+//! itself are always allowed. Clients may not propose the internal commands.
 
 use super::command::{Body, Header};
 use super::{CommandError, Machine};

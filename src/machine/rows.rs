@@ -1,4 +1,4 @@
-//! Decodes the parts of rows in `Meta`. Errors name the row's `key`.
+//! Decodes the keys and values of `Meta` rows. The `key` parameter is used only in errors.
 
 use crate::storage::{Column, StorageError};
 
@@ -9,7 +9,7 @@ pub(super) fn message<M: prost::Message + Default>(
     M::decode(row).map_err(|error| StorageError::corrupt(Column::Meta, key, error.to_string()))
 }
 
-/// A big-endian number.
+/// Decodes a big-endian number.
 pub(super) fn number(key: &[u8], bytes: &[u8], problem: &str) -> Result<u64, StorageError> {
     let number = bytes.try_into().map(u64::from_be_bytes);
     number.map_err(|_| StorageError::corrupt(Column::Meta, key, problem))

@@ -31,7 +31,7 @@ struct Fixture {
     engine: Arc<Engine>,
     machine: Machine,
     store: mvcc::Store,
-    /// The term of the next entries.
+    /// The term in which the fixture applies entries.
     term: u64,
 }
 
@@ -506,7 +506,7 @@ fn a_downgrade_needs_every_member_and_locks_out_no_release() {
     assert_eq!(fixture.reopen().machine.published().downgrade(), target);
 }
 
-/// etcd issue 15247: the leader of another term has given the lease more time.
+/// etcd issue 15247: an expiry from another term is stale, because a new leader extends all leases.
 #[test]
 fn only_the_terms_own_leader_ends_a_lease() {
     let mut fixture = Fixture::new();
@@ -570,7 +570,8 @@ fn the_pairs_of_a_large_deletion_are_read_after_it() {
 }
 
 /// etcd 3.7.3 loses this key and crashes on the next read: its compaction keeps the deletion and
-/// drops the later put of the same revision. An open-ended delete evades its duplicate check.
+/// drops the later put of the same revision. etcd's duplicate-key check misses this case because
+/// the delete is open-ended.
 #[test]
 fn a_key_deleted_and_put_in_the_compacted_revision_survives() {
     let mut fixture = Fixture::new();
@@ -606,7 +607,7 @@ fn quota(prefix: &'static str, max_keys: i64, max_bytes: i64) -> Quota {
     }
 }
 
-/// The puts are only staged, so each must see the usage of the earlier ones.
+/// The puts are not committed in between, so each quota check must include the earlier staged puts.
 #[test]
 fn quotas_refuse_only_growth_beyond_their_limit() {
     let keys = |needed, limit| Some(CommandError::Quota(QuotaError::Keys { needed, limit }));

@@ -106,7 +106,7 @@ fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {
 struct Path<'a> {
     succeeded: bool,
     ops: &'a [RequestOp],
-    /// One for each transaction in `ops`.
+    /// The path of each nested transaction in `ops`.
     nested: Vec<Path<'a>>,
 }
 
@@ -160,7 +160,8 @@ impl<'a> Path<'a> {
             responses.push(ResponseOp { response });
         }
         Ok(TxnResponse {
-            // Present but empty in nested transactions (GEN-5). The caller fills in the outermost.
+            // A nested transaction has an empty header (GEN-5). The caller fills in the header of
+            // the outermost transaction.
             header: Some(ResponseHeader::default()),
             succeeded: self.succeeded,
             responses,
@@ -168,8 +169,8 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Unlike a standalone range, this rejects a negative revision. The exception is -1 in a store that
-/// was never compacted, where the compacted revision is also -1 (TXN-14).
+/// Unlike a standalone range, a range in a transaction rejects a negative revision. The exception
+/// is -1 in a store that was never compacted, where the compacted revision is also -1 (TXN-14).
 fn check_range(reads: &impl Reads, range: &RangeRequest) -> Result<(), ApplyError> {
     match range.revision {
         0 => Ok(()),
@@ -200,8 +201,8 @@ fn holds(reads: &impl Reads, compares: &[Compare]) -> Result<bool, ReadError> {
     Ok(true)
 }
 
-/// The compare must hold for every key in the range. If the range is empty, numbers count as 0 and
-/// a value compare fails (TXN-3, TXN-4).
+/// The compare must hold for every key in the range. If the range is empty, numeric fields count as
+/// 0 and a value compare fails (TXN-3, TXN-4).
 fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadError> {
     let mut is_empty = true;
     let mut all_hold = true;
@@ -221,8 +222,8 @@ fn compare_holds(reads: &impl Reads, compare: &Compare) -> Result<bool, ReadErro
     Ok(all_hold)
 }
 
-/// GREATER means stored > given (TXN-2). An unknown target compares as equal, and an unknown result
-/// is true (TXN-6).
+/// GREATER means stored > given (TXN-2). An unknown target compares as equal, and a compare with an
+/// unknown operator (`result`) always holds (TXN-6).
 fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     let ordering = match (compare.target.try_into(), &compare.target_union) {
@@ -231,7 +232,7 @@ fn pair_holds(compare: &Compare, kv: &KeyValue) -> bool {
         (Ok(Mod), Some(TargetUnion::ModRevision(given))) => kv.mod_revision.cmp(given),
         (Ok(Value), Some(TargetUnion::Value(given))) => kv.value.cmp(given),
         (Ok(Lease), Some(TargetUnion::Lease(given))) => kv.lease.cmp(given),
-        // An operand of another kind counts as zero or empty.
+        // An operand whose type does not match the target is treated as zero or empty.
         (Ok(Version), _) => kv.version.cmp(&0),
         (Ok(Create), _) => kv.create_revision.cmp(&0),
         (Ok(Mod), _) => kv.mod_revision.cmp(&0),

@@ -1,7 +1,7 @@
 //! Member and cluster versions, which determine the commands that may be proposed.
 //!
-//! During an upgrade, members of two releases apply the same entries. If only some knew a command,
-//! their data would diverge. Two rules prevent that:
+//! During an upgrade, members of two releases apply the same entries. If only some of them
+//! supported a command, their data would diverge. Two rules prevent that:
 //!
 //! - The *cluster version* is the lowest version of any member, and it never falls. Each member
 //!   publishes its version at startup (`Publish`). A command that is newer than the cluster version
@@ -22,13 +22,13 @@ use crate::mvcc::Writer;
 pub use crate::proto::command::Version;
 use crate::storage::{Column, Lookup, MetaRows as _, StorageError};
 
-/// Rows of `Meta`: this prefix and the member id (big-endian) -> `Version`.
+/// Each member's `Version` is stored in `Meta` under this prefix plus its id (big-endian).
 const PREFIX: &[u8] = b"version/";
 
 /// Row of `Meta`: the cluster's `Version`.
 pub(super) const CLUSTER: &[u8] = b"cluster-version";
 
-/// Row of `Meta`, while a downgrade is enabled: its target `Version`.
+/// This row of `Meta` holds the target `Version`. It exists only while a downgrade is enabled.
 pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
 impl Version {
@@ -53,8 +53,8 @@ impl Version {
     };
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
-    /// `Downgrade`, which stores nothing that set 2 would misread. Set 4 is required only once a
-    /// quota is set. Until then a member with set 2 can stay in the cluster.
+    /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 is required only
+    /// once a quota is created. Until then, a member with command set 2 can stay in the cluster.
     pub(super) fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {
@@ -65,7 +65,7 @@ impl Version {
         }
     }
 
-    /// The highest version that both support.
+    /// The highest version that both `self` and `other` support.
     fn common(self, other: Version) -> Version {
         let (major, minor) = (self.major, self.minor).min((other.major, other.minor));
         Version {
@@ -75,7 +75,7 @@ impl Version {
         }
     }
 
-    /// The lowest version that includes both.
+    /// The lowest version that is at least as high as both `self` and `other`.
     fn joint(self, other: Version) -> Version {
         let (major, minor) = (self.major, self.minor).max((other.major, other.minor));
         Version {
@@ -128,7 +128,8 @@ pub enum UnknownCommand {
 }
 
 /// Returns the command's body if this release understands it. Enum values inside client requests
-/// are not checked: clients can send any number, and each command defines what unknown ones do.
+/// are not checked: clients can send any number, and each command defines how it treats unknown
+/// values.
 pub fn read(command: &Command) -> Result<&Body, UnknownCommand> {
     let body = command.body.as_ref().ok_or(UnknownCommand::Body)?;
     if let Body::AuthChange(AuthChange { change: None }) = body {
@@ -147,7 +148,7 @@ pub(super) struct Versions {
     by_member: BTreeMap<u64, Version>,
     /// None before the first member has started.
     pub(super) cluster: Option<Version>,
-    /// The target of the downgrade that is enabled.
+    /// The target version, while a downgrade is enabled.
     pub(super) downgrade: Option<Version>,
 }
 
@@ -210,7 +211,8 @@ impl Versions {
     }
 
     /// Recomputes the cluster version after a member has changed. It does not rise while any
-    /// member's version is unknown. In that case a new cluster starts at the lowest version.
+    /// member's version is unknown. Until all versions are known, a new cluster uses
+    /// `Version::FIRST`.
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
         let required = |id| self.of_member(id).map(Version::required);
         let all: Option<Vec<Version>> = members.map(required).collect();
