@@ -112,7 +112,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The descriptors of the health service.
 pub const HEALTH_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/health.bin"));
 
-/// The descriptors of all services of the client port, decoded.
+/// The decoded descriptors of all services on the client port.
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let console = include_bytes!(concat!(env!("OUT_DIR"), "/console.bin"));
     let all = [DESCRIPTORS, HEALTH_DESCRIPTORS, console].concat();

@@ -12,7 +12,7 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use crate::proto::mvccpb::KeyValue;
 
-/// An upper bound for the encoding of a compare and a put, without their key and value.
+/// An upper bound for the encoded size of a compare and a put, excluding their key and value.
 const REPAIR_OVERHEAD_BYTES: usize = 64;
 
 /// The cluster whose keys are reset.
@@ -32,7 +32,7 @@ pub(crate) trait UndoTarget {
 pub(crate) enum RepairOutcome {
     Put,
     Deleted,
-    /// Skipped, because without its lease the key would never be deleted.
+    /// Skipped, because the key's lease has ended. Without a lease, the key would never expire.
     LeaseEnded,
     /// Skipped, to keep another client's change.
     ChangedMeanwhile,
@@ -52,7 +52,7 @@ pub(crate) struct Repair {
     pub(crate) key: Bytes,
     /// The old value and lease, or `None` if the key did not exist.
     pub(crate) old: Option<(Bytes, i64)>,
-    /// Of the version to replace, or 0 if the key has been deleted.
+    /// The mod revision of the version to replace, or 0 if the key has been deleted.
     pub(crate) mod_revision: i64,
 }
 
@@ -105,7 +105,7 @@ impl Repair {
 pub(crate) struct Undo<T> {
     target: T,
     max_txn_ops: usize,
-    /// A larger repair gets a transaction of its own.
+    /// A single repair that exceeds this size gets a transaction of its own.
     max_txn_bytes: usize,
     /// Caches which leases exist.
     leases: HashMap<i64, bool>,

@@ -42,8 +42,9 @@ pub struct AllowLists {
     pub origins: Vec<String>,
     /// Host names, without ports.
     pub hosts: Vec<String>,
-    /// Over TLS, refuses other origins unless `origins` names them. The console's users have
-    /// client certificates in their browsers, which present them on behalf of any site.
+    /// If true, cross-origin requests over TLS are refused unless `origins` lists their origin
+    /// explicitly. Console users keep client certificates in their browsers, and a browser presents
+    /// its certificate on behalf of any site.
     pub needs_named_origins: bool,
 }
 
@@ -126,7 +127,8 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN) && !is_same
 }
 
-/// `Sec-Fetch-Site` identifies our own pages where the Host header is missing or a proxy's.
+/// Whether the request comes from another origin that is not listed. `Sec-Fetch-Site` identifies
+/// our own pages even if the Host header is missing or a proxy has rewritten it.
 fn is_unnamed_origin(origins: &[String], headers: &HeaderMap) -> bool {
     let has = |name, wanted: &str| headers.get(name).is_some_and(|value| value == wanted);
     is_cross_origin(headers)

@@ -15,7 +15,7 @@ pub struct ClientInfo {
     pub common_name: Option<Box<str>>,
     /// `None` on a Unix socket.
     pub remote: Option<SocketAddr>,
-    /// The web console has admitted this request.
+    /// True if the request came through the web console's API and passed its checks.
     pub is_console: bool,
 }
 

@@ -289,7 +289,8 @@ pub fn next_attached_key(
     Ok(rows.row()?.map(|(row, _)| row[prefix.len()..].to_vec()))
 }
 
-/// Visits the committed keys of one lease or of all, each with its lease, until told to break.
+/// Visits the committed keys attached to `lease`, or to any lease if it is `None`. `visit` gets the
+/// lease id and the key, and can return `Break` to stop.
 pub fn scan_attached(
     engine: &Engine,
     lease: Option<i64>,

@@ -12,11 +12,11 @@ use super::timing::Steps;
 use crate::logging::timestamp;
 use crate::proto::console::SlowCall;
 
-/// Enough for one table. The log has the older ones.
+/// Enough calls to fill the console's table. Older calls can be found in the log.
 const KEPT_CALLS: usize = 100;
 
 pub(super) struct SlowCalls {
-    /// A call that takes longer is slow.
+    /// A call that takes longer than this counts as slow.
     pub(super) threshold: Duration,
     calls: Mutex<VecDeque<SlowCall>>,
 }

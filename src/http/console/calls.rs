@@ -1,7 +1,8 @@
-//! Admits the page's calls, `POST /console/api/Service.Method`, and passes them to the gateway.
+//! Checks the page's calls (`POST /console/api/Service.Method`) and passes them to the gateway.
 //!
-//! Unlike below `/v3/`, a client certificate names a user here. A browser presents its certificate
-//! on behalf of any site, so calls from other origins are refused, regardless of `--cors`.
+//! A client certificate authenticates these calls, unlike calls to `/v3/`. A browser presents its
+//! certificate on behalf of any site, so calls from other origins are refused, regardless of
+//! `--cors`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -16,7 +17,8 @@ use crate::http::gateway::GatewayMethod;
 use crate::http::response::{error, not_found};
 
 /// Every call must have this header. A page of another origin could send it only if a CORS
-/// preflight allowed it, and none does. In a response it names the mode.
+/// preflight allowed it, which this server never does. In a response, the header holds the
+/// console's mode.
 const HEADER: &str = "stele-console";
 
 const READS: &[&str] = &[
@@ -71,8 +73,8 @@ pub(super) async fn respond(console: Console, name: String, mut request: Request
     ([(HEADER, mode)], response).into_response()
 }
 
-/// `Sec-Fetch-Site` also protects behind a proxy that allows every preflight. Browsers send it
-/// only over TLS and to localhost.
+/// Checking `Sec-Fetch-Site` blocks other sites even behind a proxy that allows every preflight.
+/// Browsers send that header only over TLS or to localhost.
 fn is_from_own_page(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     headers.contains_key(HEADER) && site.is_none_or(|site| site == "same-origin")

@@ -1,7 +1,7 @@
-//! The web console below `/console/`: the [`files`] of its page, and the [`calls`] that it makes.
+//! The web console at `/console/`. [`files`] serves the page, and [`calls`] serves its API.
 //!
-//! The page is in the folder `page`, as plain JavaScript modules without a build step. Begin with
-//! `main.js`.
+//! The page is in the folder `page`, as plain JavaScript modules without a build step. Start
+//! reading at `main.js`.
 
 mod calls;
 mod files;
@@ -15,8 +15,8 @@ use http::HeaderValue;
 
 use super::{Gateway, RouteState};
 
-/// The page may load only its own files and call only this server. Trusted Types without any
-/// policy make the browser refuse every attempt to turn a string into markup.
+/// The page may load only its own files and call only this server. Trusted Types are required but
+/// no policy is allowed, so the browser refuses every attempt to turn a string into markup.
 const SECURITY_HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
@@ -27,7 +27,7 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
-    // The files are small, and must match the server after an upgrade.
+    // Disable caching: the files are small, and must match the server after an upgrade.
     ("cache-control", "no-store"),
 ];
 
@@ -51,7 +51,8 @@ impl Console {
         let file = async |Path(name): Path<String>| files::respond(&name);
         let call = move |Path(name), request| calls::respond(self, name, request);
         Router::new()
-            // Relative, so that it also works below a proxy's path.
+            // The redirect is relative, so that it also works behind a proxy that adds a path
+            // prefix.
             .route("/console", get(async || Redirect::temporary("console/")))
             .route("/console/", get(async || files::respond("index.html")))
             .route("/console/{name}", get(file))

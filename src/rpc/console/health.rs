@@ -13,7 +13,7 @@ use crate::proto::etcdserverpb::Member;
 use crate::rpc::authorizer::Right;
 use crate::rpc::caller::Call;
 
-/// A slower peer counts as unreachable. This is the default election timeout.
+/// A peer that takes longer than this counts as unreachable. Equals the default election timeout.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ConsoleService {
@@ -34,7 +34,7 @@ impl ConsoleService {
         } else {
             match timeout(PEER_TIMEOUT, cluster.peers.applied_index(member.id)).await {
                 Ok(Ok(index)) => (true, index),
-                // An earlier release responds, but does not have the call.
+                // A peer on an earlier release does not implement this call, but it is reachable.
                 Ok(Err(status)) => (status.code() == Code::Unimplemented, 0),
                 Err(_) => (false, 0),
             }

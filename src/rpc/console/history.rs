@@ -16,7 +16,7 @@ use crate::rpc::caller::{Call, Caller};
 use crate::rpc::status;
 use crate::undo::{Repair, Undo, UndoTarget};
 
-/// Keys that one call restores. They are not shown, so a page can be longer.
+/// The most keys that one call restores. They are not displayed, so this exceeds a normal page.
 const RESTORE_KEYS: usize = 1000;
 
 impl ConsoleService {
@@ -55,7 +55,7 @@ impl ConsoleService {
             service: self,
             caller,
         };
-        // Half of the limit leaves room for the rest of the command.
+        // Use only half of the request size limit, to leave room for the rest of the command.
         let mut undo = Undo::new(target, settings.max_txn_ops, settings.max_request_bytes / 2);
         for repair in repairs {
             undo.push(repair).await?;
@@ -70,7 +70,7 @@ impl ConsoleService {
         })
     }
 
-    /// One page of differences, and the key at which the next one begins.
+    /// One page of differences, and the key at which the next page begins.
     async fn repairs(
         &self,
         caller: &Caller,

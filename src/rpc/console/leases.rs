@@ -27,7 +27,7 @@ use crate::storage::Engine;
 /// Enough keys to show what a lease is for.
 const KEYS_PER_LEASE: usize = 3;
 
-/// The search for locks gives up after this many keys with a lease, or about a third of a second.
+/// The search for locks gives up after this many leased keys, which take about 0.3 s to read.
 const MAX_SEARCHED_KEYS: usize = 1_000_000;
 
 impl ConsoleService {
@@ -59,7 +59,7 @@ impl ConsoleService {
     }
 }
 
-/// A page of leases with their first keys, but without their times.
+/// Returns a page of leases, each with its first few keys. The TTLs are not filled in.
 fn lease_page(
     engine: &Engine,
     principal: &Principal,
@@ -82,7 +82,7 @@ fn lease_page(
             stop_if(keys.len() == KEYS_PER_LEASE)
         })?;
         for key in &keys {
-            // It may have been attached after LeaseLeases checked the others.
+            // Check again: this key may have been attached after LeaseLeases checked permissions.
             principal.check(|check| check.keys(Access::Read, key, b""))?;
             page_bytes += key.len();
         }

@@ -1,7 +1,8 @@
 //! The Console service: the calls that the web console needs besides the public API.
 //!
 //! Reads of keys pass the same barrier and permission check as a Range. They run in the blocking
-//! pool, take turns there, and end after a limited amount of work. The page asks for the rest.
+//! pool, with limited concurrency, and stop after a bounded amount of work. The browser makes
+//! further calls to get the rest.
 
 mod health;
 mod history;
@@ -30,10 +31,10 @@ use crate::proto::etcdserverpb::RangeRequest;
 /// A page ends after this many items, which fill a few screens.
 const PAGE_ITEMS: usize = 100;
 
-/// It also ends once its keys have this size, since one key may have a megabyte.
+/// A page also ends once its keys total this size, because a single key can be a megabyte long.
 const PAGE_BYTES: usize = 64 << 10;
 
-/// It also ends after reading this much, which takes some tens of milliseconds.
+/// A page also ends once this many bytes have been read, which takes tens of milliseconds.
 const READ_BYTES: usize = 16 << 20;
 
 pub(super) struct ConsoleService {
@@ -85,7 +86,7 @@ impl ConsoleService {
         Ok(principal)
     }
 
-    /// Runs `read` if the caller may read the range.
+    /// Checks that the caller has read access to the range, then calls the `read` closure.
     async fn read<T: Send + 'static>(
         &self,
         caller: &Caller,

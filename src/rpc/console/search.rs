@@ -30,7 +30,7 @@ fn search(view: &View, request: &SearchRequest, max_read_bytes: usize) -> Result
     let (mut page, mut page_bytes, mut read_bytes) = (SearchResponse::default(), 0, 0);
     let in_values = request.in_values;
     view.scan(&request.key, &request.range_end, in_values, &mut |kv| {
-        // A copy, because a clone would keep the value in memory.
+        // Copy the key. A clone would share the record's buffer and keep the value in memory.
         let key = || Bytes::copy_from_slice(&kv.key);
         if page.keys.len() == PAGE_ITEMS || page_bytes > PAGE_BYTES || read_bytes > max_read_bytes {
             page.next = key();

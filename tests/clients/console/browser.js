@@ -16,8 +16,8 @@ export const browser = await chromium.launch({
 });
 
 /**
- * `options` are those of `createCluster`, and `certified`, the user whose certificate the browser has.
- * A secure server has TLS and users.
+ * Takes the options of `createCluster`. In addition, `options.certified` names the user whose
+ * certificate the browser presents. `options.isSecure` turns on TLS and authentication.
  */
 export function scenario(name, options, body) {
   test(name, async () => {
@@ -43,7 +43,7 @@ export function scenario(name, options, body) {
   });
 }
 
-/** Runs a scenario without and with TLS and users. */
+/** Runs a scenario twice: on a plain server, and on one with TLS and authentication. */
 export function inBothSetups(name, options, body) {
   scenario(`${name} (plain)`, options, body);
   scenario(`${name} (TLS, users)`, { ...options, isSecure: true }, body);
@@ -61,7 +61,7 @@ class Tab {
     page.on("console", (line) => line.text().includes("Content Security Policy") && this.errors.push(line.text()));
   }
 
-  /** The first call signs in, unless `user` is empty. */
+  /** Opens a view. The first call also signs in, unless `user` is empty. */
   async open(address = "", user = this.server.token && "root") {
     const isFirst = this.page.url() === "about:blank";
     await this.page.goto(`${this.server.url}/console/#${address}`);
@@ -74,7 +74,7 @@ class Tab {
     await this.page.keyboard.press("Enter");
   }
 
-  /** Uses the keyboard, so every test also shows that its steps need no mouse. */
+  /** Activates a control by keyboard, so every test also shows that its steps need no mouse. */
   async use(name, role = "button") {
     const scope = this.page.locator("body, dialog").last();
     await scope.getByRole(role, { name, exact: true }).press(role === "checkbox" ? "Space" : "Enter");
@@ -97,7 +97,7 @@ class Tab {
     return this.page.locator(selector).allTextContents();
   }
 
-  /** Runs all of axe's rules, and the rule for contrast in the dark theme too. */
+  /** Runs all of axe's rules in the light theme, and the contrast rule in the dark theme. */
   async checkAccessibility() {
     const { page } = this;
     await page.locator("body:not(:has(dialog)) [aria-busy]").first().waitFor({ state: "hidden" });

@@ -37,7 +37,7 @@ inBothSetups("leases, locks, elections, users and roles", {}, async ({ tab, page
     Array.from({ length: 101 }, (_, index) => server.call("lease/grant", { ID: index + 1, TTL: 7200 })),
   );
   await server.call("lock/lock", { name: base64("/jobs"), lease: 0x2b });
-  // A waiting client has put this key. It sorts before the holder's.
+  // Simulate a waiting client. Its key sorts before the lock holder's key.
   await server.put("/jobs/1a", "", 0x1a);
   await server.call("election/campaign", { name: base64("/primary"), lease: 3, value: base64("db-1") });
   await server.put("/no/lock", "", 101);

@@ -2,8 +2,9 @@
 //
 //   tests/clients/run.sh console-scale
 //
-// STELE_CONSOLE_KEYS (ten million) and STELE_CONSOLE_SECONDS (60) set the size. Times are taken in
-// the page, and end after the frame that shows the result.
+// STELE_CONSOLE_KEYS (ten million) and STELE_CONSOLE_SECONDS (60) set the number of keys and the
+// duration of the watch. Each time is measured inside the page, and ends after the frame that shows
+// the result.
 
 import { browser } from "./browser.js";
 import { createCluster } from "./server.js";
@@ -12,13 +13,13 @@ const KEYS = Number(process.env.STELE_CONSOLE_KEYS ?? 10_000_000);
 const WATCH_SECONDS = Number(process.env.STELE_CONSOLE_SECONDS ?? 60);
 const [ROUNDS, MEMORY_SAMPLES, TXN_OPS] = [5, 6, 5000];
 
-/** Ten kinds with 200 namespaces each, in key order. */
+/** Generates a key and value. Keys ascend, and span ten kinds with 200 namespaces each. */
 function entry(number) {
   const folder = Math.floor((number * 2000) / KEYS);
   return [`/registry/kind-${Math.floor(folder / 200)}/ns-${100 + (folder % 200)}/${1e9 + number}`, "0123456789abcdef"];
 }
 
-/** Runs in the page before its own scripts. */
+/** Runs in the page before the console's scripts. */
 function installStopwatch() {
   globalThis.levelShown = (level) =>
     new Promise((resolve) => {
@@ -38,13 +39,13 @@ async function openRow([level, index]) {
   return (await shown) - start;
 }
 
-/** Each round has a new browser profile and opens other prefixes. */
+/** Each round uses a new browser profile and opens different prefixes. */
 async function measureTree(server) {
   const rounds = [];
   for (let round = 0; round < ROUNDS; round++) {
     const page = await browser.newPage();
     await page.addInitScript(installStopwatch);
-    // A new window keeps the browser busy for a moment, which is not the page's time.
+    // A new window keeps the browser busy for a moment. Wait, so that this time is not measured.
     await page.waitForTimeout(1000);
     await page.goto(`${server.url}/console/`);
     rounds.push({

@@ -1,4 +1,4 @@
-// Starts the binary in STELE_SERVER, and calls it through the JSON gateway.
+// Starts the binary named by STELE_SERVER, and calls it through the JSON gateway.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -15,7 +15,7 @@ export const PASSWORD = "secret";
 /** The range of a prefix that ends with a slash. */
 export const below = (prefix) => ({ key: base64(prefix), range_end: base64(`${prefix.slice(0, -1)}0`) });
 
-/** The members of a new cluster, not started yet. `mode: null` leaves the console's option out. */
+/** Creates a cluster's members without starting them. `mode: null` omits `--stele-console`. */
 export function createCluster({ size = 1, mode = "write", isSecure = false, flags = [] }) {
   const first = Number(execFileSync(join(repository, "scripts/free-ports.sh"), [`${3 * size}`]));
   const members = Array.from({ length: size }, (_, i) => new Server(`stele-${i + 1}`, first + 3 * i, isSecure));
@@ -88,7 +88,7 @@ class Server {
     return Number((await this.call("kv/put", { key: base64(key), value: base64(value), lease })).header.revision);
   }
 
-  /** Puts `count` keys, whose names and values `entry` derives from their numbers. */
+  /** Puts `count` keys. The callback `entry(i)` returns the i-th key and its value. */
   async fill(count, entry, perTransaction = 128) {
     for (let first = 0; first < count; first += perTransaction) {
       const success = Array.from({ length: Math.min(perTransaction, count - first) }, (_, offset) => {

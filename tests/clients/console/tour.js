@@ -1,5 +1,5 @@
-// Visits every view of a cluster with realistic data: accessibility, phones, total size, and the
-// screenshots of the documentation. They are written to the folder STELE_SCREENSHOTS.
+// Visits every view of a cluster with realistic data. Checks accessibility, the phone layout and
+// the page's total size, and writes the documentation's screenshots to STELE_SCREENSHOTS.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";

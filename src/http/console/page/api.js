@@ -4,15 +4,15 @@
 export const PERMISSION_DENIED = 7;
 export const UNAVAILABLE = 14;
 
-/** The errors that signing in resolves. As in etcd, only their texts identify them. */
+/** Errors that mean the user must sign in. As in etcd, only their messages identify them. */
 const NEEDS_LOGIN = /user name is empty|invalid auth token|revision of auth store is old/;
 
 export const connection = {
-  /** Kept only here, so it is gone when the page is closed or reloaded. */
+  /** The token is kept only here, so it is lost when the page is closed or reloaded. */
   token: "",
-  /** Only hides buttons. The server enforces the mode. */
+  /** Used only to hide buttons. The server enforces read-only mode. */
   isWritable: false,
-  /** Asks for a password, and resolves to whether there is a new token. */
+  /** Asks for a password, and resolves to true if that produced a new token. */
   signIn: async () => false,
 };
 
@@ -37,7 +37,7 @@ export async function call(method, request, signal) {
 }
 
 /**
- * Reads only as fast as the caller takes the messages, so a slow page slows the server's stream.
+ * Reads messages only as fast as the caller consumes them, so a slow page applies backpressure.
  * @template {keyof Responses} Method
  * @param {Method} method @param {object} request @param {AbortSignal} signal
  * @returns {AsyncGenerator<Responses[Method]>}

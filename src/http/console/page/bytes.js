@@ -1,9 +1,9 @@
 // Converts between bytes and text without losing anything.
 //
-// Keys and values may have any bytes. A byte that is not part of valid UTF-8 is decoded to a lone
-// surrogate, U+DC80 to U+DCFF, so that it can be told apart from real characters.
+// Keys and values may contain arbitrary bytes. A byte that is not part of valid UTF-8 is decoded to
+// a lone surrogate, U+DC80 to U+DCFF, so that it can be told apart from real characters.
 
-/** Invalid bytes, and characters that are invisible or reorder their neighbours. Not tab or newline. */
+/** Matches invalid bytes and invisible or text-reordering characters, except tab and newline. */
 export const UNPRINTABLE = /((?:(?![\t\n])[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}])+)/gu;
 
 /** A UTF-8 sequence of the right length, or any other byte outside ASCII. */
@@ -51,7 +51,7 @@ export const hexEscapes = (text) => encode(text).replace(/./gs, (byte) => `\\x${
 export const isPrintable = (bytes) => decode(bytes).search(UNPRINTABLE) < 0;
 
 /**
- * Text that can be typed: unprintable bytes become `\xNN`, and backslashes are doubled.
+ * Converts bytes to editable text: unprintable bytes become `\xNN`, and backslashes are doubled.
  * @param {Bytes} bytes
  */
 export const escapeText = (bytes) => decode(bytes).replaceAll("\\", "\\\\").replace(UNPRINTABLE, hexEscapes);
@@ -63,7 +63,7 @@ export const escapeText = (bytes) => decode(bytes).replaceAll("\\", "\\\\").repl
 export const escapeLine = (bytes) => escapeText(bytes).replace(/[\t\n]/g, hexEscapes);
 
 /**
- * The inverse of both. Any other backslash means itself.
+ * The inverse of `escapeText` and `escapeLine`. A backslash that starts no escape is kept as is.
  * @param {string} text @returns {Bytes}
  */
 export function parseEscaped(text) {

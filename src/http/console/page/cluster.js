@@ -1,4 +1,4 @@
-// The view "Cluster": health, members, alarms, slow requests and snapshots. It works without a quorum.
+// The "Cluster" view: health, members, alarms, slow requests and snapshots. It needs no quorum.
 
 import { call, stream } from "./api.js";
 import { toArray } from "./bytes.js";
@@ -7,7 +7,7 @@ import { count, hexId, size } from "./format.js";
 
 /** @typedef {Responses["Console.Health"]} Health @typedef {Responses["Maintenance.Status"]} Status */
 
-/** The browser moves large blobs to disk, so the page holds only this much of a snapshot. */
+/** Snapshot data moves into a blob after this many bytes. The browser keeps large blobs on disk. */
 const BLOB_BYTES = 8 << 20;
 
 /** @param {import("./route.js").Visit} visit */

@@ -8,14 +8,14 @@ import { indentJson, markEscapes, textBlock } from "./value.js";
 /** Unchanged lines that are shown around a change. */
 const CONTEXT_LINES = 3;
 
-/** Aligning takes time and memory for each pair of lines. A larger change is shown as one replacement. */
+/** Aligning is quadratic. Above this many line pairs, a change is shown as one replacement. */
 const MAX_LINE_PAIRS = 1_000_000;
 
 /** @param {KeyValue | undefined} before @param {KeyValue | undefined} after */
 export function diffOf(before, after) {
   const texts = [before, after].map((kv) => decode(atob(kv?.value ?? "")));
   const indented = texts.map((text) => indentJson(text) ?? text);
-  // Indenting would hide a change of white space.
+  // If only white space has changed, compare the raw texts, because indenting would hide that.
   const [old, current] = (indented[0] === indented[1] ? texts : indented).map((text) => (text ? text.split("\n") : []));
   const leases = [before, after].map((kv) => (kv?.lease ? hexId(kv.lease) : "none"));
   const unchanged = texts[0] === texts[1] && note(texts[0] ? "The value is the same." : "The value is empty.");
@@ -28,7 +28,7 @@ export function diffOf(before, after) {
 }
 
 /**
- * All lines, each after a sign: "+", "-" or a space.
+ * Returns all lines, each prefixed with a sign: "+", "-" or a space.
  * @param {string[]} old @param {string[]} current
  */
 function compare(old, current) {
@@ -41,14 +41,14 @@ function compare(old, current) {
 }
 
 /**
- * Keeps a longest common subsequence.
+ * Aligns the lines so that a longest common subsequence is shown as unchanged.
  * @param {string[]} old @param {string[]} current
  */
 function align(old, current) {
   const lines = [];
   let [i, j] = [0, 0];
   if ((old.length + 1) * (current.length + 1) <= MAX_LINE_PAIRS) {
-    // common[a][b] is its length for the lines from old[a] and current[b] on.
+    // common[a][b] is the length of the longest common subsequence of old[a..] and current[b..].
     const common = Array.from({ length: old.length + 1 }, () => new Uint16Array(current.length + 1));
     for (let a = old.length - 1; a >= 0; a--) {
       for (let b = current.length - 1; b >= 0; b--) {
@@ -83,7 +83,7 @@ function withContext(lines) {
     .filter((_, i) => isNear[i] || isNear[i - 1] !== false);
 }
 
-/** Colours lines by their sign. It has a state, because a long line continues in the next part. */
+/** Colours lines by their sign. Remembers the sign, because a long line can span several calls. */
 function lineRenderer() {
   let sign = "";
   return (/** @type {string} */ part) =>

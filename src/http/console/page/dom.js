@@ -5,7 +5,7 @@
 /**
  * @template {keyof HTMLElementTagNameMap} Tag
  * @param {Tag} tag
- * @param {string | Partial<HTMLElementTagNameMap[Tag]>} properties A string is the class.
+ * @param {string | Partial<HTMLElementTagNameMap[Tag]>} properties A string sets the class name.
  * @param {...Content} children
  */
 export function el(tag, properties = {}, ...children) {
@@ -21,7 +21,7 @@ export function fill(element, ...children) {
 }
 
 /**
- * Leaves an unchanged text alone, which screen readers would repeat.
+ * Sets the text only if it has changed, because screen readers would announce it again.
  * @param {Element} element @param {string} text
  */
 export function setText(element, text) {
@@ -57,7 +57,7 @@ export const form = (className, action, ...children) =>
 /** @param {string} text @param {HTMLElement} input */
 export const field = (text, input) => el("label", "field", el("span", {}, text), input);
 
-/** An input for keys, which phones must not correct. */
+/** An input field for keys, with spell checking and auto-capitalisation turned off. */
 export const keyInput = (value = "", placeholder = "") =>
   el("input", { className: "mono", value, placeholder, spellcheck: false, autocapitalize: "off" });
 
@@ -77,7 +77,7 @@ export const problem = (error) =>
 export const card = (title, ...children) => el("section", "card", el("h2", {}, title), ...children);
 
 /**
- * Leaves out the facts without a value.
+ * Builds a list of names and values. Entries without a value are left out.
  * @param {Record<string, Content>} values
  */
 export function facts(values) {
@@ -89,7 +89,7 @@ export function facts(values) {
 export const row = (cells) => el("tr", {}, ...cells.map((cell) => el("td", {}, cell)));
 
 /**
- * Scrolls sideways on a narrow screen.
+ * Builds a table that scrolls sideways on a narrow screen.
  * @param {string} name @param {string[]} columns @param {HTMLElement} body
  */
 export function table(name, columns, body) {
@@ -151,7 +151,7 @@ export function moreButton(list, hasMore, append) {
 }
 
 /**
- * Loads its content when it is opened.
+ * Builds a collapsible section that loads its content when it is first opened.
  * @param {Content[]} summary @param {() => Node} content
  */
 export function disclosure(summary, content) {
@@ -172,7 +172,7 @@ export function ask(title, action, content, submit) {
   const buttons = el("div", "bar end", cancel, el("button", "primary", action));
   dialog.oncancel = () => !cancel.disabled;
   const accept = async () => {
-    // A request that has been sent cannot be taken back.
+    // Disable Cancel, because a request cannot be taken back once it has been sent.
     cancel.disabled = true;
     try {
       await submit?.();
@@ -197,7 +197,7 @@ export function ask(title, action, content, submit) {
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
 /**
- * Repeats `refresh` while the tab is visible. Returns an element that shows its current error.
+ * Repeats `refresh` while the tab is visible. Returns an element that shows any refresh error.
  * @param {AbortSignal} signal @param {() => Promise<unknown>} refresh
  */
 export function poll(signal, refresh, milliseconds = 3000) {

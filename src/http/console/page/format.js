@@ -1,4 +1,4 @@
-// Formats numbers, sizes and keys for reading.
+// Formats numbers, sizes and keys for display.
 
 import { escapeLine } from "./bytes.js";
 
@@ -19,7 +19,7 @@ export function size(/** @type {Amount} */ bytes = 0) {
 }
 
 /**
- * Empty if nothing has changed.
+ * Formats growth in bytes per minute. Returns an empty string if the size has not changed.
  * @param {Growth} [growth]
  */
 export function rate(growth) {
@@ -37,7 +37,7 @@ export function duration(/** @type {Amount} */ seconds = 0) {
 export const hexId = (/** @type {Int64} */ id = "0") => BigInt(id).toString(16);
 
 /**
- * One line for a key or value of any size.
+ * Formats a key or value as one line, and shortens it if necessary.
  * @param {Bytes} bytes
  */
 export function label(bytes) {

@@ -1,4 +1,4 @@
-// The view "History": the differences of a prefix between two revisions, and undoing them.
+// The "History" view: shows how a prefix differs between two revisions, and can undo the changes.
 
 import { call, connection, get } from "./api.js";
 import { prefixRange } from "./bytes.js";
@@ -23,7 +23,7 @@ import { keyLink, prefixForm, remember } from "./route.js";
 
 /** @typedef {{prefix: Bytes, from: number, to: number}} Comparison */
 
-/** The differences are loaded once a slider has rested this long. */
+/** The differences are loaded once a slider has not moved for this long. */
 const REST_MILLISECONDS = 80;
 
 /** @param {import("./route.js").Visit} visit */
@@ -52,7 +52,7 @@ export function historyView({ prefix, session, signal, ...place }) {
 }
 
 /**
- * A slider with a field for the exact number. The slider limits both to the kept revisions.
+ * A slider, plus a field for typing the exact revision. Both are limited to readable revisions.
  * @param {string} name @param {Session} session @param {(revision: number) => void} onMove
  */
 function revisionSlider(name, { oldest_revision: min, revision: max }, onMove) {

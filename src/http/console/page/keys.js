@@ -1,4 +1,4 @@
-// The view "Keys": the tree or the results of a search, beside the selected key or prefix.
+// The "Keys" view: the tree or the search results, next to a panel for the selected key or prefix.
 
 import { call, connection, hasCode, PERMISSION_DENIED } from "./api.js";
 import { parseEscaped } from "./bytes.js";

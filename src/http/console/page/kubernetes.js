@@ -1,5 +1,5 @@
 // Recognises the objects that kube-apiserver stores. Only the fields that all kinds share are
-// decoded, because the schemas of the others would take megabytes.
+// decoded, because the schemas for all other fields would take megabytes.
 
 import { decode, encode } from "./bytes.js";
 import { label } from "./format.js";
@@ -17,7 +17,7 @@ export function kubernetesObject(value) {
 }
 
 /**
- * Built-in kinds are a `runtime.Unknown`, with a `TypeMeta` and the encoded object.
+ * Built-in kinds are stored as a `runtime.Unknown` that holds a `TypeMeta` and the encoded object.
  * @param {Bytes} value
  */
 function fromProtobuf(value) {
@@ -28,7 +28,7 @@ function fromProtobuf(value) {
 }
 
 /**
- * Custom resources are JSON.
+ * Custom resources are stored as JSON.
  * @param {Bytes} value
  */
 function fromJson(value) {
@@ -40,7 +40,7 @@ function fromJson(value) {
   }
 }
 
-/** The strings and nested messages of a protobuf message by field number, as far as it is readable. */
+/** Maps field numbers to strings and nested messages. Stops at the first unreadable field. */
 function fieldsOf(message = "") {
   /** @type {Map<number, Bytes>} */
   const fields = new Map();

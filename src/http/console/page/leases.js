@@ -1,5 +1,5 @@
-// The view "Leases": locks and elections with their queues, and leases with their remaining time.
-// It is refreshed only on request, because listing leases takes longer the more there are.
+// The "Leases" view: locks and elections with their queues, and leases with their remaining time.
+// It is refreshed only on request, because listing many leases is slow.
 
 import { call } from "./api.js";
 import { prefixRange } from "./bytes.js";
@@ -7,10 +7,10 @@ import { badge, button, card, el, moreButton, note, row, Slot, table } from "./d
 import { count, duration, hexId, label, plural } from "./format.js";
 import { keyLink, link } from "./route.js";
 
-/** The rest of a longer queue is only counted. */
+/** Only this many contenders of a queue are listed. The rest are just counted. */
 const SHOWN_CONTENDERS = 10;
 
-/** Sorting reads all keys of a prefix, so a longer queue is not shown. */
+/** Sorting reads all keys of a prefix, so a queue with more keys than this is not shown. */
 const MAX_SORTED_KEYS = 5000;
 
 /** @param {import("./route.js").Visit} visit */

@@ -1,4 +1,4 @@
-// The view "Live": the latest changes of a prefix.
+// The "Live" view: the latest changes of a prefix.
 //
 // Only the last events are kept, and the table is drawn a few times a second. So memory and
 // drawing time do not depend on how busy the prefix is.
@@ -15,7 +15,7 @@ const RECONNECT_MILLISECONDS = 1000;
 
 /** @param {import("./route.js").Visit} visit */
 export function liveView({ prefix, session, signal }) {
-  // Screen readers announce only the state of the connection. Events would drown everything else.
+  // Screen readers announce only the connection state. Announcing events would flood the user.
   const [body, state, counter] = [el("tbody"), statusLine("Connecting…"), note()];
   /** @type {WatchEvent[]} */
   let undrawn = [];
@@ -28,7 +28,7 @@ export function liveView({ prefix, session, signal }) {
 
   async function draw() {
     setText(counter, plural(total, "change"));
-    // A focused link must not disappear.
+    // Do not redraw while the table has the focus, because that could remove the focused link.
     if (isPaused || body.contains(document.activeElement)) return;
     for (const event of undrawn.splice(0)) body.prepend(eventRow(event, prefix));
     while (body.rows.length > KEPT_EVENTS) body.deleteRow(-1);
@@ -47,19 +47,21 @@ export function liveView({ prefix, session, signal }) {
 }
 
 /**
- * Reports each event after `revision` once, also across broken connections.
+ * Reports each event after `revision` exactly once, even across reconnects.
  * @param {Bytes} prefix @param {Int64} revision @param {(events: WatchEvent[]) => void} onEvents
  * @param {HTMLElement} state @param {AbortSignal} signal
  */
 async function watch(prefix, revision, onEvents, state, signal) {
-  // With fragments, a deletion of a million keys does not arrive as one message.
+  // Request fragments, so that a deletion of a million keys does not arrive as one message.
   const create_request = { ...prefixRange(prefix), start_revision: Number(revision) + 1, fragment: true };
-  // Events from `start_revision` on that were reported before their last fragment arrived.
+  // The number of events since `start_revision` that have already been reported. If the connection
+  // breaks between fragments, the server resends these events, and they must be skipped.
   let reported = 0;
   let gap = "";
   for (;;) {
     try {
-      // Asks for the password if the token has expired. A watch would only be cancelled.
+      // This call prompts for the password if the token has expired. The watch itself would just be
+      // cancelled, without a prompt.
       await call("Console.Session", {}, signal);
       let received = 0;
       for await (const { events = [], ...response } of stream("Watch.Watch", { create_request }, signal)) {

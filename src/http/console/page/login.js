@@ -1,4 +1,5 @@
-// The dialog for signing in. It opens over the current view, so an expired token loses no input.
+// The dialog for signing in. It opens over the current view, so the user's input is not lost when a
+// token expires.
 
 import { call, connection } from "./api.js";
 import { ask, el, field, note } from "./dom.js";

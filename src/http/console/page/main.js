@@ -1,4 +1,4 @@
-// The frame of the console: the header, and the view that the address names.
+// The frame of the console: the header, and the view that the URL selects.
 //
 // A view is a function from a `Visit` to elements. The visit's signal is aborted when the user
 // leaves the view, which ends its calls and timers.
@@ -9,7 +9,7 @@ import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
 import { address, currentRoute } from "./route.js";
 
-/** Only the first view is loaded at the start. */
+/** Only the first view is loaded with the page. The others are imported on demand. */
 const VIEWS = [
   { name: "keys", title: "Keys", load: async () => keysView },
   { name: "history", title: "History", load: async () => (await import("./history.js")).historyView },
@@ -57,7 +57,7 @@ connection.signIn = async () => {
     await loadSession();
     return true;
   }
-  // Close the view, or its next refresh would ask again.
+  // Close the view. Otherwise its next refresh would prompt for the password again.
   fill(account, signInButton());
   content.show(() => [problem("Sign in to continue.")]);
   return false;
@@ -72,7 +72,7 @@ const theme = button("◐", () => {
 });
 theme.title = theme.ariaLabel = "Switch between light and dark";
 
-// Every failed action that does not show its own error ends here.
+// Shows the error of any failed action that does not display the error itself.
 addEventListener("unhandledrejection", (event) => {
   if (event.reason?.name === "AbortError") return event.preventDefault();
   const dismiss = button("Dismiss", () => fill(failure));

@@ -1,10 +1,10 @@
-// The server's responses, as far as the page reads them. Only the type checker uses this file.
+// The response fields that the page reads. Only the type checker uses this file.
 // As in protobuf's JSON mapping, fields with default values are missing.
 
 /** A key or value, with one character per byte. Such strings compare like the keys themselves. */
 type Bytes = string;
 type Base64 = string;
-/** In decimal. */
+/** A 64-bit integer as a decimal string. */
 type Int64 = string;
 
 type KeyValue = {

@@ -1,7 +1,7 @@
-// The tree of prefixes, with the keyboard operation of ARIA's tree pattern.
+// The tree of prefixes. Keyboard navigation follows ARIA's tree pattern.
 //
 // An open prefix holds one page of its children, so the cost of the tree does not depend on the
-// number of keys. Rows keep their elements across refreshes, and with them the focus.
+// number of keys. A refresh reuses the rows' DOM elements, so the focus is not lost.
 
 import { call } from "./api.js";
 import { el, setText } from "./dom.js";
@@ -9,21 +9,21 @@ import { label, plural, rate, size } from "./format.js";
 
 /**
  * @typedef {object} Level An open prefix.
- * @property {Base64[]} starts The first keys of the pages so far. The last one is shown.
+ * @property {Base64[]} starts The start key of each page visited. The last of these pages is shown.
  * @property {Responses["Space.Children"]} page
  *
- * @typedef {object} Row A key, a prefix, or a step to another page.
+ * @typedef {object} Row A key, a prefix, or a link to the previous or next page.
  * @property {string} id
  * @property {Bytes} parent
  * @property {number} depth
  * @property {string} name
  * @property {Bytes} [prefix] Set if the row can be opened.
  * @property {TreeChild} [child]
- * @property {number} [share] Its part of the page's bytes.
+ * @property {number} [share] The row's fraction of the total bytes on its page.
  * @property {() => unknown} activate
  */
 
-/** A prefix without siblings is opened at the start, down to this depth. */
+/** A prefix without siblings is opened automatically on load, down to this depth. */
 const AUTO_OPEN_LEVELS = 3;
 
 export class Tree {
@@ -35,7 +35,7 @@ export class Tree {
   #elements = new Map();
   /** @type {Row[]} */
   #rows = [];
-  /** The index of the row that Tab reaches. */
+  /** The index of the row that the Tab key focuses. */
   #active = 0;
   #selected = "";
 

@@ -1,5 +1,5 @@
-// The view "Users": users with their roles, and roles with their permissions. Users without the
-// root role see only their own.
+// The "Users" view: users with their roles, and roles with their permissions. Users without the
+// root role see only their own permissions.
 
 import { call } from "./api.js";
 import { encode, prefixRange } from "./bytes.js";
@@ -7,7 +7,7 @@ import { card, el, moreButton, note, row, table } from "./dom.js";
 import { label } from "./format.js";
 import { keyLink, link } from "./route.js";
 
-/** Each row costs a call. */
+/** Rows are loaded in pages, because each row needs its own call to the server. */
 const PAGE_ROWS = 50;
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 

@@ -4,10 +4,10 @@ import { decode, hex, hexEscapes, UNPRINTABLE } from "./bytes.js";
 import { button, el, facts, fill, moreButton, note } from "./dom.js";
 import { kubernetesObject } from "./kubernetes.js";
 
-/** A long text is shown in parts, each twice as long as the one before. A megabyte at once would block the page. */
+/** Long text is shown in parts that double in size. A megabyte at once would freeze the page. */
 const FIRST_PART_CHARACTERS = 16_384;
 
-/** Deeper levels of JSON are not indented further, or the text would grow with the square of the depth. */
+/** Caps JSON indentation. Otherwise the text would grow quadratically with the nesting depth. */
 const MAX_INDENT = 20;
 
 /** @param {Bytes} value */
@@ -41,7 +41,7 @@ export function textBlock(text, className = "", render = markEscapes) {
   let shown = 0;
   function append() {
     let end = 2 * shown + FIRST_PART_CHARACTERS;
-    // End with a line if one ends soon, and never within a surrogate pair.
+    // Extend the part to the next line break if one is near. Never split a surrogate pair.
     end += text.slice(end, end + FIRST_PART_CHARACTERS).indexOf("\n") + 1;
     if ((text.codePointAt(end - 1) ?? 0) > 0xffff) end++;
     for (const node of render(text.slice(shown, end))) block.append(node);
