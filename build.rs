@@ -36,7 +36,7 @@ const PEER: &str = "stele/peer.proto";
 /// The private service of the web console.
 const CONSOLE: &str = "stele/console.proto";
 
-/// gRPC's own service, which is no part of etcd's API.
+/// gRPC's standard health service, which is not part of etcd's API.
 const HEALTH: &str = "grpc/health/v1/health.proto";
 
 /// Message fields that the server fills with already encoded messages.
@@ -118,7 +118,7 @@ fn generate(set: FileDescriptorSet, dir: &Path, side: Side) -> Result<(), Box<dy
                 builder.extern_path(format!(".{package}"), format!("crate::proto::{package}"));
         }
     }
-    // The codec needs type names to look up a message's fields when one has the wrong wire type.
+    // When a field has the wrong wire type, the codec uses the message's type name to look it up.
     let mut config = prost_build::Config::new();
     config.enable_type_names();
     builder.compile_fds_with_config(set, config)?;

@@ -1,15 +1,15 @@
-//! Refuses import cycles between files.
+//! Checks that there are no import cycles between files.
 //!
-//! An import points to the file that defines the item, also if it goes through a re-export.
-//! Imports between a module and its own submodules do not count, because they form one unit.
+//! An import points to the file that defines the item, even if it goes through a re-export. Imports
+//! between a module and its own submodules do not count, because they form one unit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::is_at_or_below;
 use crate::source::{Import, Source, read_all_sources};
 
-/// Imports that may close a cycle: the importing module, the imported one, and the reason.
-/// Modules are written as `src::rpc::grpc` and include their submodules.
+/// Imports that are allowed to form a cycle. Each entry has the importing module, the imported one,
+/// and the reason. Modules are written as `src::rpc::grpc` and include their submodules.
 const ALLOWED: &[(&str, &str, &str)] = &[];
 
 /// Pairs of an importing and an imported module.
@@ -52,7 +52,7 @@ fn edges(sources: &[Source]) -> Edges {
     edges
 }
 
-/// Finds the innermost file in `path`. If that file only imports the item, follows the import.
+/// Finds the file that defines the item at `path`, following re-exports.
 fn defining_module(modules: &BTreeMap<String, Vec<Import>>, path: &str) -> String {
     let mut path = path;
     let mut seen = BTreeSet::new();
@@ -70,7 +70,7 @@ fn defining_module(modules: &BTreeMap<String, Vec<Import>>, path: &str) -> Strin
     }
 }
 
-/// Keeps the edges whose target leads back to their source.
+/// Keeps only the edges that are part of a cycle.
 fn only_cycles(edges: &Edges) -> Edges {
     let leads_back = |(source, target): &&(String, String)| {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![target]);

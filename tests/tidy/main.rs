@@ -217,7 +217,7 @@ const DETERMINISTIC: &[&str] = &[
     "auth/table.rs",
 ];
 
-/// Names that those files must not use, each with the alternative.
+/// Names that deterministic files must not use, each with advice on what to use instead.
 const NONDETERMINISM: &[(&str, &str)] = &[
     (
         "Instant",
@@ -256,7 +256,7 @@ const REPEATABLE_NAMES: &[&str] = &["Error", "Result"];
 /// The maximum length of a file, without its unit tests.
 const MAX_LINES: usize = 600;
 
-/// Benchmark files are shorter, because users read them to interpret the results.
+/// Benchmark files have a lower limit, because users read them to interpret the results.
 const MAX_LINES_OF_BENCHES: usize = 400;
 
 const MAX_LINES_OF_MAIN: usize = 60;

@@ -2,7 +2,7 @@
 //! preserves line numbers.
 //!
 //! This is not a full Rust parser. It expands `use` trees and separates code from text, and prefers
-//! false positives to misses.
+//! false positives to false negatives.
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +32,7 @@ pub(crate) fn read_sources() -> Vec<Source> {
     read_below("src")
 }
 
-/// Also includes the benchmarks, which follow the same style rules.
+/// Like `read_sources`, but includes the benchmarks, which follow the same style rules.
 pub(crate) fn read_all_sources() -> Vec<Source> {
     let mut sources = read_below("src");
     sources.extend(read_below("benches"));
@@ -106,7 +106,7 @@ impl Source {
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || rest == ".rs")
     }
 
-    /// Lines of code with their numbers from 1.
+    /// The lines of code, each with its 1-based line number.
     pub(crate) fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.code
             .lines()
@@ -132,7 +132,7 @@ impl Source {
         imports
     }
 
-    /// The file as a module, such as `src::mvcc::store` or `benches::load`.
+    /// The file's module path, such as `src::mvcc::store` or `benches::load`.
     pub(crate) fn module_path(&self) -> String {
         let segments = self.path.trim_end_matches(".rs").split('/');
         let segments = segments.filter(|name| !["mod", "lib", "main"].contains(name));
@@ -165,7 +165,7 @@ impl Source {
         imports
     }
 
-    /// Lines in which a path begins with this crate's name, or that import it.
+    /// The lines that import the given crate, or contain a path that starts with its name.
     pub(crate) fn lines_naming_crate(&self, name: &str) -> Vec<usize> {
         words(&self.code, name)
             .filter(|&at| {
@@ -234,8 +234,8 @@ impl Source {
     }
 }
 
-/// Expands a `use` tree or an expression's leading path under `prefix`. Returns the number of bytes
-/// consumed.
+/// Expands a `use` tree, or the path at the start of an expression, and prepends `prefix` to each
+/// resulting path. Returns the number of bytes consumed.
 fn expand(tree: &str, prefix: &str, line: usize, imports: &mut Vec<Import>) -> usize {
     let mut taken = 0;
     let mut path = prefix.to_owned();
@@ -326,7 +326,7 @@ fn prose_length(text: &str, previous: Option<char>) -> usize {
                 .map_or(text.len(), |at| body + at + close.len());
         }
     }
-    // A character literal, not a lifetime: 'a' or '\n', but not 'a in &'a str.
+    // Tell character literals such as 'a' or '\n' from lifetimes such as the one in &'a str.
     if let Some(inside) = text.strip_prefix('\'') {
         let mut characters = inside.chars();
         let is_literal = inside.starts_with('\\')

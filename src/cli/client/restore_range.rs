@@ -144,7 +144,7 @@ impl UndoTarget for RemoteTarget<'_> {
     }
 }
 
-/// Converts between the server's and the client's type of the same message.
+/// Converts a message between its server-side and client-side generated types.
 fn convert<M: Message + Default>(message: &impl Message) -> M {
     M::decode(Bytes::from(message.encode_to_vec())).expect("both types have the same encoding")
 }

@@ -1,4 +1,4 @@
-//! The source of `inspect`: a state on the disk or a database file, opened for reading.
+//! The input of `inspect`: a data directory or a database file, opened for reading.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl InspectSource {
         };
         let checked = store.check();
         let mut problems: Vec<String> = checked.problems.iter().map(ToString::to_string).collect();
-        // Finds keys that are attached to a missing lease.
+        // Opening the lease table detects keys that are attached to a missing lease.
         if let Err(problem) = crate::lease::table::LeaseTable::open(&**engine) {
             problems.push(problem.to_string());
         }
