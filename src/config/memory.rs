@@ -1,7 +1,8 @@
 //! Divides a member's memory between caches and responses.
 //!
-//! The total is `--stele-memory-bytes`, or else the limit of the process's cgroup. A cgroup only
-//! lowers the defaults, because other processes may share it. A part's own option always wins.
+//! The total is `--stele-memory-bytes`, or else the limit of the process's cgroup. A cgroup limit
+//! can lower the default budgets but never raises them, because other processes may share the
+//! cgroup. A budget that is set with its own option is never adjusted.
 
 use std::fs;
 use std::path::Path;
@@ -10,10 +11,10 @@ use super::flags::{self, Key};
 use super::source::FlagValues;
 use super::{ConfigError, invalid, size};
 
-/// An idle member needs about half of this.
+/// The lowest accepted `--stele-memory-bytes`. An idle member needs about half of this.
 const MIN_TOTAL_BYTES: usize = 64 << 20;
 
-/// For the code, connections, waiting writes and memory that the allocator has not returned yet.
+/// Reserved for code, connections, queued writes, and freed memory that the allocator still holds.
 const OVERHEAD_BYTES: usize = 192 << 20;
 
 /// Version 1 of cgroups shows "no limit" as a number near 2^63.
@@ -23,11 +24,12 @@ const UNLIMITED_BYTES: u64 = 1 << 60;
 pub struct MemoryShares {
     /// `None`: neither the option nor a cgroup sets a limit.
     pub total_bytes: Option<usize>,
-    /// Blocks and write buffers. Recent keys and events take up to 60 % more.
+    /// The budget for RocksDB's block cache and write buffers. The caches of recent keys and events
+    /// take up to 60 % on top of this.
     pub cache_bytes: usize,
-    /// Large responses until their clients have read them.
+    /// The budget for large responses that clients have not finished reading.
     pub max_inflight_bytes: usize,
-    /// The most that one response may hold. A response above `max_inflight_bytes` runs alone.
+    /// The memory limit for one response. A response above `max_inflight_bytes` is served alone.
     pub max_response_bytes: usize,
 }
 
@@ -73,8 +75,8 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
     })
 }
 
-/// The lowest memory limit of the `groups` and their ancestors. Missing files are normal: in a
-/// container, `root` is the container's own group.
+/// The lowest memory limit among the listed cgroups and their ancestors. Missing files are normal:
+/// in a container, `root` is the container's own group.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<usize> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;

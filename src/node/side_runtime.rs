@@ -33,7 +33,8 @@ impl SideRuntime {
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than
     /// short requests. It runs blocking tasks only.
     pub(super) fn for_long_reads(memory_bytes: Option<usize>) -> io::Result<SideRuntime> {
-        // The allocator keeps a thread's freed memory for some seconds, so each needs a GiB.
+        // Allow one thread per GiB, because the allocator holds on to each thread's freed memory
+        // for a few seconds.
         let threads = (memory_bytes.unwrap_or(usize::MAX) >> 30).clamp(1, max_readers());
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(threads)

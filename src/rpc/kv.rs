@@ -128,7 +128,8 @@ impl KvService {
         let Call { caller, message } = call;
         let kind = RequestKind::Compaction;
         let mut reply = match self.authorizer.propose(&caller, kind, message).await {
-            // A member may have compacted for space first. That must not fail a recovery script.
+            // A member may have just compacted on its own to free space. Report success, so that an
+            // operator's recovery script does not fail.
             Err(error)
                 if error.message() == status::COMPACTED.text && self.limit.may_have_compacted() =>
             {

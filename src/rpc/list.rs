@@ -51,7 +51,7 @@ pub(super) struct ListResponse<M> {
 
 /// List records that are read from the store only when sent. The message has no other list.
 struct Deferred {
-    /// False if they do not fit into memory together.
+    /// False if the records are too large to be in memory all at once.
     may_read_all: bool,
     unread: Unread,
     long_reads: Handle,
@@ -91,7 +91,8 @@ impl<M: Message> ListResponse<M> {
 }
 
 impl ListResponse<RangeResponse> {
-    /// A response above `max_bytes` keeps its view for a slow client.
+    /// If the response exceeds `max_bytes`, a slow client does not cause the remaining records to
+    /// be buffered. The response keeps its view open instead.
     pub(super) fn holding_at_most(mut self, max_bytes: usize) -> Self {
         if let Some(deferred) = &mut self.deferred {
             deferred.may_read_all = self.bytes <= max_bytes;

@@ -1,4 +1,4 @@
-//! The cost of a request for the store's limit (MNT-13).
+//! Computes how many bytes a request counts towards the store's limit (MNT-13).
 //!
 //! The limit is checked even before validation (GEN-24). Deletes, and transactions that only read
 //! or delete, cost nothing and are never refused (MNT-16).
@@ -12,7 +12,7 @@ const PUT_OVERHEAD_BYTES: u64 = 256;
 /// The cost of a lease grant.
 pub(super) const LEASE_BYTES: u64 = 64;
 
-/// The quota for Status and the metric. As in the flag, negative means unlimited.
+/// The quota as reported by Status and the metric. As in the flag, negative means unlimited.
 pub(super) fn shown(limit_bytes: Option<u64>) -> i64 {
     limit_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }

@@ -204,7 +204,7 @@ impl KvReader {
         self.memory.hold(expected_bytes, reading).await
     }
 
-    /// The error for a read that stopped at `bytes`.
+    /// The error for a read that was aborted as too large. `bytes` is the size it had reached.
     fn refusal(&self, bytes: usize, max_message_bytes: usize) -> tonic::Status {
         match bytes > max_message_bytes {
             true => status::too_large(bytes),

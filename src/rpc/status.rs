@@ -339,7 +339,7 @@ pub fn too_large(bytes: usize) -> Status {
     ))
 }
 
-/// A response would get the server killed for lack of memory.
+/// The error for a response so large that the server would run out of memory.
 pub fn exceeds_memory(max_bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "stele: the response needs more than {max_bytes} bytes of memory; \

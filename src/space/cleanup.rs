@@ -1,5 +1,5 @@
-//! One cleanup: optionally compacts the older half of the history, then rewrites the store's
-//! files. RocksDB would free their space only as new writes arrive, and an alarm stops those.
+//! A cleanup optionally compacts the older half of the history, then rewrites the store's files. On
+//! its own, RocksDB frees space only as new writes arrive, and an alarm blocks new writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::space::Usage;
 use crate::storage::{Engine, StorageError};
 
-/// How often to check whether a compaction has removed its rows, and whether their readers are done.
+/// How often to poll while waiting for a compaction to finish, or for readers of the old rows.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The revisions, lease and framing of a stored record.
+/// The bytes that a stored record needs for its revisions, lease and framing.
 const RECORD_OVERHEAD_BYTES: i64 = 64;
 
 #[derive(Debug, Error)]
@@ -41,7 +41,7 @@ pub(super) enum CleanupError {
     Panicked(#[from] oneshot::error::RecvError),
 }
 
-/// The history that a cleanup gives up.
+/// How much history a cleanup discards.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Discard {
     Nothing,
@@ -56,7 +56,7 @@ pub(super) struct Cleanup {
 }
 
 impl Cleanup {
-    /// Returns the compacted revision whose garbage it has dealt with.
+    /// Runs the cleanup. Returns the compacted revision up to which space was reclaimed.
     pub(super) async fn run(self, discard: Discard) -> Result<i64, CleanupError> {
         let store = &self.limit.store;
         match discard {
@@ -65,7 +65,7 @@ impl Cleanup {
             Discard::OlderHalf { reason } => {
                 let usage = self.usage().await?;
                 self.check_room(usage.keys, usage.bytes).await?;
-                // Logged first, because a failure or a stop may leave a part of it done.
+                // Log before compacting, because an error or a shutdown may interrupt the work.
                 warn!(
                     reason,
                     store_bytes = store.total_bytes(),
@@ -83,8 +83,8 @@ impl Cleanup {
         Ok(revision)
     }
 
-    /// The size of the history up to a revision is known only after compacting to it. So each step
-    /// takes half of the remaining revisions, until half of the bytes are gone.
+    /// The size of the history up to a revision is known only after compacting to it. Each step
+    /// therefore compacts half of the remaining revisions, until half of the bytes are gone.
     async fn halve_history(&self) -> Result<(), CleanupError> {
         let store = &self.limit.store;
         let (goal_bytes, last) = (self.usage().await?.history_bytes / 2, store.revision());
@@ -101,7 +101,7 @@ impl Cleanup {
             physical: false,
         };
         match self.limit.consensus.propose(Origin::Member, request).await {
-            // A client or another member may have been faster.
+            // A client or another member may already have compacted this revision.
             Ok(_) | Err(ProposeError::Rejected(CommandError::Compacted)) => {}
             Err(error) => return Err(error),
         }
@@ -112,7 +112,8 @@ impl Cleanup {
     }
 
     async fn rewrite_files(&self) -> Result<(), CleanupError> {
-        // Otherwise the rewrite would free nothing, and the next cleanup would take more history.
+        // Wait for readers of the old rows. While they run, the rewrite would free nothing, and the
+        // next cleanup would discard more history.
         let has_earlier_readers = self.engine.generation().earlier_readers();
         while has_earlier_readers() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -124,7 +125,7 @@ impl Cleanup {
         )
         .await?;
         let (engine, (done, finished)) = (self.engine.clone(), oneshot::channel());
-        // The runtime would wait for a blocking task at shutdown, so this is a plain thread.
+        // Use a plain thread, because the runtime would wait for a blocking task at shutdown.
         std::thread::Builder::new()
             .name("stele-cleanup".into())
             .spawn(move || {
@@ -134,8 +135,8 @@ impl Cleanup {
         Ok(finished.await?)
     }
 
-    /// Columns are rewritten one at a time, so the disk needs room for one copy of the records. A
-    /// quarter more is for concurrent writes.
+    /// Columns are rewritten one at a time, so the disk needs room for one copy of the records.
+    /// Another 25 % is added for concurrent writes.
     async fn check_room(&self, records: i64, bytes: i64) -> Result<(), CleanupError> {
         let copy_bytes = (bytes + records * RECORD_OVERHEAD_BYTES) as u64;
         let needed = copy_bytes.min(self.engine.total_bytes()) / 4 * 5;

@@ -1,35 +1,35 @@
 //! Measures how large a store the disk can hold.
 //!
-//! A member's *room* is the free space plus its own files. It changes when another program
-//! writes or the volume is resized, but not when the member writes.
+//! A member's *room* is the free space plus the size of its own files. The room changes when
+//! another program writes or the volume is resized, but not when the member writes.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The raft log reaches back by up to three flushes of 32 MiB. The rest is for the next flush,
-/// and for writes that arrive before an alarm takes effect.
+/// Space reserved for the raft log, which retains up to three flushes' worth of entries (32 MiB
+/// each). The rest is for the next flush, and for writes that arrive before an alarm takes effect.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 
-/// Writes stop at this much free space, which is enough for one flush and for deletions.
+/// Writes are refused below this much free space. It leaves room for one flush and for deletions.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// The part of the room that the store must leave unused (`--stele-disk-reserve-bytes`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskReserve {
-    /// The raft log and a second copy of the store. Rewriting the files, receiving a snapshot
-    /// and deleting all keys each need such a copy.
+    /// Reserves room for the raft log and a second copy of the store. Rewriting the files,
+    /// receiving a snapshot and deleting all keys each need such a copy.
     Automatic,
     Bytes(u64),
-    /// The disk limits nothing.
+    /// Disk space does not limit the store.
     Off,
 }
 
 /// The directories of a member, which may be on two disks.
 #[derive(Debug, Clone)]
 pub struct Disks {
-    /// Contains the state and the snapshots in transfer.
+    /// Contains the state, and any snapshots that are being sent or received.
     pub snap_dir: PathBuf,
     pub wal_dir: PathBuf,
     pub reserve: DiskReserve,
@@ -42,7 +42,7 @@ pub(super) struct DiskSpace {
     pub(super) free_bytes: u64,
     /// The largest store that leaves the reserve unused.
     pub(super) limit_bytes: u64,
-    /// The disk of the store or of the log has almost no free space.
+    /// True if the store's disk or the raft log's disk has almost no free space.
     pub(super) is_low: bool,
 }
 
@@ -81,7 +81,8 @@ impl Disks {
 }
 
 impl DiskReserve {
-    /// The fixed amounts shrink with the room, so that a tiny volume still holds a small store.
+    /// Computes the limit. The fixed reserves are scaled down on a tiny volume, so that it can
+    /// still hold a small store.
     fn apply(self, size_bytes: u64, free_bytes: u64, own_bytes: u64) -> DiskSpace {
         let room = free_bytes.saturating_add(own_bytes);
         let limit_bytes = match self {
@@ -116,7 +117,7 @@ fn visit(dir: &Path, bytes_by_inode: &mut HashMap<u64, u64>) -> io::Result<()> {
             }
         });
         match visited {
-            // The server has deleted it meanwhile.
+            // The server has deleted the file since the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             visited => visited?,
         }
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn the_limit_depends_on_the_room_and_not_on_how_much_of_it_is_used() {
         use DiskReserve::{Automatic, Bytes, Off};
-        // In MiB.
+        // All sizes are in MiB.
         for (reserve, free, own, limit, is_low) in [
             (Automatic, 1024, 0, 384, false),
             (Automatic, 524, 500, 384, false),

@@ -11,7 +11,8 @@ use tracing::{info, warn};
 use crate::metrics;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// Half a minute, ten minutes and an hour. A short burst of writes causes no warning.
+/// A forecast needs half a minute of samples and uses at most an hour. A warning needs ten minutes
+/// of samples, so that a short burst of writes does not trigger one.
 const MIN_SAMPLES: usize = 4;
 const MIN_SAMPLES_TO_WARN: usize = 60;
 const MAX_SAMPLES: usize = 360;
@@ -23,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Forecast {
-    /// Bytes until the limit. They also shrink when another program fills the disk.
+    /// The bytes left below the store's limit. They also shrink if another program fills the disk.
     store_room: Trend,
     disk_free: Trend,
     /// The time of the last log line, and whether it was a warning.
@@ -65,7 +66,8 @@ impl Forecast {
 struct Trend(VecDeque<(Instant, f64)>);
 
 impl Trend {
-    /// Adds a sample. Returns infinity unless the remaining bytes are shrinking or gone.
+    /// Adds a sample and predicts the seconds until no bytes remain. Returns infinity if some bytes
+    /// remain and their number is not shrinking.
     fn seconds_left(&mut self, bytes: u64, now: Instant) -> f64 {
         let left = bytes as f64;
         if self.0.len() == MAX_SAMPLES {
@@ -113,7 +115,8 @@ mod tests {
         assert_eq!(predict(11, |n| 70 - n), "in 10 minutes");
         assert_eq!(predict(360, |n| 26_000 - n - n % 5 * 50), "in 3 days");
         assert_eq!(predict(1, |_| 0), "within 2 minutes");
-        // Too few samples, a shrinking store, and growth that ended over an hour ago.
+        // There is no forecast if there are too few samples, if the store shrinks, or if its
+        // growth ended over an hour ago.
         assert_eq!(predict(3, |n| 70 - n), "in over a year");
         assert_eq!(predict(11, |n| 70 + n), "in over a year");
         assert_eq!(predict(400, |n| 70 - n.min(30)), "in over a year");

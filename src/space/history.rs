@@ -1,15 +1,16 @@
 //! Decides whether a member may compact history to make room.
 //!
-//! Deleted and overwritten values occupy space until a compaction, which cannot be undone. etcd
-//! keeps them at its quota and refuses writes, and a program may rely on that. So by default a
-//! member compacts only for one of the reasons in [`HistoryPolicy::permission`].
+//! Deleted and overwritten values occupy space until a compaction, which cannot be undone. When
+//! etcd reaches its quota, it keeps this history and refuses writes, and applications may rely on
+//! that. By default, a member therefore compacts only for one of the reasons in
+//! [`HistoryPolicy::permission`].
 
 use std::time::{Duration, Instant};
 
 use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent, share};
 
-/// A deletion writes to the store and can itself raise the alarm. So deletions count from up to
-/// this long before an alarm.
+/// Deletions up to this long before an alarm also count as attempts to make room, because a
+/// deletion writes to the store and can itself raise the alarm.
 const DELETION_WINDOW: Duration = Duration::from_secs(10);
 
 /// `--stele-compact-when-full`.
@@ -20,17 +21,17 @@ pub enum CompactWhenFull {
     Never,
 }
 
-/// How full a store is, and with what.
+/// How full a store is, and how its size divides into live data and history.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Fill {
     pub(super) limit_bytes: u64,
-    /// On disk, where data is compressed and indexed.
+    /// The store's size on disk, after compression and including indexes.
     pub(super) used_bytes: u64,
-    /// The current keys and values, as clients wrote them.
+    /// The uncompressed size of the current keys and values.
     pub(super) live_bytes: u64,
-    /// 0 unless the alarm was raised since the last measurement.
+    /// `live_bytes` when the alarm was raised, or 0 if none was raised since the last measurement.
     pub(super) live_bytes_at_alarm: u64,
-    /// The same measure for deleted and overwritten versions.
+    /// The uncompressed size of the deleted and overwritten versions.
     pub(super) history_bytes: u64,
     pub(super) has_own_alarm: bool,
     pub(super) has_prefix_quotas: bool,
@@ -65,11 +66,12 @@ impl Fill {
 
 pub(super) struct HistoryPolicy {
     mode: CompactWhenFull,
-    /// The most live bytes during the alarm and shortly before it.
+    /// The highest `live_bytes` seen during the alarm or shortly before it.
     peak_live_bytes: u64,
     peak_at: Instant,
-    /// False while the store has been nearly full since the start, as it may be after an upgrade
-    /// or an import. The operator then gets the chance to enlarge the disk.
+    /// False if the store has been nearly full ever since startup, as can happen after an upgrade
+    /// or an import. A small disk is then no reason to compact, so the operator has time to enlarge
+    /// it.
     has_had_room: bool,
 }
 
@@ -83,7 +85,7 @@ impl HistoryPolicy {
         }
     }
 
-    /// Records a measurement. If history may be compacted, returns the reason for the log.
+    /// Records a measurement. If history may be compacted, returns the reason to be logged.
     pub(super) fn permission(&mut self, fill: &Fill, now: Instant) -> Option<&'static str> {
         self.has_had_room |= !fill.is_nearly_full();
         let is_peak_old = !fill.has_own_alarm && now > self.peak_at + DELETION_WINDOW;
@@ -123,7 +125,7 @@ mod tests {
         }
     }
 
-    /// The decision after measurements that are a minute apart.
+    /// Feeds the policy one measurement per minute. Returns whether it compacts after the last one.
     fn compacts(mode: CompactWhenFull, fills: &[Fill]) -> bool {
         let mut now = Instant::now();
         let mut policy = HistoryPolicy::new(mode, now);

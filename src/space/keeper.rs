@@ -1,5 +1,6 @@
-//! The loop that measures store and disk, sets the limit, starts cleanups, and raises and clears
-//! the alarm. Every member runs it, because a follower's disk fills without any client request.
+//! The loop that measures the store and the disk, sets the limit, starts cleanups, and raises and
+//! clears the alarm. Every member runs it, because replication fills a follower's disk even if no
+//! client talks to that follower.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,14 +19,14 @@ use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent};
 use crate::metrics;
 use crate::storage::Engine;
 
-/// Rounds are more frequent within [`NEAR_BYTES`] of the limit. The fastest clients write some
-/// tens of MB in a short interval.
+/// The loop uses the short interval when the store is within [`NEAR_BYTES`] of its limit. The
+/// fastest clients write a few tens of MB in that interval.
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
-/// A deleted file may count neither as ours nor as free for a moment. So the disk's limit is the
-/// largest of this many measurements.
+/// The space of a file that was just deleted may briefly count as neither ours nor free. To hide
+/// such dips, the disk's limit is the maximum over this many measurements.
 const DISK_SAMPLES: usize = 5;
 
 /// The pause after a failed cleanup.
@@ -41,11 +42,11 @@ pub struct SpaceKeeper {
     disk_samples: VecDeque<DiskSpace>,
     /// Last logged measurement error; repeats are not logged.
     last_error: String,
-    /// At most one runs.
+    /// At most one cleanup runs at a time.
     cleanups: JoinSet<Result<i64, CleanupError>>,
     last_cleanup: LastCleanup,
-    /// The store was too large for the automatic reserve at the start, as it may be after an
-    /// upgrade. Until it shrinks, it may also use the room for its copy.
+    /// True if the store was too large for the automatic reserve at startup, as can happen after an
+    /// upgrade. Until the store shrinks, it may also use the space reserved for its second copy.
     is_oversized: bool,
     /// How far the store may exceed its limit while a cleanup makes room.
     overdraft_bytes: u64,
@@ -53,13 +54,14 @@ pub struct SpaceKeeper {
 
 struct LastCleanup {
     failed_at: Option<Instant>,
-    /// The compacted revision at that time.
+    /// The compacted revision as of the last successful cleanup.
     revision: i64,
-    /// The store's smallest size since.
+    /// The store's smallest size since that cleanup.
     used_bytes: u64,
-    /// The size of the compacted revision's own events, if it is large. The events of a deletion
-    /// contain the small values that it deleted. Only a compaction to a later revision frees
-    /// them, and an alarm prevents later revisions. So they do not count as used.
+    /// The size of the events at the compacted revision itself, or 0 if they are small. They can be
+    /// large because a deletion's events contain the deleted values, except those stored
+    /// separately. Only a compaction to a later revision frees them, but an alarm blocks the writes
+    /// that would create one. These bytes therefore do not count as used.
     event_bytes: u64,
 }
 
@@ -116,7 +118,7 @@ impl SpaceKeeper {
         }
     }
 
-    /// A disk that cannot be measured limits nothing.
+    /// If the disk cannot be measured, it is treated as unlimited.
     async fn measure_disk(&mut self) -> DiskSpace {
         let disks = self.disks.clone();
         let measured = self.measure(move || disks.measure()).await;
@@ -188,7 +190,8 @@ impl SpaceKeeper {
             return;
         }
         self.last_cleanup.used_bytes = self.last_cleanup.used_bytes.min(fill.used_bytes);
-        // With half of that room, the store and its rewritten copy still fit into twice the limit.
+        // Allow an overdraft of half the room that compacting all history would leave. The store
+        // and its rewritten copy then still fit into twice the limit.
         self.overdraft_bytes = match permission {
             Some(_) if !self.is_oversized => fill.room_without_history() / 2,
             _ => 0,
@@ -222,7 +225,7 @@ impl SpaceKeeper {
             return None;
         }
         match permission {
-            // Garbage goes before history, unless writes are already refused.
+            // Reclaim compacted rows before discarding history, unless writes are already refused.
             Some(_) if has_garbage && !fill.has_own_alarm => Some(Discard::Nothing),
             Some(reason)
                 if compacted < store.revision() && !self.has_room(fill, CLEANUP_PERCENT) =>
@@ -271,7 +274,8 @@ impl SpaceKeeper {
         self.limit.ceiling_bytes.store(ceiling_bytes, Relaxed);
         metrics::STELE_SPACE_LIMIT_BYTES.set(fill.limit_bytes as f64);
 
-        // As in etcd, only a client's request raises the alarm for the quota (MNT-13).
+        // This loop raises the alarm only for disk space. As in etcd, exceeding the quota raises
+        // the alarm only on a client's request (MNT-13).
         if disk.is_low || (fill.used_bytes >= disk.limit_bytes && !self.limit.fits(0)) {
             self.limit.raise(0).await;
         } else if fill.has_own_alarm && self.has_room(fill, CLEAR_PERCENT) {
@@ -279,7 +283,7 @@ impl SpaceKeeper {
         }
     }
 
-    /// Whether usage is below this share of the limit, and the write that raised the alarm fits.
+    /// Whether usage is below the given percentage of the limit, and the refused write would fit.
     fn has_room(&self, fill: &Fill, below_percent: u64) -> bool {
         fill.used_bytes < percent(fill.limit_bytes, below_percent)
             && fill.used_bytes + self.limit.refused_bytes.load(Relaxed) < fill.limit_bytes

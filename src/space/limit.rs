@@ -1,7 +1,7 @@
 //! Admits writes, and raises and clears this member's NOSPACE alarm (MNT-12 to MNT-16).
 //!
 //! A member clears only an alarm that it has raised itself. The replicated state does not record
-//! who raised an alarm, so an empty file remembers that across restarts.
+//! who raised an alarm, so the member keeps an empty marker file that survives restarts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,14 +19,16 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
-/// The time that an operator gets between reading a revision and compacting to it.
+/// After a member may have compacted to free space, a client's compaction to an already compacted
+/// revision succeeds for this long. That gives an operator time to finish the recovery steps.
 const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// A write does not fit into the store.
 #[derive(Debug)]
 pub struct NoSpace;
 
-/// Enforces the quota alone until a [`SpaceKeeper`](super::SpaceKeeper) has measured the disk.
+/// Enforces the store's size limit. Until a [`SpaceKeeper`](super::SpaceKeeper) has measured the
+/// disk, the limit is just the quota.
 pub struct StoreLimit {
     /// `None`: no quota.
     pub quota_bytes: Option<u64>,
@@ -37,12 +39,13 @@ pub struct StoreLimit {
     pub(super) ceiling_bytes: AtomicU64,
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     pub(super) refused_bytes: AtomicU64,
-    /// The live bytes when the alarm was raised. Keys may be deleted before the keeper's next round.
+    /// The live bytes when the alarm was raised. They are recorded here because a client may delete
+    /// keys before the keeper's next measurement.
     pub(super) live_bytes_at_alarm: AtomicU64,
-    /// When this or another member was last about to compact history for space.
+    /// The last time that this member or a peer seemed about to compact history to free space.
     pub(super) compacting_at: Mutex<Option<Instant>>,
     alarm: AlarmMember,
-    /// Locked while the alarm is raised or cleared.
+    /// This mutex is held during a proposal to raise or clear the alarm.
     claim: tokio::sync::Mutex<AlarmClaim>,
 }
 
@@ -81,27 +84,27 @@ impl StoreLimit {
         })
     }
 
-    /// Admits a write if `cost_bytes` more fit. Otherwise raises the alarm and waits for it, so
-    /// that the refused client can already see it.
+    /// Admits a write if the store has room for `cost_bytes`. Otherwise raises the alarm and waits
+    /// until it is applied, so that the refused client can already see the alarm.
     pub async fn admit(self: &Arc<Self>, cost_bytes: u64) -> Result<(), NoSpace> {
         if cost_bytes == 0 || self.fits(cost_bytes) {
             return Ok(());
         }
         if !self.has_alarm() {
             let limit = self.clone();
-            // The task continues if the client disconnects. It fails only at shutdown.
+            // A spawned task continues even if the client disconnects. It fails only at shutdown.
             let _ = tokio::spawn(async move { limit.raise(cost_bytes).await }).await;
         }
         Err(NoSpace)
     }
 
-    /// Whether some member may have compacted for space just before a client tried the same.
+    /// Whether any member may have recently compacted on its own to free space.
     pub fn may_have_compacted(&self) -> bool {
         let seen_at = *self.compacting_at.lock();
         seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
     }
 
-    /// Reports alarms that a client has activated. They stay until a client disarms them.
+    /// Called with the alarms that a client has activated. These are never cleared automatically.
     pub async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
         if alarms.contains(&self.alarm) {
             self.claim.lock().await.set(false);
@@ -117,7 +120,7 @@ impl StoreLimit {
         self.published.alarms().iter().any(is_peers)
     }
 
-    /// Whether this member has raised its alarm, even if that is not applied yet.
+    /// Whether this member has raised its alarm, even if the proposal is not applied yet.
     pub(super) async fn has_raised(&self) -> bool {
         self.claim.lock().await.is_own
     }
@@ -126,11 +129,12 @@ impl StoreLimit {
         self.published.alarms().contains(&self.alarm)
     }
 
-    /// Whether the alarm is active and this member has raised it. Forgets one that was disarmed.
+    /// Whether the alarm is active and this member has raised it. If a client has disarmed the
+    /// alarm, drops this member's claim to it.
     pub(super) async fn has_own_alarm(&self) -> bool {
         let mut claim = self.claim.lock().await;
-        // After a restart or a timeout, the alarm may be in the log and not applied yet.
-        // The listing goes through the log behind it.
+        // After a restart or a timeout, the alarm may be in the log and not applied yet. Proposing
+        // `Get` waits until all earlier entries have been applied.
         if claim.is_own && !self.has_alarm() && self.propose(AlarmAction::Get).await.is_ok() {
             claim.set(self.has_alarm());
         }
@@ -138,7 +142,8 @@ impl StoreLimit {
     }
 
     pub(super) async fn raise(&self, refused_bytes: u64) {
-        // Without a leader each proposal times out, and callers must not queue up behind them.
+        // Limit the wait for the lock. Without a leader, each holder keeps it until its proposal
+        // times out, and callers would pile up.
         let locking = tokio::time::timeout(Duration::from_secs(5), self.claim.lock());
         let Ok(mut claim) = locking.await else { return };
         if self.has_alarm() {
@@ -194,7 +199,7 @@ impl StoreLimit {
 }
 
 impl AlarmClaim {
-    /// The file is not synced. If a power loss drops it, the alarm waits for an operator.
+    /// The file is not synced. If a power failure loses it, an operator must disarm the alarm.
     fn set(&mut self, is_own: bool) {
         self.is_own = is_own;
         let recorded = match is_own {

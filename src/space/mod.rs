@@ -31,13 +31,13 @@ pub use history::CompactWhenFull;
 pub use keeper::SpaceKeeper;
 pub use limit::{NoSpace, StoreLimit};
 
-/// Cleanups begin at this share of the limit, so that they can end before writes are refused.
+/// Cleanups start at this percentage of the limit, so they can finish before writes are refused.
 const CLEANUP_PERCENT: u64 = 80;
 
-/// The alarm clears below this share. The gap keeps it from returning with the next write.
+/// The alarm clears below this percentage. The margin keeps the next write from raising it again.
 const CLEAR_PERCENT: u64 = 90;
 
-/// A smaller share is not worth losing history or rewriting the store.
+/// Freeing less than this percentage is not worth losing history or rewriting the store.
 const WORTHWHILE_PERCENT: u64 = 5;
 
 /// `bytes * part / whole`, without overflow.

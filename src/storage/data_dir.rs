@@ -207,12 +207,12 @@ impl DataDir {
         self.state_dir.with_file_name("incoming")
     }
 
-    /// Contains the states and the snapshots in transfer.
+    /// The folder with the state directories, and any snapshots that are being sent or received.
     pub fn snap_dir(&self) -> PathBuf {
         self.state_dir.with_file_name("")
     }
 
-    /// Exists while this member has a NOSPACE alarm that it raised itself.
+    /// This file exists while the member has a NOSPACE alarm that it raised itself.
     pub fn alarm_file(&self) -> PathBuf {
         self.state_dir.with_file_name("nospace")
     }

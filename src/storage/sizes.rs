@@ -53,8 +53,8 @@ impl Generation {
         }
     }
 
-    /// Returns a check whether a reader still sees the state before the latest write. Such a
-    /// reader keeps deleted rows on the disk.
+    /// Returns a closure that tells whether any reader still holds a snapshot from before the
+    /// latest write at the time of this call. Such a reader keeps deleted rows on the disk.
     pub(crate) fn earlier_readers(self: Arc<Self>) -> impl Fn() -> bool {
         let latest = self.db.latest_sequence_number();
         // 0 means that there is no snapshot.

@@ -1,4 +1,4 @@
-//! At the quota: which alarms clear themselves, and what happens to history.
+//! Tests a store that reaches its quota: which alarms clear themselves, and which history is kept.
 
 use std::iter::repeat;
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn start(mode: &str) -> (Server, Client) {
     (server, client)
 }
 
-/// Gives the server several rounds in which it could wrongly clear the alarm.
+/// Waits for several rounds of the space keeper, then checks that it has not cleared the alarm.
 async fn assert_stays_refused(client: &mut Client) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);

@@ -17,7 +17,7 @@ use crate::support::process::Server;
 
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// The values of one [`Client::write`] add up to this.
+/// The total size of the values in one [`Client::write`].
 pub const WRITE_BYTES: usize = 64 << 10;
 
 /// The server stores small values with their keys, and large ones separately.
@@ -34,7 +34,7 @@ impl Client {
         Client(server.clients())
     }
 
-    /// Writes the `number`th group of keys below `runaway/`.
+    /// Writes one group of keys below `runaway/`. `number` identifies the group.
     pub async fn write(&mut self, number: usize, value_bytes: usize) -> Result<()> {
         let op = |at| RequestOp {
             request: Some(Request::RequestPut(PutRequest {

@@ -1,17 +1,17 @@
 //! Servers that run out of quota, disk or memory. docs/space.md states the rules.
 //!
-//! The ignored tests mount volumes or write much. `make space` runs them in a mount namespace.
+//! The ignored tests mount volumes or write heavily. `make space` runs them in a mount namespace.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | STELE_SPACE_EXT4 | volumes are ext4 in a file instead of tmpfs; needs root | off |
-//! | STELE_SPACE_CGROUP | the directory of a memory cgroup, in which the test makes its own | |
+//! | STELE_SPACE_CGROUP | the directory of a memory cgroup; the test creates a child in it | |
 //! | STELE_SPACE_SUBJECT | `etcd` shows where real etcd fails | `stele` |
 //! | STELE_SPACE_MIB | the size of the smallest volume | 400 |
-//! | STELE_SPACE_SECONDS | repeat the runaway for this long, and check the times | 0 |
+//! | STELE_SPACE_SECONDS | repeat the runaway test for this long, and check its timings | 0 |
 //! | STELE_SPACE_PAUSE_SECONDS | idle time after each cycle | 0 |
-//! | STELE_SPACE_MIB_PER_SECOND | the runaway's highest rate | 50 |
-//! | STELE_SPACE_VALUE_BYTES | the size of its values: a power of two from 512 | 65,536 |
+//! | STELE_SPACE_MIB_PER_SECOND | the runaway client's maximum write rate | 50 |
+//! | STELE_SPACE_VALUE_BYTES | the size of its values: a power of two, at least 512 | 65,536 |
 
 #![allow(unreachable_pub, reason = "other test binaries share the files")]
 

@@ -1,4 +1,4 @@
-//! Four clients list everything from a server with 384 MB.
+//! Four clients list all keys from a server that is limited to 384 MB of memory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::support::process::{Server, Settings};
 
 const LIMIT_BYTES: usize = 384_000_000;
 
-/// Removed when dropped, which must be after its process has ended.
+/// A cgroup that is removed on drop. Its process must have exited by then.
 struct Cgroup(PathBuf);
 
 impl Cgroup {
@@ -57,7 +57,8 @@ async fn four_lists_of_everything_stay_within_the_limit() {
             println!(
                 "{megabytes} MB in values of {value_bytes}: {served} served, peak {peak} bytes"
             );
-            // Large values are read while they are sent, so their list may exceed the memory.
+            // Large values are read as they are sent, so a list of them may exceed the memory
+            // limit.
             assert_eq!(served > 0, megabytes == 130 || value_bytes == LARGE);
             assert!(cgroup.is_some() || peak < LIMIT_BYTES);
         }

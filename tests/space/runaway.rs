@@ -1,8 +1,9 @@
 //! A runaway client writes into small volumes, and no operator steps in.
 //!
-//! In each cycle the runaway creates keys until it is refused, and its keys are then deleted.
-//! Under a prefix quota it also overwrites them, with more history than the store can hold. A
-//! bystander writes meanwhile, and during a calm phase before each cycle for comparison.
+//! In each cycle, the runaway client creates keys until it is refused, and its keys are then
+//! deleted. Under a prefix quota it also overwrites them, which produces more history than the
+//! store can hold. A second client, the bystander, writes at the same time. To get a baseline, the
+//! bystander also writes during a quiet phase before each cycle.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -139,7 +140,7 @@ async fn cycle(client: &mut Client, overwrites: Option<usize>) -> Result<Duratio
 struct Bystander<'a> {
     client: Client,
     volumes: &'a [Volume],
-    /// All of its puts must succeed.
+    /// If true, all of the bystander's puts must succeed.
     is_protected: bool,
     latencies: Vec<Duration>,
     min_free_mib: u64,

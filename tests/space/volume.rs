@@ -15,7 +15,8 @@ pub struct Volume(TempDir);
 impl Volume {
     pub fn new(mib: u64) -> Volume {
         let volume = Volume(tempfile::tempdir().unwrap());
-        // The loop device keeps the image until the unmount. No blocks are reserved for root.
+        // The loop device keeps the deleted image open until the unmount. `-m 0` reserves no blocks
+        // for root.
         let mount = match is_set("STELE_SPACE_EXT4") {
             true => {
                 format!("mkfs.ext4 -q -m 0 image {mib}M && mount -o loop image disk && rm image")
@@ -35,7 +36,7 @@ impl Volume {
         (disk.f_bavail * disk.f_frsize) >> 20
     }
 
-    /// Takes all free space but `left_mib`, as another program would.
+    /// Fills the volume until only `left_mib` MiB are free, as another program might.
     pub fn fill(&self, left_mib: u64) {
         let file = File::options()
             .create(true)

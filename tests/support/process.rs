@@ -72,7 +72,7 @@ pub struct Settings {
     /// The parent of the server's directory. The default is the system's temporary directory.
     parent: Option<PathBuf>,
     patience: Duration,
-    /// A command that gets the server's command line as further arguments and executes it.
+    /// A wrapper command, such as `taskset`. The server's command line is appended to it.
     launcher: Vec<String>,
 }
 
