@@ -23,7 +23,8 @@ const ROOT: &str = "root";
 const USER: &str = "user";
 const PASSWORD: &str = "password";
 
-/// Names of the ratios to the baseline: rate, CPU time per operation, and p99.
+/// The names under which a sample reports its rate, CPU time per operation and p99, each as a ratio
+/// to the baseline.
 pub const RATE_CHANGE: &str = "rate_of_that_without";
 pub const CPU_CHANGE: &str = "cpu_of_that_without";
 pub const P99_CHANGE: &str = "p99_of_that_without";
@@ -49,7 +50,7 @@ pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Ti
     compared(beside, &alone)
 }
 
-/// Adds the ratios between this sample and the baseline `without`.
+/// Adds to `sample` its ratios to the baseline sample, which is passed as `without`.
 pub fn compared(sample: Sample, without: &Sample) -> Sample {
     let rate = sample.operations_per_s / without.operations_per_s;
     let cpu = sample.cpu_us_per_operation / without.cpu_us_per_operation;

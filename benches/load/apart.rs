@@ -1,7 +1,7 @@
 //! Pins servers and clients to separate CPUs.
 //!
-//! By default they share all CPUs, so the clients take time from the server. This affects a fast
-//! server most.
+//! By default, servers and clients share all CPUs, so the clients take CPU time from the server.
+//! The faster a server is, the more this lowers its results.
 
 use std::io;
 use std::sync::LazyLock;

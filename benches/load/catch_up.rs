@@ -11,7 +11,8 @@ use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 use crate::wire::put_record;
 
-/// The last `events` changes of the data set must come from [`crate::load`].
+/// `events` is the number of past changes that the watcher reads. They are the store's latest
+/// changes, and [`crate::load`] must have written them.
 pub async fn run(target: &Target, events: usize, writers: usize) -> Sample {
     let last = target.loaded_revision;
     let revisions = i64::try_from(events / BATCH).expect("a count of revisions");
@@ -32,7 +33,8 @@ pub async fn run(target: &Target, events: usize, writers: usize) -> Sample {
 
     let mut past = 0;
     let mut newest = first;
-    // The first event of a concurrent put shows that the watcher has caught up.
+    // Revisions after `last` come from the concurrent writers. The watcher has caught up once it
+    // receives such a revision.
     while newest <= last {
         let (_, events) = stream.events().await;
         for event in &events {

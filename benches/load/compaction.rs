@@ -10,10 +10,11 @@ use crate::measure::{Running, Sample, Timing};
 use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 
-/// Compacts the first `versions` puts, all of which have been overwritten since. Measures puts
-/// until the physical compaction finishes, and at least for the usual interval.
+/// Compacts away overwritten versions; `versions` is their number. Measures puts until the physical
+/// compaction has finished and the usual measuring interval has passed.
 pub async fn run(target: &Target, versions: usize, writers: usize, timing: Timing) -> Sample {
-    // Revision 1 is the empty store; each transaction of the load is one more.
+    // An empty store is at revision 1, and each transaction that loaded the data added one
+    // revision.
     let revision = 1 + i64::try_from(versions / BATCH).expect("a count of revisions");
     assert!(revision < target.loaded_revision, "younger than the load");
     let put = Point::Put {

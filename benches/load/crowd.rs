@@ -2,8 +2,8 @@
 //! and others keep leases alive.
 //!
 //! The crowd runs on its own thread and discards data as it arrives. etcd buffers each response
-//! completely and runs out of memory, so it takes part only if `--target` names it. In that case,
-//! limit its memory with `ulimit -d`.
+//! completely and runs out of memory, so this scenario runs against etcd only if `--target` asks
+//! for it. In that case, limit its memory with `ulimit -d`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,7 +67,7 @@ pub async fn run(target: &Target, crowd: usize, timing: Timing) -> Sample {
             // Each client has its own connection.
             tasks.spawn(list(channel(&url), everything.clone(), Arc::clone(&got)));
         }
-        // Dropping the tasks cancels the lists in flight.
+        // Dropping the tasks cancels the list requests that are in flight.
         let _ = ended.await;
     });
     let mut kept = JoinSet::new();

@@ -14,7 +14,7 @@ use crate::target::Target;
 
 const PREFIX: &str = "/registry/events/default/";
 
-/// Long enough for a server to finish its background writes.
+/// A pause before and after the deletion, in which the server finishes its background writes.
 const AFTERWARDS: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]

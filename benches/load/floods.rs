@@ -19,7 +19,8 @@ use crate::{accounts, lean};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// The header block of a get. It refers to HPACK entries that the first request adds.
+/// The header block of a get request. It refers to HPACK table entries that the connection's first
+/// request has added.
 const GET: &[u8] = &[0x83, 0x86, 0xc0, 0xbf, 0xbe];
 
 /// Makes the next frames of a flood, given an unused stream id. Stream 1 is open.
@@ -69,7 +70,8 @@ pub async fn run(target: &Target, flood: Flood, timing: Timing) -> Sample {
                 let socket = TcpStream::connect(&address)
                     .await
                     .expect("the server listens");
-                // The server may well close this connection.
+                // Ignore errors, because the server is allowed to close a connection that floods
+                // it.
                 let _ = send(socket, flood).await;
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }

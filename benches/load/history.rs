@@ -29,8 +29,8 @@ fn put_hot_key() -> PutRequest {
     }
 }
 
-/// Puts one key until it has at least `versions` versions. Returns a request that reads the first
-/// version.
+/// Puts one key repeatedly until its version is at least `versions`. Returns a request that reads
+/// the key's first version.
 pub async fn fill_hot_key(target: &Target, versions: usize) -> RangeRequest {
     let mut wire = target.wire();
     wire.put(put_hot_key()).await;
@@ -87,7 +87,7 @@ pub async fn scan_after_compaction(target: &mut Target, scan: Scan) -> Sample {
         })
         .await;
     }
-    // Move to a new revision, because etcd caches the hash of the compacted revision.
+    // Create a new revision to hash. For the compacted revision, etcd would return a cached hash.
     wire.put(put_hot_key()).await;
     target.wait_until_idle().await;
     repeat(Scanner(wire, scan), 1, target.processes()).await

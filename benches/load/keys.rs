@@ -10,7 +10,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-/// Larger than any server's compression block or window.
+/// The pool is larger than any server's compression block or window.
 const POOL_BYTES: usize = 16 << 20;
 
 /// As in Kubernetes, keys are paths of a few dozen bytes.
@@ -66,7 +66,7 @@ impl KeySpace {
         Bytes::from_static(self.prefix.as_bytes())
     }
 
-    /// The end of the range of all keys with the prefix.
+    /// The `range_end` that selects all keys with this space's prefix.
     pub fn end(&self) -> Bytes {
         let mut end = self.prefix.as_bytes().to_vec();
         let last = end.last_mut().expect("a prefix is not empty");

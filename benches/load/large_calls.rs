@@ -26,7 +26,7 @@ use crate::{history, leases, points};
 
 pub const CALLERS: usize = 4;
 const LEASE_SECONDS: i64 = 5;
-/// Long enough for the lease to expire if its renewals are held up.
+/// The run lasts long enough for the lease to expire if its renewals are held up.
 const DURATION: Duration = Duration::from_secs(8);
 /// The values of these keys total 40 MB.
 const LARGE_KEYS: usize = 4000;

@@ -100,8 +100,8 @@ struct LeanConnection {
     next_id: u32,
     send_window: usize,
     received_bytes: u32,
-    /// The values in the server's HPACK table, newest first. The table never fills up, so none is
-    /// evicted.
+    /// The values in the server's HPACK table, newest first. The table never fills up, so no value
+    /// is evicted.
     table: Vec<String>,
     decoder: HeaderDecoder,
     head: Head,
@@ -136,7 +136,8 @@ impl LeanConnection {
             }
             input.drain(..input.len() - rest.len());
             if open_before - self.open.len() > 1 {
-                // Lets the clients that got a response queue their next request.
+                // Yield, so that clients that have just received a response can queue their next
+                // request.
                 tokio::task::yield_now().await;
             }
             let fitting = batch

@@ -31,8 +31,8 @@ pub enum LeaseWork {
     KeepAlive {
         leases: usize,
     },
-    /// The leases expire at the rate at which they were granted. Latency is the time from a lease's
-    /// deadline to the delete event of its key.
+    /// Many leases expire, at the rate at which they were granted. Latency is the time from a
+    /// lease's deadline until the delete event for its key arrives.
     Expiry {
         leases: usize,
     },
@@ -81,7 +81,7 @@ pub async fn grant(wire: &mut Wire, ttl_seconds: i64) -> i64 {
     granted.id
 }
 
-/// Grants the leases. Returns each id with the time of its request.
+/// Grants the leases. Returns each lease's id and the time at which its grant was requested.
 async fn grant_all(target: &Target, leases: usize, ttl_seconds: i64) -> Vec<(i64, Instant)> {
     let mut tasks = JoinSet::new();
     for (number, mut wire) in target.wires(GRANTING_CLIENTS).into_iter().enumerate() {
@@ -175,7 +175,7 @@ async fn expire(target: &Target, leases: usize) -> Sample {
 }
 
 /// Estimates a TTL that is long enough to grant all leases and attach their keys before the first
-/// one expires, even on a slow machine.
+/// lease expires, even on a slow machine.
 async fn time_to_prepare(target: &Target, leases: usize) -> i64 {
     const AT_LEAST_SECONDS: f64 = 5.0;
     let began = Instant::now();

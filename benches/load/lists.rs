@@ -63,7 +63,8 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
     let mut clients: Vec<ListClient> = clients.map(client).collect();
     match list {
         List::Whole | List::Stream => {
-            // Use a fixed count, because one list may take longer than a round.
+            // Run a fixed number of lists instead of a fixed time, because one list may outlast a
+            // round.
             let client = clients.pop().expect("there is a client");
             repeat(client, WHOLE_COUNT, target.processes()).await
         }
@@ -83,8 +84,8 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
 /// How many times a client lists a whole data set in a round.
 const WHOLE_COUNT: usize = 2;
 
-/// Changes a tenth of the keys and returns the revision before that. The fixed seed makes the same
-/// changes on every target.
+/// Changes a tenth of the keys and returns the revision before those changes. The fixed seed makes
+/// the same changes on every target.
 async fn pin(target: &Target) -> i64 {
     let mut wire = target.wire();
     let mut random = StdRng::seed_from_u64(7);
@@ -95,7 +96,8 @@ async fn pin(target: &Target) -> i64 {
     };
     let pinned = revision(wire.range(probe).await.header.as_ref());
     for batch in 0..space.len() / 10 / BATCH {
-        // Pick one key from each block of ten, because a transaction cannot put a key twice.
+        // Pick one key from each block of ten. The keys must be distinct, because a transaction
+        // cannot put a key twice.
         let puts = (0..BATCH).map(|number| PutRequest {
             key: space.key((batch * BATCH + number) * 10 + random.random_range(0..10)),
             value: random_value(&mut random, target.value_bytes),

@@ -50,7 +50,7 @@ pub struct Sample {
     pub p999_us: u64,
     pub max_us: u64,
     pub cpu_us_per_operation: f64,
-    /// The CPU time by thread name.
+    /// The CPU time per operation, by thread name.
     pub thread_us_per_operation: BTreeMap<String, f64>,
     pub write_bytes_per_operation: f64,
     /// Resident memory at the end of the interval.
@@ -91,7 +91,8 @@ impl Interval {
         }
     }
 
-    /// Begins a measurement that includes the startup of the processes, which started at `began`.
+    /// Begins a measurement that includes the startup of the processes. `began` is the time at
+    /// which they were started.
     pub fn of_start(processes: Processes, began: Instant) -> Interval {
         Interval {
             processes,
@@ -171,7 +172,7 @@ pub trait Client: Send + 'static {
     fn operation(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// Runs all clients at once for the time given.
+/// Runs all clients concurrently, first for the warm-up and then for the measured interval.
 pub async fn closed_loop<C: Client>(
     clients: Vec<C>,
     timing: Timing,

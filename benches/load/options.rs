@@ -57,7 +57,8 @@ pub struct Options {
     pub is_cluster: bool,
     /// Runs only the overload scenarios.
     pub is_overload: bool,
-    /// Selects the scenarios whose name contains one of these strings. Empty selects all.
+    /// Selects the scenarios whose name contains one of these strings. An empty list selects all
+    /// scenarios.
     pub only: Vec<String>,
     pub targets: Vec<Kind>,
     pub measured: Duration,

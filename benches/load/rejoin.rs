@@ -23,7 +23,8 @@ pub async fn run(target: &mut Target) -> Sample {
         peer_ur_ls: vec![lost.peer_url()],
         is_learner: false,
     };
-    // The cluster refuses to add a member until the others have been connected for five seconds.
+    // The cluster refuses to add a member until the existing members have been connected for five
+    // seconds.
     let deadline = Instant::now() + Duration::from_secs(30);
     while let Err(status) = cluster.member_add(add.clone()).await {
         let is_early = status.message().contains("unhealthy cluster") && Instant::now() < deadline;

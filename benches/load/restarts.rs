@@ -21,8 +21,8 @@ pub enum Stop {
     Kill,
 }
 
-/// The number of puts that a restarted member must recover or catch up on. With a fixed duration
-/// instead, a faster server would have more to recover.
+/// The number of puts that a restarted member must recover or catch up on. If the puts ran for a
+/// fixed time instead, a faster server would have more to recover.
 const PUTS_BEFORE: usize = 20_000;
 
 pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
@@ -56,7 +56,7 @@ pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
 }
 
 /// Measures random gets with cold caches. The startup time counts too, because etcd reads its whole
-/// database then.
+/// database at startup.
 pub async fn cold(target: &mut Target, clients: usize, timing: Timing) -> Sample {
     terminate(target).await;
     forget(&target.server.data_dir()).expect("the server's files can be read");

@@ -69,7 +69,7 @@ pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
 }
 
 impl Suite {
-    /// Drops the unselected scenarios, and the data loads that only they needed.
+    /// Drops the unselected scenarios, and the loading steps that no selected scenario needs.
     fn keep_selected(&mut self, options: &Options) {
         self.steps.retain(|step| match step {
             Step::Load { .. } => true,

@@ -1,6 +1,6 @@
 //! Measures puts while another client saves a snapshot.
 //!
-//! The measurement lasts as long as the snapshot.
+//! The measurement ends when the snapshot has been downloaded.
 
 use tokio::time::sleep;
 

@@ -2,8 +2,8 @@
 //! servers and runs its steps in order. Each scenario has several rounds, in which the targets take
 //! turns.
 //!
-//! A name usually ends with a slash and the number of clients. [`crate::target::connections`]
-//! decides how many connections they share.
+//! A scenario's name usually ends with a slash and the number of clients.
+//! [`crate::target::connections`] decides how many connections those clients share.
 
 mod cluster;
 mod costs;
@@ -61,7 +61,7 @@ pub enum Headline {
     Rate,
     P99,
     Memory,
-    /// The step only prepares data for later ones.
+    /// There is no main result, because the step only prepares data for later steps.
     None,
 }
 

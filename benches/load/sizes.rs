@@ -5,26 +5,27 @@ use crate::options::Mode;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Keys for single puts and gets.
+    /// The number of keys in the scenarios that put or get single keys.
     pub points: usize,
     /// The number of keys for small lists. These lists run first with one version per key, and then
     /// with each version count in `versions`.
     pub small: usize,
     pub versions: &'static [usize],
-    /// Events to catch up on, and versions to compact.
+    /// The number of events that a watcher catches up on, and of versions that are compacted.
     pub history: usize,
-    /// Keys of large lists.
+    /// The number of keys in the scenarios with large lists.
     pub large: usize,
     pub watchers: &'static [usize],
     pub watched_keys: usize,
     pub leases: usize,
-    /// Leases that expire at once.
+    /// The number of leases in the expiry scenario.
     pub expiring: usize,
-    /// Keys that are put with large values, over and over.
+    /// The number of keys that are repeatedly put with large values.
     pub large_values: usize,
-    /// Keys that one request deletes.
+    /// The number of keys that one request deletes.
     pub deleted: usize,
-    /// Clients in the overload scenario. Each lists all `crowded_keys`.
+    /// The number of clients in the overload scenario. Each of them lists the whole data set, which
+    /// has `crowded_keys` keys.
     pub crowd: usize,
     pub crowded_keys: usize,
     /// How many times the leader of a cluster is killed.

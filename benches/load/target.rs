@@ -58,7 +58,7 @@ pub struct Target {
     pub others: Vec<Server>,
     pub keys: KeySpace,
     pub value_bytes: usize,
-    /// The revision of the last transaction of [`crate::load`].
+    /// The revision of the last transaction that [`crate::load`] wrote.
     pub loaded_revision: i64,
     /// The leases for the keep-alive scenarios.
     pub leases: Vec<i64>,
@@ -73,7 +73,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts `members` servers on empty directories below `data`.
+    /// Starts one server per member, each in an empty directory under the `data` folder.
     pub async fn start(
         kind: Kind,
         members: usize,

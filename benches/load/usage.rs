@@ -144,7 +144,7 @@ impl Process {
     }
 }
 
-/// The number after `label` in a file of lines `label number unit`.
+/// Returns the number that follows `label`. Each line of `text` has the form `label number unit`.
 fn labelled(text: &str, label: &str) -> u64 {
     text.lines()
         .find_map(|line| line.strip_prefix(label))

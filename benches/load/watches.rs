@@ -167,7 +167,8 @@ impl Stamp {
 /// A stream on which all watchers have been created.
 struct Watchers {
     stream: WatchStream,
-    /// The key of each watcher; empty when they watch the prefix.
+    /// The key of each watcher, by watch id. The map is empty if the watchers watch the whole
+    /// prefix.
     keys: HashMap<i64, Bytes>,
 }
 
@@ -229,7 +230,7 @@ async fn open(target: &Target, fan: Fan) -> Vec<Watchers> {
             let numbers: Vec<usize> = (0..space.len()).collect();
             let chunks: Vec<&[usize]> = numbers.chunks(PER_STREAM).collect();
             for (mut wire, numbers) in target.wires(chunks.len()).into_iter().zip(chunks) {
-                // Ids start at 1, because 0 asks the server to choose.
+                // Ids start at 1, because 0 asks the server to choose an id.
                 let watches = numbers.iter().zip(1..);
                 let watches =
                     watches.map(|(&number, id)| create(space.key(number), Bytes::new(), id));

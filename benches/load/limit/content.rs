@@ -18,7 +18,7 @@ use crate::keys::KeySpace;
 /// Precomputed responses.
 pub(super) struct Content {
     keys: usize,
-    /// A whole record, for lists.
+    /// A complete encoded record, used in the responses to list requests.
     record: Bytes,
     /// The encoded fields that follow the key in a record.
     after_key: Bytes,

@@ -1,8 +1,8 @@
 //! Compares the results with the project's performance goals. Goals whose scenario did not run are
 //! left out.
 //!
-//! Where possible, a goal is a ratio to another server in the same run. Absolute goals assume two
-//! cores, shared by client and server.
+//! Where possible, a goal is a ratio to another server's result in the same run. Absolute goals
+//! assume two cores, shared by client and server.
 
 use serde::Serialize;
 

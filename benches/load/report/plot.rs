@@ -86,7 +86,8 @@ fn bar(row: &Row) -> Option<Bar> {
             "memory, ",
         ),
     };
-    // Show CPU time only for rate scenarios. In the others, it includes the background load.
+    // Show CPU time only for rate scenarios. In other scenarios, the CPU time includes the
+    // background load.
     let has_cpu = row.headline == Headline::Rate && cpu.is_finite() && cpu > 0.0;
     Some(Bar {
         name: format!("{what}{}", row.scenario),

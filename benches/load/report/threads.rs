@@ -7,7 +7,7 @@ use super::table::time;
 use crate::rounds::Row;
 use crate::target::Kind;
 
-/// Threads below this share of an operation's time are left out.
+/// A thread is left out of the report if it uses less than this share of the CPU time.
 const LEAST_SHARE: f64 = 0.01;
 
 /// One line per scenario and build, busiest thread first. Threads with the same name are summed.
