@@ -29,7 +29,7 @@ fn descriptors_are_those_of_etcd() {
     );
 }
 
-/// The table's rows, without the columns that descriptors lack.
+/// The table's rows, without the columns that have no equivalent in the compiled descriptors.
 fn table(text: &str) -> Rows {
     let mut rows = Rows::new();
     for line in text.lines().filter(|line| !line.starts_with('#')).skip(1) {

@@ -12,10 +12,10 @@
 # With the prefix "secure-", the program uses TLS and logs in. STELE_CA is the CA file, and
 # STELE_USER and STELE_PASSWORD are root's credentials.
 #
-# The program gets the server's address in STELE_ENDPOINT, and with a scheme in STELE_URL.
-# STELE_ENDPOINTS has two addresses, separated by a comma, and STELE_SOCKET is the Unix socket. The
-# command in STELE_RESTART restarts the server gracefully on the same data, and returns once the
-# server is ready.
+# The program gets the server's address in STELE_ENDPOINT, and the same address as a URL in
+# STELE_URL. STELE_ENDPOINTS has two addresses, separated by a comma, and STELE_SOCKET is the Unix
+# socket. The command in STELE_RESTART restarts the server gracefully on the same data, and returns
+# once the server is ready.
 #
 # STELE_SERVER is the server's binary. It may be a real etcd, which takes the same flags. Every
 # program must pass against etcd too, unless it needs reflection or gRPC-Web, which etcd lacks.
@@ -121,7 +121,8 @@ run_browser() {
             --descriptor_set_out "$work/browser/descriptors.bin" etcdserverpb/rpc.proto &&
         node "$here/browser/main.js" "$work/browser"
 }
-# Node looks for packages beside the program, so that goes where they are installed.
+# Copies the program to the folder in which its packages are installed, and runs it there. Node
+# looks for packages next to the program.
 run_node() {
     mkdir -p "$work/$1"
     cp "$here/$1"/* "$work/$1/" &&

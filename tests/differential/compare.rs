@@ -72,8 +72,8 @@ fn is_undecodable(outcome: &Outcome) -> bool {
 }
 
 /// Compares two txn responses. If the limit of a nested range falls among keys that sort equally,
-/// only the sort order is compared. Checking the keys would need a second read of the same state,
-/// which existed only inside the txn.
+/// only the sort order is compared. Checking the keys themselves would need a second read of the
+/// same state, which existed only inside the txn.
 fn are_txns_same(request: &TxnRequest, reference: &TxnResponse, subject: &TxnResponse) -> bool {
     if reference.header != subject.header
         || reference.succeeded != subject.succeeded
@@ -175,7 +175,7 @@ fn are_same_keys(reference: &[KeyValue], subject: &[KeyValue]) -> bool {
     sorted(reference) == sorted(subject)
 }
 
-/// A request for all keys that `request` could return.
+/// Builds a request that lists every key that could appear in the response to `request`.
 pub fn candidates(request: &RangeRequest) -> RangeRequest {
     RangeRequest {
         limit: 0,

@@ -4,7 +4,7 @@
 //! with a difference runs up to [`RUNS`] times. The difference is dismissed if etcd then returns
 //! the subject's earlier response, or responds to a request that it had left unanswered. If etcd
 //! repeats its response, the test fails, even if the subject's has changed. A seed fixes the order
-//! of comparisons, so they are identified by number.
+//! of comparisons, so a comparison has the same number in every run.
 //!
 //! Each repetition is reported directly on stderr, bypassing the test runner's capture.
 
@@ -68,7 +68,8 @@ impl Ledger {
         })
     }
 
-    /// Whether no doubt remains, because the reference has confirmed the subject's response.
+    /// Whether no doubt remains. A doubt is resolved when the reference gives the response that the
+    /// subject gave in the earlier run.
     pub fn is_settled(&self) -> bool {
         self.0.lock().doubt.is_none()
     }
@@ -98,7 +99,7 @@ where
         announce(&difference);
         match attempt(doubt).await {
             Ok((result, true)) => return Ok(result),
-            // The reference repeated its response, so the subject's earlier one was wrong.
+            // The reference repeated its response, so the subject's earlier response was wrong.
             Ok((_, false)) => break,
             Err(again) => difference = again,
         }

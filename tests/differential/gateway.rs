@@ -144,7 +144,8 @@ fn request_text(method: &MethodDescriptor, body: &Bytes) -> Option<String> {
         return None;
     }
     if has(4) {
-        // Switch to URL-safe base64. These characters occur only in base64 values.
+        // Switch to URL-safe base64. Replacing in the whole text is safe, because these characters
+        // occur only in base64 values.
         text = text.replace('+', "-").replace('/', "_").replace('=', "");
     }
     if has(5) {

@@ -136,7 +136,8 @@ where
     );
 }
 
-/// Tests the harness: it must notice a write that only one of two etcd servers gets.
+/// Tests the harness. It sends a write to just one of two etcd servers, and the comparison must
+/// find the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd; `make differential` runs it"]
 async fn a_planted_difference_is_found() {

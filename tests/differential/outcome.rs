@@ -212,7 +212,7 @@ fn mask_txn(txn: &mut TxnResponse) {
     }
 }
 
-/// Keeps the revision, and reduces the other fields to 0 or 1.
+/// Keeps the revision. Each other field becomes 1 if it is set, and 0 if it is not.
 pub fn mask_header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = header.cluster_id.min(1);

@@ -14,7 +14,7 @@ const SHOWN_LINE_BYTES: usize = 300;
 pub struct Difference {
     pub seed: u64,
     pub members: usize,
-    /// The number of the request, from 1.
+    /// The number of the request, counted from 1.
     pub step: u64,
     pub request: String,
     pub reference: Outcome,
@@ -25,7 +25,8 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Reports on stderr, bypassing the test runner's capture, that the seed runs again.
+    /// Reports that the seed runs again. Writes directly to stderr, so that the test runner does
+    /// not capture the message.
     pub fn announce_repetition(&self) {
         // A failed write to stderr does not affect the test's result.
         let _ = writeln!(

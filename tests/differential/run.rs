@@ -286,9 +286,9 @@ impl Run {
         }
     }
 
-    /// Compares all events so far. It first puts a key, so that the store's revision is newer than
-    /// every watcher. It repeats the put until the highest start revision is reached, because a
-    /// watcher that starts in the future blocks progress responses.
+    /// Compares all events so far. It first puts a key, so that the store's revision is higher than
+    /// it was when any watcher was created. It repeats the put until the highest start revision is
+    /// reached, because a watcher that starts in the future blocks progress responses.
     async fn sync_watches(&mut self) -> Result<(), Box<Difference>> {
         let furthest = self.watches.furthest_start();
         loop {

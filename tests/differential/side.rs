@@ -24,7 +24,7 @@ pub struct Side {
 }
 
 impl Side {
-    /// With `speaks_json`, requests use the JSON gateway where possible.
+    /// If `speaks_json` is true, requests use the JSON gateway where possible.
     pub async fn start(
         program: Program,
         size: usize,
@@ -72,7 +72,7 @@ impl Side {
         self.members[0].clients()
     }
 
-    /// The next requests go to the next member.
+    /// Switches to the next member, which receives the requests that follow.
     pub fn pass_turn(&mut self) {
         self.turn = (self.turn + 1) % self.members.len();
     }
@@ -95,8 +95,8 @@ impl Side {
         }
     }
 
-    /// With `is_killed`, kills and restarts all members at once. Otherwise does a graceful rolling
-    /// restart.
+    /// If `is_killed` is true, kills and restarts all members at once. Otherwise does a graceful
+    /// rolling restart.
     pub async fn restart(&mut self, is_killed: bool) {
         if is_killed {
             self.members.iter_mut().for_each(Server::kill);

@@ -150,7 +150,8 @@ impl Watches {
     }
 
     /// Waits until both sides have sent every event up to `revision`, and compares them. `revision`
-    /// must be newer than every watcher, so that earlier progress responses do not count.
+    /// must have been written after the last watcher was created, so that earlier progress
+    /// responses do not count.
     pub async fn sync(&mut self, revision: i64) -> Result<(), WatchError> {
         for (index, pair) in self.streams.iter_mut().enumerate() {
             let compared = pair.sync(revision).await;
@@ -324,8 +325,8 @@ struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     responses: mpsc::Receiver<Result<WatchResponse, Status>>,
     received: Received,
-    /// Compacted watchers that we have cancelled. Only etcd responds to such a cancel, so the
-    /// response is ignored.
+    /// Watchers that a compaction ended and for which we then sent a cancel request. etcd responds
+    /// to such a request and stele does not, so the response is ignored.
     forgotten: HashSet<i64>,
 }
 
@@ -631,8 +632,8 @@ mod tests {
         let second_half = vec![event("c", 2)];
         let whole = (two.clone(), false);
         assert!(check(&[whole.clone(), (three.clone(), false)], 1, 3).is_ok());
-        // The faults are events that are out of order, duplicated, split across responses, already
-        // covered by progress, or newer than their header.
+        // Each case plants one fault: an event is out of order, duplicated, split from the rest of
+        // its revision, already covered by progress, or newer than its header.
         assert!(check(&[(three.clone(), false), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), whole.clone()], 1, 3).is_err());
         assert!(check(&[whole.clone(), (second_half.clone(), false)], 1, 3).is_err());

@@ -70,7 +70,7 @@ async fn a_received_but_uninstalled_database_is_imported() {
         .filter_map(|name| Some(format!("{}.db", name.to_str()?.split_once('-')?.1)))
         .max();
     fs::rename(snap.join("db"), snap.join(received.unwrap())).unwrap();
-    // Any database with a lower applied index can stand in for the outdated `db` file.
+    // Simulate an outdated `db` file. Any database with a lower applied index will do.
     let other = unpack("etcd-3.7-cluster");
     fs::copy(
         other.data_dir().with_file_name("m3/member/snap/db"),

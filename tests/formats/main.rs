@@ -158,7 +158,8 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs stele with these arguments: `before`, the data directory, `after`.
+/// Runs stele. Its command line consists of the arguments in `before`, then the data directory,
+/// then the arguments in `after`.
 fn tool(server: &Server, before: &[&str], after: &[&str]) -> String {
     let mut command = Command::new(Program::Stele.path());
     run(command.args(before).arg(server.data_dir()).args(after))

@@ -69,8 +69,8 @@ if [[ $release == etcd-* ]]; then
     learner=$(add_learner unix://first:1)
 fi
 stop TERM
-# etcd saves its database so often that few writes are only in the log. Keep this older copy of the
-# database, and restore it at the end.
+# etcd saves its database so often that the kill would leave few writes to replay from the log. To
+# leave more, copy the database here and put this older copy back at the end.
 [[ $release != etcd-* ]] || cp data/member/snap/db old.db
 
 start
@@ -88,7 +88,7 @@ if [[ $release == etcd-* ]]; then
     export ETCDCTL_USER=root:secret
     tell member remove "$learner"
     add_learner unix://second:1 > /dev/null
-    # etcd keeps all three of these permissions.
+    # These three permissions start at the same key, and etcd stores all of them.
     tell role grant-permission reader read a b
     tell role grant-permission reader write a c
     tell role grant-permission reader read a c

@@ -121,7 +121,7 @@ impl Client {
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.unread.extend(bytes);
         while self.violation.is_none() {
-            // Pass about as many bytes as one read from a socket would return.
+            // Give the session about as many bytes as one read from a socket would return.
             let input = &self.unread[..self.unread.len().min(32 << 10)];
             match self.session.pass(input, || self.now) {
                 Ok(used) => drop(self.unread.drain(..used)),

@@ -50,7 +50,8 @@ fn floods_of_useless_frames_are_throttled() {
 /// LIM-8.
 #[test]
 fn the_third_early_ping_ends_the_connection() {
-    // While a call is open, a ping is allowed every 5 s. After a response, it is allowed at once.
+    // While a call is open, a ping is allowed every 5 s. After the server has sent a response, the
+    // next ping is allowed at once.
     for (path, seconds, is_allowed) in [
         ("/ignore", 5, true),
         ("/ignore", 4, false),

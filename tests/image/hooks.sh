@@ -51,7 +51,8 @@ docker restart "${pods[1]}" >/dev/null
 timeout 60 docker wait "${pods[1]}" >/dev/null
 expect_members 'a removed pod stays out when its container restarts' db-0
 
-# Pause pod 0, so that the new pod 1 cannot learn at its first start that its member was removed.
+# Pause pod 0. The new pod 1 then has no peer to ask, so it starts without knowing that its member
+# was removed.
 remove "${pods[1]}"
 docker pause "${pods[0]}" >/dev/null
 start_pod 1

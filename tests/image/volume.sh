@@ -4,7 +4,7 @@
 source tests/image/common.sh
 
 page=$PWD/docs/containers.md
-# Prints the code block with this number in the recipe.
+# block NUMBER: prints the recipe's code block with that number.
 block() {
     awk -v wanted="$1" '/^## / { inside = /Keeping etcd/ }
         inside && /^```/ { fences++; next }

@@ -11,11 +11,11 @@ const SAME_EVERYWHERE: [&str; 6] = ["delete/", "gateway/", "put/", "range/", "re
 pub(crate) fn is_exempt(script: &str, program: Program, role: Role) -> bool {
     match script {
         _ if role == Role::Alone => false,
-        // The test cannot log in, so it cannot compare the members' data.
+        // The harness cannot log in to these servers, so it cannot compare the members' data.
         "auth/jwt_verify_only" => true,
         // Only the leader sees renewals, and only the leader can transfer leadership.
         "lease/list_follows_renewals" | "maintenance/move_leader" => role == Role::Follower,
-        // etcd sorts leases by their expiry, which its followers do not know.
+        // etcd sorts the lease list by expiry time, but its followers do not know those times.
         "lease/grants_survive" | "lease/list" | "lease/vector_grants" => {
             role == Role::Follower && program == Program::Etcd
         }

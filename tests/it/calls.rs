@@ -91,7 +91,8 @@ impl Session {
                 let (ttl, id) = (given.need()?.number()?, given.number("id")?);
                 let request = self.request(LeaseGrantRequest { ttl, id });
                 let response = client.lease_grant(request).await?.into_inner();
-                // An invalid ID gets no name, so that it shows in the output.
+                // Replace a server-chosen ID with a name only if the ID is valid. An invalid ID is
+                // printed as a number, so that the script fails.
                 if id == 0 && response.id > 0 {
                     self.names.name_lease(response.id);
                 }

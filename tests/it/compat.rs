@@ -36,7 +36,7 @@ const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
 /// dropped.
 const REFUSED: &str = "--discovery";
 
-/// The scraper creates these metrics, not etcd.
+/// These metrics come from the scraper. etcd itself does not export them.
 const METRICS_OF_OTHERS: [&str; 1] = ["up"];
 
 const HEAD: &str = "\
@@ -53,7 +53,8 @@ Each call, flag, feature gate, endpoint and metric of etcd, and what stele does 
 <!-- Written by `make compat-page`, from tests/data and from what a running server answers. -->
 ";
 
-/// Compares COMPAT.md with the detected support. With `is_written`, rewrites the page instead.
+/// Compares COMPAT.md with the detected support. If `is_written` is true, rewrites the page
+/// instead.
 ///
 /// The page must list everything and claim nothing that is unsupported. If the page marks a
 /// supported item as "not yet", the test only prints a reminder.
@@ -122,7 +123,7 @@ impl Page {
         };
         for section in &mut page.sections {
             for row in &mut section.rows {
-                // A permanent omission is listed as a difference instead of "not yet".
+                // An item that stele omits on purpose is listed as a difference, not as "not yet".
                 row.is_there |= page.differences.are_for_good(&row.name);
             }
         }

@@ -19,9 +19,9 @@ use crate::session::Session;
 use crate::show::Names;
 use crate::words::{Arguments, shown};
 
-/// A call without a response after this time counts as blocked.
+/// A call counts as blocked if it has received no response within this time.
 const SILENCE: Duration = Duration::from_millis(400);
-/// A response that takes longer is reported as missing.
+/// A response that takes longer than this is reported as missing.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 /// The response of a call that can block.

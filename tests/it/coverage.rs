@@ -23,9 +23,10 @@ const EXEMPT: &[&str] = &[
     "WAT-36 WAT-42 MNT-11 MNT-14 MNT-23",
     // A script cannot observe these: they are too brief, internal, or impossible with one member.
     "GEN-22 LEA-19 RNG-27 GEN-23",
-    // File sizes and speed differ between servers.
+    // These concern file sizes and speed, which differ between servers.
     "CMP-13 WAT-47",
-    // This statement only lists steps, which have their own scripts.
+    // This statement lists how to recover from NOSPACE: compact, defragment and disarm the alarm.
+    // Each of those calls has its own scripts.
     "MNT-15",
     // This needs the fixed port 23800: see the tests of member IDs.
     "VEC-12",

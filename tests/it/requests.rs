@@ -46,7 +46,7 @@ const COMPARE_RESULTS: [&str; 4] = ["=", ">", "<", "!="];
 pub(crate) struct PrintOptions {
     /// Print only the first and the last key.
     pub(crate) brief: bool,
-    /// Print whether a stream had one message or several.
+    /// Print whether the response stream consisted of one message or several.
     pub(crate) parts: bool,
 }
 

@@ -68,7 +68,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     (0..=rest.len()).any(|at| rest.is_char_boundary(at) && matches(after, &rest[at..]))
 }
 
-/// Runs the selected scripts and panics with a report if any fails. With `record`, it writes
+/// Runs the selected scripts and panics with a report if any fails. If `record` is true, it writes
 /// the output into the scripts instead.
 pub(crate) fn run_all(program: Program, role: Role, record: bool) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");

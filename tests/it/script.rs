@@ -60,7 +60,7 @@ impl Paragraph {
         })
     }
 
-    /// False for comments and directives.
+    /// False if the paragraph contains only comments and directives.
     pub(crate) fn has_commands(&self) -> bool {
         const DIRECTIVES: [&str; 3] = ["server ", "logs ", "etcd-crashes"];
         match &self.lines[..] {

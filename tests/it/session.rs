@@ -26,7 +26,7 @@ use crate::target::Target;
 use crate::web::WebStream;
 use crate::words::{self, Arguments};
 
-/// A call that takes longer is an error, so that a script cannot hang.
+/// A call that takes longer than this is an error, so that a script cannot hang.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Commands that wait for a condition poll for a minute.
 const POLLS: usize = 1200;

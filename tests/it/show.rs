@@ -339,8 +339,8 @@ fn nested(header: Option<ResponseHeader>) -> String {
 
 pub(crate) fn time_to_live(response: &LeaseTimeToLiveResponse, names: &mut Names) -> String {
     let header = names.header(response.header);
-    // Treat three quarters of the TTL or more as "full", since the previous command may have been
-    // slow.
+    // Print the remaining time as "full" if at least three quarters of the TTL are left. The margin
+    // allows for a slow previous command.
     let tolerance = (response.granted_ttl / 4).max(2);
     let is_full = (response.granted_ttl - tolerance..=response.granted_ttl).contains(&response.ttl);
     let remaining = match response.ttl {

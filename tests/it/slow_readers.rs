@@ -20,10 +20,11 @@ const CLIENTS: usize = 100;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
 
-/// Enough for a few responses.
+/// The server's memory budget for responses. It has room for a few of them.
 const BUDGET_BYTES: usize = 64 << 20;
 
-/// Far more than the budget plus overhead, and far less than the total size of all responses.
+/// How much the server's memory may grow. This is far more than the budget plus overhead, and far
+/// less than the total size of all responses.
 const MAX_GROWTH_BYTES: usize = 500 << 20;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -69,12 +70,12 @@ async fn slow_readers_stay_within_the_memory_budget() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unread_response_releases_its_memory_at_the_deadline() {
-    // Each response takes the whole budget.
+    // The memory budget is so small that a single response takes all of it.
     let server = filled_server(1 << 20).await;
     let mut kv = KvClient::new(server.channel()).max_decoding_message_size(usize::MAX);
     for path in [Some(RANGE), Some(RANGE_STREAM), None] {
         let mut timeout = Duration::from_millis(500);
-        // On a busy machine the deadline may pass before the response begins.
+        // Retry, because on a busy machine the deadline may pass before the response begins.
         let _unread = loop {
             let answer = match path {
                 Some(path) => by_grpc(&server, path, timeout).await.map(Unread::Grpc),

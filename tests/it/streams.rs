@@ -1,8 +1,9 @@
 //! Script commands for watch, keep-alive and election streams. Sending and receiving are
 //! separate commands.
 //!
-//! A task reads each stream into a queue. A stream opened with `slow` is read only when the
-//! script asks, so flow control keeps the other responses at the server.
+//! A background task reads each stream into a queue. If a stream was opened with `slow`, nothing
+//! reads it until the script asks for a response, so flow control holds back the unread responses
+//! at the server.
 
 use std::time::Duration;
 
@@ -73,7 +74,7 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         let (incoming, responses) = mpsc::channel(if is_slow { 1 } else { RESPONSES });
         let reader = tokio::spawn(async move {
             if let Err(status) = forward(call, &incoming).await {
-                // The script may have dropped the stream.
+                // Ignore a failed send, because the script may have dropped the stream.
                 let _ = incoming.send(Err(status)).await;
             }
         });

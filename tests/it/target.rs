@@ -47,7 +47,7 @@ pub(crate) struct Target {
     /// In a cluster, the members' IDs and the leader's index.
     ids: Vec<u64>,
     leader: usize,
-    /// Used to query the members once auth is enabled.
+    /// The harness logs in with this password to query the members once auth is enabled.
     pub(crate) root_password: Option<String>,
 }
 

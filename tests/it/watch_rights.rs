@@ -35,7 +35,8 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
     let root = post(&server, None, "auth/authenticate", ROOT).await;
     let as_root = |path, body| post(&server, root["token"].as_str(), path, body);
 
-    // This status code makes clients reconnect, log in and resume.
+    // The anonymous watch must end with `Unavailable`, because that code makes clients reconnect,
+    // log in and resume.
     as_root("kv/put", PUT).await;
     assert_eq!(
         anonymous.message().await.unwrap_err().code(),

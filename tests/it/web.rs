@@ -2,8 +2,8 @@
 //! body or message.
 //!
 //! JSON is printed without white space and with sorted keys. Values that the server chooses are
-//! replaced by names, as in the `show` module. Errors show only the keys that etcd 3.7 has.
-//! `fields` prints only field names, and `cors` adds the CORS headers.
+//! replaced by names, as in the `show` module. Errors show only the JSON keys that etcd 3.7 sends.
+//! The option `fields` prints only field names, and `cors` adds the CORS headers.
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::socket::{Frame, Socket};
 use crate::support::web::{Lines, Web, fetch};
 use crate::words::{Arguments, Word};
 
-/// A response or line that takes longer is reported as missing.
+/// A response or line that takes longer than this is reported as missing.
 const TIME_LIMIT: Duration = Duration::from_secs(15);
 
 /// A response that is read incrementally.
@@ -239,8 +239,8 @@ fn id_named(id: &str, names: &Names) -> String {
     }
 }
 
-/// Shows a TTL within two seconds of the granted TTL as "full", since the previous command may have
-/// been slow.
+/// Prints a remaining TTL as "full" if it is within two seconds of the granted TTL. The margin
+/// allows for a slow previous command.
 fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     let seconds = |name| object.get(name)?.as_str()?.parse::<i64>().ok();
     if let (Some(left), Some(granted)) = (seconds("TTL"), seconds("grantedTTL"))

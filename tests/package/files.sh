@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the files of `make dist` in the given folder, `make install`, and that
-# `cargo install --git` finds exactly one package with a binary.
+# Checks three ways to install stele: the files that `make dist` wrote to the given folder,
+# `make install`, and `cargo install --git`, which must find exactly one package with a binary.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 source "$repository/tests/clients/check.sh"
@@ -22,7 +22,7 @@ done
 pass "the archive"
 
 for library in rocksdb jemalloc lz4 zstd aws-lc-sys tokio; do
-    # The heading of a licence text.
+    # NOTICES must contain the heading of this library's licence text.
     grep -qE "^$library [0-9.]+\$" "$scratch/share/doc/stele/NOTICES"
     grep -q "\"pkg:[a-z]*/$library@" ./*.cdx.json
 done

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs inside the machine of debian.sh: installs, starts, restores, upgrades and removes stele.
+# Runs inside the system that debian.sh boots: installs, starts, restores, upgrades and removes
+# stele.
 set -euxo pipefail
 trap 'journalctl --unit stele --lines 30' ERR
 call() { curl --fail --silent "http://127.0.0.1:2379/v3/$1" --data "$2"; }

@@ -83,7 +83,8 @@ async fn stele_has_every_series_of_etcd() {
 /// Returns etcd's series that stele lacks after the load.
 async fn compare() -> BTreeSet<String> {
     let etcd = loaded(Program::Etcd).await;
-    // etcd updates its gauges within a second. Missing an update only makes the test less strict.
+    // etcd updates its gauges within a second. If we scrape too early, the test is less strict, but
+    // does not fail.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let there = scrape(&etcd).await;
     drop(etcd);

@@ -81,7 +81,7 @@ impl Member {
                 0 => self.delete_prefix(key(number).split_last().unwrap().1),
                 1..3 => self.apply(put(random, number, LEASE)),
                 3..13 => self.put_all((number..number + 10).map(|each| put(random, each, 0))),
-                // A few hot keys.
+                // Put one of three hot keys, so that they get many versions.
                 13..33 => self.apply(put(random, number % 3, 0)),
                 _ => self.apply(put(random, number, 0)),
             }
@@ -106,7 +106,8 @@ impl Member {
         let compacted = self.store.compacted_revision();
         let visited = self.store.changes().unwrap().visit(|change| {
             let found = FoundChange::parse(change.key().as_ref(), change.record).unwrap();
-            // The tombstones of the compacted revision itself are kept only for watches.
+            // Do not count tombstones at the compacted revision. The store keeps them only for
+            // watches.
             if !change.is_tombstone || change.main > compacted {
                 add(found.user_key, found.value, 0, 1);
             }

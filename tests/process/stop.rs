@@ -115,12 +115,13 @@ struct Client {
     number: u32,
     clients: Clients,
     is_stopping: Arc<AtomicBool>,
-    /// The client adds a permit when it has warmed up.
+    /// The client adds a permit to this semaphore once it has warmed up.
     warm: Arc<Semaphore>,
 }
 
 impl Client {
-    /// Runs until a call gets no response during the stop. Earlier failures are ignored.
+    /// Sends calls until one of them gets no response while the member is stopping. Failures before
+    /// the stop are ignored.
     async fn run(mut self) -> Outcome {
         let mut outcome = Outcome::default();
         let mut answers = 0;

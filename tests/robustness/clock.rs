@@ -2,8 +2,8 @@
 //!
 //! `clock.c` is compiled with the system's C compiler and loaded with `LD_PRELOAD`. It reads the
 //! clock's offset from a file next to the member's data. The timestamps in the member's log prove
-//! that it saw a jump. A jump causes a log line, because members ping each other and warn if their
-//! clocks differ.
+//! that the member saw its clock jump. Each jump causes a log line, because members ping each other
+//! and warn if their clocks differ.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -80,8 +80,8 @@ impl WallClock {
         Ok(std::fs::metadata(&self.log)?.len())
     }
 
-    /// Whether a log line after the byte offset `place` has a timestamp that is shifted by
-    /// `seconds`, within `tolerance_seconds`.
+    /// Whether the member has logged a line whose timestamp is shifted by `seconds`, give or take
+    /// `tolerance_seconds`. `place` is the byte offset in the log at which the search starts.
     pub fn is_seen(&self, place: u64, seconds: i64, tolerance_seconds: u64) -> io::Result<bool> {
         let mut log = File::open(&self.log)?;
         log.seek(SeekFrom::Start(place))?;

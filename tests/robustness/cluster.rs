@@ -158,7 +158,8 @@ impl Cluster {
         self.restart_all().await;
     }
 
-    /// Kills all members, and restarts `survivor` with `--force-new-cluster` for that start only.
+    /// Kills all members, and restarts `survivor` with `--force-new-cluster`. Later starts do not
+    /// get that flag.
     pub async fn force_new(&mut self, survivor: usize) {
         for (number, member) in self.members.iter_mut().enumerate() {
             member.is_present = number == survivor;

@@ -125,7 +125,7 @@ pub async fn victim(fault: Fault, cluster: &Cluster, random: &mut StdRng) -> usi
     if fault.is_of_leader() {
         leader
     } else if fault == Fault::JumpClock && random.random_bool(0.5) {
-        // Only the leader's clock decides when leases expire.
+        // Prefer the leader for clock jumps, because the leader decides when leases expire.
         leader
     } else {
         others.choose(random).copied().unwrap_or(leader)

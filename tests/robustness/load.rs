@@ -268,7 +268,7 @@ async fn keep_lease(mut client: Client) {
     }
 }
 
-/// Compacts at random intervals, but never past the collector's revision.
+/// Compacts at random intervals, but never past the last revision that the collector has received.
 async fn compact(mut client: Client) {
     loop {
         let pause = client.random.random_range(5..300);

@@ -54,7 +54,8 @@ use self::plan::{Plan, first_seed};
 use self::support::settings::{random, setting};
 use self::trial::{Recovery, Trial};
 
-/// A new cluster starts after this many faults. That keeps checks fast and failures easy to trace.
+/// The test starts a new cluster after this many faults. That keeps the checks fast and makes
+/// failures easy to trace.
 const ROUNDS_PER_CLUSTER: u64 = 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +105,7 @@ async fn losses_of_the_leader() {
 #[ignore = "slow; `make robustness` runs it"]
 async fn stale_reads_are_found() {
     let mut plan = Plan::new(first_seed());
-    // A smaller cluster cannot make progress without the partitioned member.
+    // Use at least three members, so that a majority remains when one member is partitioned.
     plan.members = plan.members.max(3);
     plan.reads = 0.6;
     plan.is_sabotaged = true;
@@ -128,7 +129,7 @@ async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     }
     plan.compacts = random.random_bool(0.5);
     if random.random_bool(0.3) {
-        // Large values and a small limit make watches use fragments.
+        // Large values and a small request size limit make watches use fragments.
         plan.max_value_bytes = 3_000;
         plan.arguments.push("--max-request-bytes=20000");
     }

@@ -86,6 +86,7 @@ pub struct Shared {
     pub gate: RwLock<()>,
     /// The collector has received every revision up to this one.
     pub collected: AtomicI64,
-    /// Set when the trial ends. Watchers stop once they reach this revision.
+    /// The trial's last revision, which is set when the trial ends. Watchers stop once they reach
+    /// it.
     pub last: watch::Sender<Option<i64>>,
 }

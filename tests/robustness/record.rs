@@ -51,7 +51,8 @@ pub struct Read {
 
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The request created this revision, unless it revoked a lease without keys.
+    /// The request created this revision. The exception is revoking a lease that has no keys, which
+    /// creates no revision.
     Wrote { revision: i64 },
     /// The request ran at this revision and changed nothing.
     Unchanged { revision: i64 },

@@ -104,7 +104,7 @@ async fn issue_17247_no_event_comes_twice_around_snapshots() {
 }
 
 /// Compacting at the revision of a deletion removed that deletion, although a watch may start at
-/// that revision. The watch missed the event, either after the compaction (18089) or during it
+/// that revision. Such a watch missed the event, either after the compaction (18089) or during it
 /// (19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
@@ -197,7 +197,8 @@ async fn issue_20418_pauses_make_no_read_stale() {
     run(plan, &faults).await;
 }
 
-/// A read index from before a leader change was used after it, so a read was stale.
+/// A member obtained a read index before a leader change and used it after the change, so a read
+/// was stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `make robustness` runs it"]
 async fn issue_21375_no_read_is_stale_after_a_change_of_leader() {
@@ -247,7 +248,7 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     plan.pause = Duration::from_millis(5);
     plan.lease_tolerance = 0;
     if plan.program == Program::Etcd {
-        // By default, etcd allows such renewals for the sake of speed.
+        // By default, etcd may renew a revoked lease for the sake of speed. Turn that off.
         let gate = "--feature-gates=FastLeaseKeepAlive=false";
         plan.arguments.push(gate);
     }
@@ -271,7 +272,7 @@ async fn a_member_with_different_data_is_detected() {
     let saved = dir.with_extension("saved");
     // The first cluster gets fewer puts, so a member with its data looks like a lagging follower.
     for puts in [5, 50] {
-        // Both clusters must be in the same term, or raft would notice the conflict.
+        // Both clusters must be in the same term, or raft would notice that their logs differ.
         while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {
             cluster.restart_empty().await;
         }

@@ -160,7 +160,7 @@ impl Trial {
     }
 }
 
-/// The longest interval within `time` without an acknowledged write.
+/// The longest interval in which no write was acknowledged. `time` is the period to search.
 fn longest_gap(operations: &[Operation], time: RangeInclusive<Duration>) -> Duration {
     let mut served: Vec<Duration> = operations
         .iter()
@@ -194,7 +194,8 @@ async fn compare_members(cluster: &Cluster, revision: i64) -> Result<(), String>
         for number in present {
             let request = HashKvRequest { revision };
             let mut clients = cluster.clients(*number);
-            // Read first. Unlike HashKV, a read waits until committed entries are applied.
+            // Do a linearizable read first, because HashKV does not wait for committed entries to
+            // be applied.
             clients.count("k", 0).await;
             let reply = clients.maintenance.hash_kv(request).await;
             let reply = reply.map_err(|status| format!("hash: {status:?}"))?;

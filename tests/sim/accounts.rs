@@ -272,8 +272,9 @@ impl Accounts {
         }
     }
 
-    /// Whether `verdict` is correct in at least one auth state with an index of `floor` or higher.
-    /// A committed write has only one correct verdict, which is looked up by `value`.
+    /// Whether `verdict` is correct in at least one auth state whose index is `floor` or higher. A
+    /// committed write has only one correct verdict. `value` identifies such a write by the value
+    /// that it puts.
     pub fn allows(
         &self,
         user: &str,
@@ -286,7 +287,8 @@ impl Accounts {
         }
         let mut since = self.states[floor..].iter().map(|(_, _, state)| state);
         match verdict {
-            // The member may have authenticated the user before it applied the latest change.
+            // The member may have authenticated the user first, and applied an auth change
+            // afterwards.
             Err(Denied::OldRevision) => self.count() > 1,
             Err(Denied::UserEmpty) => since.any(|state| state.is_enabled),
             verdict => since.any(|state| state.judge(user, u64::MAX, wanted) == verdict),

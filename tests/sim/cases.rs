@@ -62,7 +62,8 @@ fn a_leader_that_removed_itself_answers_no_stale_read() {
     }
 }
 
-/// This also matters for lease expiry, because the leader proposes those revocations itself.
+/// Writes forwarded by followers must not starve the leader's own proposals. Lease expiry depends
+/// on this too, because the leader itself proposes the revocation of expired leases.
 #[test]
 fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
     const MAX_SYNC: u64 = 300 * MILLISECOND;

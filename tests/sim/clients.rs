@@ -41,7 +41,7 @@ pub enum Op {
     },
     Get {
         key: Bytes,
-        /// 0 for the latest revision.
+        /// The revision to read at, or 0 for the latest.
         revision: i64,
         is_serializable: bool,
     },

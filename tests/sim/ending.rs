@@ -18,7 +18,7 @@ use super::world::{Event, World};
 /// The last writes, one through each member.
 #[derive(Default)]
 pub struct Ending {
-    /// The index of the first client that sends such a write.
+    /// The index of the first client that sends one of these last writes.
     pub first_client: usize,
     pub answered: BTreeSet<usize>,
 }
@@ -34,10 +34,12 @@ impl World {
         }
     }
 
-    /// Returns a client's final operation after the repair, or `None` once that has succeeded.
+    /// Returns a client's final operation after the repair, or `None` once that operation has
+    /// succeeded.
     pub fn last_op(&mut self, number: usize) -> Option<Op> {
         if self.administrator == Some(number) {
-            // Check again later, because a delayed change may still be applied.
+            // If no auth change is needed at the moment, check again later. An earlier, delayed
+            // change may still be applied and alter the permissions.
             let change = last_change(self.around.oracle.lock().accounts.latest());
             if change.is_none() {
                 self.plan(200 * MILLISECOND, Event::Client(number));

@@ -55,7 +55,7 @@ pub struct Host {
     pub election_ticks: usize,
     /// The member was removed or never added, so it is not restarted.
     pub is_gone: bool,
-    /// The bootstrapped store, for the first start.
+    /// The freshly bootstrapped store, which the member's first start uses.
     fresh: Option<Engine>,
 }
 
@@ -275,7 +275,7 @@ impl Life {
     }
 }
 
-/// The consumers of each commit's effects, as in `node`.
+/// The components that are notified of each commit's effects, as they are in `node`.
 struct Followers {
     id: u64,
     log: Arc<Wal>,

@@ -63,8 +63,8 @@ pub enum Fault {
     ExpireInAnyTerm,
     /// A renewal is acknowledged before the leadership is confirmed (etcd issue 20615).
     RenewUnconfirmed,
-    /// Progress reports the store's revision instead of the last sent one (etcd issue
-    /// 15220).
+    /// A progress response reports the store's revision instead of the last revision that was sent
+    /// to the watcher (etcd issue 15220).
     ProgressAhead,
     /// One member skips one change of a permission.
     SkipPermission,
@@ -154,7 +154,8 @@ fn a_seed_repeats_exactly() {
 /// Enough runs to find even the rarest fault several times.
 const FAULTY_SEEDS: u64 = 1000;
 
-/// Runs seeds until one detects a planted fault. `first_seed` serves only to find it sooner.
+/// Runs seeds until one of them detects the planted fault. The search starts at `first_seed`, which
+/// is chosen just to keep the search short.
 fn find(fault: Fault, expected: &str, first_seed: u64) {
     for seed in first_seed..first_seed + FAULTY_SEEDS {
         let outcome = run_seed(seed, Some(fault), false);

@@ -23,7 +23,7 @@ use super::support::history::{History, is_put, key_of};
 
 #[derive(Default)]
 pub struct Oracle {
-    /// The first violation.
+    /// The first violation that a check has found.
     pub violation: Option<String>,
     /// The events of each revision, taken from the first member that committed it.
     pub history: History,
@@ -158,7 +158,8 @@ impl Oracle {
         let mut events = Vec::new();
         for event in &published.events {
             let decoded = match event.lacks_prev {
-                // The member did not read the previous value, because it is large.
+                // The member left out the previous value because it is large. Take it from the
+                // history instead.
                 true => mvccpb::Event {
                     prev_kv: self.history.get(&event.key, revision - 1).cloned(),
                     ..mvccpb::Event::decode(event.without_prev()).unwrap()

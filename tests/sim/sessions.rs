@@ -135,7 +135,7 @@ impl Session {
     }
 }
 
-/// The next change needed to create all users and roles and enable auth.
+/// Returns the next step of the auth setup, which creates all users and roles and enables auth.
 fn missing(state: &State) -> Option<Change> {
     let mut users = USERS.into_iter().chain([ROOT]);
     if let Some(user) = users.find(|user| !state.users.contains_key(*user)) {
@@ -193,7 +193,7 @@ pub fn next_change(state: &State, rng: &mut StdRng) -> Change {
     }
 }
 
-/// The next change needed to permit the final writes.
+/// Returns the next auth change that is needed to permit the writes at the end of a run.
 pub fn last_change(state: &State) -> Option<Change> {
     let (user, role) = (USERS[0], ROLES[0]);
     missing(state).or_else(|| {

@@ -75,8 +75,8 @@ impl World {
     /// Whether this removed member is still needed: only one other member remains, and that member
     /// has not applied the removal yet.
     ///
-    /// Until then, the remaining member needs the removed member's vote, as in etcd. An operator
-    /// must check this before stopping one of two members.
+    /// Until it applies the removal, the remaining member needs the removed member's vote, as in
+    /// etcd. An operator must check this before stopping one of two members.
     fn is_needed(&self, at: usize) -> bool {
         let Some(life) = &self.hosts[at].life else {
             return false;
@@ -170,8 +170,8 @@ impl World {
         self.plan(after, event);
     }
 
-    /// Runs the drive loop now or a little later, so that it sometimes finds several
-    /// events. After a pause it always runs later.
+    /// Runs the drive loop at once or after a short delay. The delay lets several events queue up.
+    /// After the member was paused, there is always a delay.
     pub fn settle_soon(&mut self, at: usize) {
         let is_waking = self.now() < self.hosts[at].paused_until + WAKING;
         if !is_waking && self.rng.random_ratio(2, 3) {
@@ -233,7 +233,7 @@ impl World {
         let mut max = host.max_sync.max(200);
         if self.around.fault == Some(Fault::AcknowledgeBeforeSync) {
             life.stepped.report_persisted();
-            // The kernel keeps unsynced pages for about this long.
+            // The kernel keeps unsynced pages in memory for about a second.
             max = max.max(SECOND);
         }
         let after = self.rng.random_range(100..=max);
@@ -304,8 +304,8 @@ impl World {
         }
         let published = life.stepped.machine().published();
         if self.traffic.has_accounts && published.version_of(host.id) != Some(Version::OWN) {
-            // Publish the version, as `node` does at startup. Auth commands need the versions of
-            // all members.
+            // Publish this member's version, as `node` does at startup. Auth commands require that
+            // all members have published their versions.
             let publish = Publish {
                 member: Some(member(host.id)),
                 version: Some(Version::OWN),

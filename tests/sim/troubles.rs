@@ -26,10 +26,12 @@ pub enum Trouble {
 
 /// The kinds and rates of faults in a run.
 pub struct Troubles {
-    /// With a small number, logs are trimmed often and members need snapshots.
+    /// The number of entries between flushes. If it is small, logs are trimmed often and lagging
+    /// members need snapshots.
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
-    /// At each event, a member crashes with a probability of 1 in this number. 0 disables this.
+    /// At each event, a member crashes with a probability of 1 / `crash_one_in`. 0 disables these
+    /// crashes.
     crash_one_in: u32,
     has_conf_changes: bool,
     mean_gap: u64,

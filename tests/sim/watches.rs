@@ -47,7 +47,7 @@ impl Watch {
         self.stream = None;
     }
 
-    /// Resumes the watch on a member. `life` counts that member's starts.
+    /// Resumes the watch on a member. `life` identifies that member's current process.
     pub fn open(&mut self, host: usize, life: u64, hub: &Hub) {
         self.host = host;
         let (handle, responses) = hub.open_stream();
@@ -122,7 +122,7 @@ impl Watch {
                 expected.prev_kv.take_if(|_| !self.has_prev);
                 let expected = Bytes::from(expected.encode_to_vec());
                 let found = events.next();
-                // A compacted previous value may be missing.
+                // The event may lack its previous value if that value has been compacted.
                 let is_as_expected = found == Some(&expected)
                     || self.next <= oracle.compacted
                         && found.is_some_and(|found| expected.starts_with(found));

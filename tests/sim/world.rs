@@ -43,8 +43,8 @@ pub enum Event {
     Synced(usize, u64),
     Apply(usize, u64),
     Drive(usize, u64),
-    /// A removed member stops after a delay, as in etcd, so that its last commit index
-    /// reaches the others.
+    /// A removed member stops after a delay, as in etcd, so that its last commit index reaches the
+    /// other members.
     Leave(usize, u64),
     Flushed(usize, u64),
     Chore(usize, u64),

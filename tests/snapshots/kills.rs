@@ -31,7 +31,7 @@ async fn filled() -> Server {
     server
 }
 
-/// Kills two attempts to restore, and lets the third finish.
+/// Runs the restore three times. Kills the first two attempts, and lets the third finish.
 pub(crate) fn restore_after_kills(arguments: &[String]) {
     for _ in 0..2 {
         let mut restoring = spawn(Tool::Stele, arguments, &[]);
@@ -39,7 +39,8 @@ pub(crate) fn restore_after_kills(arguments: &[String]) {
     }
     let last = try_run(Tool::Stele, arguments);
     let reason = String::from_utf8_lossy(&last.stderr);
-    // A killed attempt may have finished first, in which case the directory is not empty.
+    // An earlier attempt may have completed before it was killed. The last attempt then fails
+    // because the directory is not empty.
     assert!(
         last.status.success() || reason.contains("not empty"),
         "{arguments:?}: {reason}"

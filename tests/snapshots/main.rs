@@ -133,7 +133,7 @@ fn save(tool: Tool, server: &Server, file: &Path) {
 /// stele and etcdutl must print the same output for a snapshot file, in every output format.
 fn check_tools_agree(file: &Path, content: &Content) {
     let dir = file.parent().expect("a file in a directory");
-    // Use a copy, because etcdutl modifies the file that it hashes.
+    // Hash a copy of the file, because etcdutl modifies the file that it hashes.
     let copy = dir.join("copy.db");
     let path = file.to_str().expect("a path of our own");
     for form in ["simple", "json", "fields", "table"] {

@@ -42,7 +42,7 @@ async fn deleting_keys_clears_the_alarm() {
         let revision = client.delete().await;
         client.wait_for_room().await;
         assert!(server.log_tail().contains("keys were deleted to make room"));
-        // The next step of etcd's recovery procedure must not fail.
+        // In etcd's recovery procedure, the operator compacts next. That compaction must succeed.
         client.compact(revision).await.unwrap();
         wait_until_small(&mut client).await;
     }

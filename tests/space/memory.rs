@@ -57,8 +57,8 @@ async fn four_lists_of_everything_stay_within_the_limit() {
             println!(
                 "{megabytes} MB in values of {value_bytes}: {served} served, peak {peak} bytes"
             );
-            // Large values are read as they are sent, so a list of them may exceed the memory
-            // limit.
+            // The server reads large values while it sends them, so it can serve a list of them
+            // that is larger than its memory limit.
             assert_eq!(served > 0, megabytes == 130 || value_bytes == LARGE);
             assert!(cgroup.is_some() || peak < LIMIT_BYTES);
         }

@@ -15,8 +15,8 @@ pub struct Volume(TempDir);
 impl Volume {
     pub fn new(mib: u64) -> Volume {
         let volume = Volume(tempfile::tempdir().unwrap());
-        // The loop device keeps the deleted image open until the unmount. `-m 0` reserves no blocks
-        // for root.
+        // Deleting the image file is safe, because the loop device keeps it open until the unmount.
+        // `-m 0` reserves no blocks for root.
         let mount = match is_set("STELE_SPACE_EXT4") {
             true => {
                 format!("mkfs.ext4 -q -m 0 image {mib}M && mount -o loop image disk && rm image")

@@ -77,8 +77,8 @@ impl Clients {
     }
 }
 
-/// Connects lazily, and reconnects after a failure. The windows are large so that flow control does
-/// not slow down responses of many MiB.
+/// Connects lazily, and reconnects after a failure. The HTTP/2 windows are large so that flow
+/// control does not slow down responses of many MiB.
 pub fn channel(url: &str) -> Channel {
     const WINDOW_BYTES: u32 = 16 << 20;
     Endpoint::from_shared(url.to_owned())

@@ -118,7 +118,8 @@ pub fn key_of(event: &Event) -> &Bytes {
     &event.kv.as_ref().expect("an event has a key").key
 }
 
-/// As in etcd's API, an empty `end` selects only `first`, and a zero byte means no upper bound.
+/// As in etcd's API, an empty `end` selects the single key `first`, and an `end` of one zero byte
+/// means that the range has no upper bound.
 pub fn is_in_range(key: &[u8], first: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == first,

@@ -9,7 +9,8 @@ use super::history::{History, delete, is_in_range, put};
 pub enum Intent {
     /// A put, a delete, or a txn of several puts and deletes on different keys.
     Write(Vec<Change>),
-    /// Puts the key if its mod_revision still equals `seen`. 0 means that the key must not exist.
+    /// Puts the key if its mod_revision still equals `seen`. If `seen` is 0, the key must not
+    /// exist.
     Increment {
         key: Bytes,
         seen: i64,

@@ -24,7 +24,7 @@ const BLOCK_PORTS: u32 = 1_000;
 struct Block {
     first: u32,
     /// The block's lock file, held until the process exits. It is `None` if all blocks were taken,
-    /// so that this process has to share one.
+    /// in which case this process shares a block with another process.
     _lock: Option<File>,
 }
 
@@ -32,7 +32,7 @@ static BLOCK: LazyLock<Block> = LazyLock::new(|| {
     let first = |number| FIRST + number * BLOCK_PORTS;
     let own = (0..BLOCKS).find_map(|number| {
         let path = std::env::temp_dir().join(format!("stele-test-ports-{number}"));
-        // A lock file that cannot be opened belongs to another user.
+        // Skip this block if its lock file cannot be opened: the file belongs to another user.
         let file = File::options().append(true).create(true).open(path).ok()?;
         file.try_lock().ok()?;
         Some(Block {

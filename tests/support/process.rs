@@ -80,7 +80,7 @@ pub struct Settings {
 #[derive(Clone, Debug)]
 pub struct Membership {
     pub name: String,
-    /// Differs from the listening URL if peers connect through a proxy.
+    /// The URL that peers connect to. It differs from the listening URL if they go through a proxy.
     pub advertised_peer_url: String,
     pub initial_cluster: String,
     pub is_new_cluster: bool,
@@ -158,7 +158,8 @@ impl Settings {
     }
 }
 
-/// One member on a temporary directory. The child runs unless it was stopped.
+/// One member, with its temporary directory, its ports and its child process. `child` is `None`
+/// while the member is stopped.
 pub struct Server {
     settings: Settings,
     root: TempDir,
@@ -275,7 +276,8 @@ impl Server {
             Some(child.unwrap_or_else(|error| panic!("cannot run {}: {error}", program.display())));
     }
 
-    /// Starts the child with a failpoint, such as `wal_sync=3*off->return`, for this start only.
+    /// Starts the child with a failpoint, such as `wal_sync=3*off->return`. Later starts do not get
+    /// the failpoint.
     pub fn spawn_with_failpoint(&mut self, point: &str) {
         let variable = ("FAILPOINTS".to_owned(), point.to_owned());
         self.settings.environment.push(variable);
@@ -423,7 +425,7 @@ impl Server {
         self.child.is_some() && self.exit_status().is_none()
     }
 
-    /// Changes take effect at the next start.
+    /// Changes to the settings take effect when the server next starts.
     pub fn settings_mut(&mut self) -> &mut Settings {
         &mut self.settings
     }
@@ -464,7 +466,8 @@ impl Server {
         self.root.path().join("log")
     }
 
-    /// The end of the child's output, including that of earlier starts.
+    /// The last part of the server's log. The log also contains the output from before any
+    /// restarts.
     pub fn log_tail(&self) -> String {
         let log = std::fs::read(self.log_path());
         let log = log.unwrap_or_else(|error| format!("(no log: {error})").into());

@@ -97,7 +97,8 @@ pub async fn keys_of(clients: &Clients, lease: i64) -> Result<Vec<Bytes>, String
     Ok(keys)
 }
 
-/// Returns the hash, its revision and the compacted revision. A restart must not change them.
+/// Returns the hash, its revision and the compacted revision. Restarting the server must not change
+/// these values.
 pub async fn hash(clients: &Clients) -> Result<(u32, i64, i64), String> {
     let reply = clients
         .maintenance

@@ -41,7 +41,7 @@ pub fn delete_request(key: &Bytes, end: &Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Builds a txn that puts the key only if its mod_revision still equals `seen`. 0 means that the
+/// Builds a txn that puts the key only if its mod_revision still equals `seen`. If `seen` is 0, the
 /// key must not exist.
 pub fn put_if_unchanged(key: &Bytes, seen: i64, value: &Bytes) -> TxnRequest {
     TxnRequest {

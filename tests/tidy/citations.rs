@@ -96,7 +96,8 @@ fn every_named_file_exists() {
                     continue;
                 }
                 let source = fs::read_to_string(root.join(path)).unwrap_or_default();
-                // The first function follows the path after ": ", and further ones after ", ".
+                // The text ": " separates the path from the first function, and ", " separates the
+                // functions.
                 let mut rest = quoted[at + 1..].chunks(2);
                 let mut separator = ": ";
                 while let Some([before, function]) = rest.next()

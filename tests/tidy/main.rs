@@ -19,7 +19,7 @@ use source::{Source, read_all_sources, read_sources};
 /// The paths that each top-level module may import. A path includes everything below it and nothing
 /// else, so `lease::table` does not allow `lease::lessor`.
 const IMPORTS: &[(&str, &[&str])] = &[
-    // These are in FOR_ALL, so they must not import anything.
+    // Every module may import these (see FOR_ALL), so they must not import any module themselves.
     ("metrics", &[]),
     ("proto", &[]),
     // The lowest layer handles only bytes (see NO_PROTO).
@@ -301,7 +301,7 @@ fn modules_import_only_what_the_table_allows() {
     wrong.assert_none();
 }
 
-/// An unused entry would let a new dependency in without a review.
+/// An unused entry in the import table would let someone add that import later without a review.
 #[test]
 fn the_import_table_allows_nothing_unused() {
     let sources = read_sources();

@@ -99,7 +99,7 @@ impl Source {
             .trim_end_matches(".rs")
     }
 
-    /// Whether the file is `place`, is `<place>.rs`, or is in the folder `place`.
+    /// Whether this file's path equals `place` or `<place>.rs`, or is in the folder `place`.
     pub(crate) fn is_in(&self, place: &str) -> bool {
         self.path
             .strip_prefix(place)

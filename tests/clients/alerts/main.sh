@@ -65,7 +65,7 @@ alerts() {
     query "count by (alertname) (ALERTS)" | sed -nE "/$LEFT_OUT/d; s/.*alertname=\"([^\"]*)\".*/\1/p" |
         sort | xargs
 }
-# says WHEN ALERT...: waits up to two minutes for exactly these alerts.
+# says WHEN ALERT...: waits up to two minutes until exactly these alerts are active.
 says() {
     local deadline=$((SECONDS + 120)) seen
     until seen=$(alerts) && [[ $seen == "${*:2}" ]]; do
@@ -101,7 +101,7 @@ says 'of a cluster that is well'
 head -c 1000000 /dev/urandom >"$scratch/value"
 number=0
 while etcdctl put "fill$number" <"$scratch/value" >/dev/null 2>&1; do number=$((number + 1)); done
-# Make each member refuse requests in several scrape intervals.
+# Keep sending puts, so that Prometheus sees each member refuse requests in several scrapes.
 for _ in {1..12}; do
     if etcdctl put more 1 >/dev/null 2>&1; then exit 1; fi
     sleep 0.3

@@ -63,7 +63,7 @@ const report = await new Promise((resolve, reject) => {
   served((port) => {
     const url = `http://127.0.0.1:${port}/?${query}`;
     const options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"];
-    // Chromium has no CA file to which we could add ours.
+    // Ignore certificate errors, because Chromium has no CA file to which we could add our CA.
     if (isSecure) options.push("--ignore-certificate-errors");
     browser = spawn("chromium", [...options, `--user-data-dir=${profile}`, url], { stdio: "ignore", detached: true });
     browser.on("error", reject);

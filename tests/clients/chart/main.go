@@ -90,7 +90,7 @@ func run() {
 	check(err != nil, "a client without a password was served")
 	fmt.Println("chart: three pods are a cluster with a user root")
 
-	// A volume is lost.
+	// Simulate the loss of a pod's volume.
 	pods.stop(1)
 	must(0, os.RemoveAll(pods.volume(1)))
 	pods.start(installed, 1)
@@ -321,7 +321,7 @@ func command(name string, arguments ...string) (string, error) {
 	return output.String(), nil
 }
 
-// A port that is free now, on the pods' addresses.
+// Returns a port that is currently free on the pods' addresses.
 func freePort() int {
 	listener := must(net.Listen("tcp", address(0)+":0"))
 	defer listener.Close()

@@ -6,7 +6,8 @@
 #   STELE_RECORD=1 STELE_SERVER=etcd tests/clients/run.sh cluster
 #
 # This script starts the members from STELE_SERVER. Generated ids are replaced by placeholders. The
-# client library's warnings are dropped, because it races with the server to notice a timeout.
+# client library's warnings are dropped, because they depend on whether the client or the server
+# notices a timeout first.
 set -Eeuo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 scratch=$(mktemp -d)
@@ -148,7 +149,7 @@ without_majority() {
     # Some expected outputs need the client to time out before the server does.
     export ETCDCTL_COMMAND_TIMEOUT=5s
     kill -9 "${process[1]}" "${process[3]}"
-    # Wait until the surviving member has noticed.
+    # Wait until the surviving member has noticed that it has no leader.
     until_ok bash -c "etcdctl --endpoints 127.0.0.1:$(client_port 2) endpoint status | grep 'no leader'"
     local command
     for command in 'get a' 'get a --consistency=s' 'put a 2' 'endpoint health' 'member list' \
@@ -180,7 +181,7 @@ found() {
         until_ok at "$member" endpoint health
         id[$member]=$(at "$member" member list | awk -F ', ' -v name="m$member" '$3 == name { print $1 }')
     done
-    # etcd adds a member only after the others have been connected for five seconds.
+    # etcd adds a member only after the existing members have been connected for five seconds.
     sleep 6
     until_ok leads_first
 }

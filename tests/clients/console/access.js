@@ -55,7 +55,7 @@ inBothSetups("read-only mode shows everything and refuses writes", { mode: "read
 });
 
 scenario("a page of another origin cannot call the console", {}, async ({ page, server }) => {
-  // The server's second port is another origin.
+  // For the browser, the server's second port is a different origin.
   await page.goto(`${server.plainUrl}/version`);
   const send = (path, options) =>
     page.evaluate(
@@ -134,7 +134,7 @@ scenario(
     await tab.use("/a/", "link");
     await tab.use("New key");
     await tab.type("Value", "typed");
-    // Changing a password invalidates the user's tokens. The next refresh notices that.
+    // Changing a password invalidates the user's tokens. The page notices this at its next refresh.
     await server.call("auth/user/changepw", { name: "ann", password: PASSWORD });
     await tab.sees("Your session has expired.");
     await tab.signIn("ann");

@@ -22,7 +22,7 @@ inBothSetups("the sliders compare any two kept revisions", {}, async ({ tab, pag
   await tab.expand("/a/text");
   assert.equal(await page.textContent(".diff"), "+ zero\n  one\n- two\n  three\n  four");
 
-  // The oldest version was put before the compacted revision.
+  // The key's oldest version was put before the compacted revision, but can still be restored.
   await tab.use("/a/text", "link");
   await tab.expand("Revision 2");
   await tab.use("Use this value");

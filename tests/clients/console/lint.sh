@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the types of the console's page, and the format and lints of the page and its tests.
+# Type-checks the console's page. Also checks the formatting and lints of the page and its tests.
 #
 #   tests/clients/console/lint.sh TOOLS [--write]
 #

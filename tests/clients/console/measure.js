@@ -2,9 +2,9 @@
 //
 //   tests/clients/run.sh console-scale
 //
-// STELE_CONSOLE_KEYS (ten million) and STELE_CONSOLE_SECONDS (60) set the number of keys and the
-// duration of the watch. Each time is measured inside the page, and ends after the frame that shows
-// the result.
+// STELE_CONSOLE_KEYS sets the number of keys (default: ten million), and STELE_CONSOLE_SECONDS the
+// duration of the watch (default: 60). Durations are measured inside the page, until the browser
+// has drawn the result.
 
 import { browser } from "./browser.js";
 import { createCluster } from "./server.js";

@@ -24,8 +24,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// How long to wait for the expected answer. CoreDNS does not cache here, so only a restart takes
-// time.
+// How long to wait for the expected DNS answer. CoreDNS runs without a cache here, so an answer is
+// late only while CoreDNS reconnects to a restarted stele.
 const patience = time.Minute
 
 func main() {

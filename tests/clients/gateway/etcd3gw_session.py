@@ -64,7 +64,7 @@ def watches(client):
     assert next(events)["kv"]["value"] == b"1"
     assert next(events)["type"] == "DELETE"
     cancel()
-    # Watch from a revision before the put, so that the order of the threads does not matter.
+    # Watch from a revision before the put, so that the event arrives even if the put runs first.
     threading.Thread(target=client.put, args=("once", "1")).start()
     assert client.watch_once("once", timeout=30, start_revision=revision)["kv"]["value"] == b"1"
 
@@ -84,7 +84,7 @@ def connect():
     if not authority:
         return etcd3gw.client(host=host, port=int(port), timeout=30)
     client = etcd3gw.client(host=host, port=int(port), timeout=30, protocol="https", ca_cert=authority)
-    # Otherwise a CA bundle from the environment would override ours.
+    # Ignore the environment, because a CA bundle set there would override our CA file.
     client.session.trust_env = False
     # etcd3gw has no login support, so its users add the token to its session.
     login = {"name": "root", "password": os.environ["STELE_PASSWORD"]}

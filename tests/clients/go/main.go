@@ -74,8 +74,8 @@ func main() {
 		steps = append(steps, step{"naming", named}, step{"grpc-proxy", proxied})
 	}
 	for _, step := range steps {
-		// Watches with the same metadata share a stream, which keeps its first token. Give each
-		// step its own metadata, so that it gets a new stream.
+		// Watches with the same metadata share a stream, which keeps the auth token that it was
+		// opened with. Give each step its own metadata, so that it gets a new stream.
 		step.run(metadata.AppendToOutgoingContext(ctx, "step", step.name), client)
 		fmt.Println("ok", step.name)
 	}
@@ -211,7 +211,7 @@ func watch(ctx context.Context, client *clientv3.Client) {
 	deletion := next(fromNow)
 	check(len(deletion.Events) == 1 && deletion.Events[0].Type == clientv3.EventTypeDelete, "filtered: %v", deletion)
 
-	// The server drops a progress request until all watchers are synced, so repeat it.
+	// The server ignores progress requests until all watchers are synced, so repeat the request.
 	for {
 		must(client.RequestProgress(ctx))
 		select {
@@ -408,8 +408,8 @@ func status(ctx context.Context, client *clientv3.Client) {
 	must(err)
 }
 
-// tokens invalidates the client's token twice: by its TTL of two seconds, and by a restart. The
-// client must log in again, and its watch must continue.
+// tokens invalidates the client's token twice: by letting its TTL of two seconds pass, and by
+// restarting the server. The client must log in again, and its watch must continue.
 func tokens(ctx context.Context, client *clientv3.Client) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Timeout for the whole program. The client retries a refused call until then.
+// Timeout for the whole program. The client retries a refused call until this timeout expires.
 const programTimeout = 2 * time.Minute
 
 func main() {

@@ -11,7 +11,7 @@ const { counted, restart, until, watchdog } = require("./support.js");
 const client = new Etcd3({ hosts: `http://${process.env.STELE_ENDPOINT ?? "127.0.0.1:2379"}` });
 
 const steps = {
-  // Each increment is written only if nobody else has written since it was read.
+  // Each increment is written only if no other client has changed the key since it was read.
   async "optimistic concurrency by mod_revision"() {
     const workers = 8, increments = 20;
     await client.put("counter").value(0);

@@ -45,11 +45,13 @@ run_page() {
             if [[ $kind == sh ]]; then
                 commands=$block
             elif [[ $kind == text ]]; then
-                # Do not use a subshell, because later blocks use the servers that this one starts.
+                # Do not use a subshell, because later blocks use the servers that this block
+                # starts.
                 set +e
                 eval "$commands" >"$scratch/output" </dev/null
                 set -e
-                # The dot preserves trailing newlines.
+                # Append a dot, because command substitution would otherwise strip trailing
+                # newlines.
                 equals "$commands" "$block." "$(cat "$scratch/output"; echo .)"
                 pass "$page: ${commands%%$'\n'*}"
             fi
@@ -62,7 +64,8 @@ run_page() {
         s/\b2379\b/$first/g; s/\b2380\b/$((first + 1))/g" "$docs/$page.md")
 }
 
-# Simulates a reader's own background job, which the pages must neither stop nor wait for.
+# Simulate a background job in the reader's shell. The pages' commands must neither stop this job
+# nor wait for it.
 sleep infinity &
 other_job=$!
 for page in backup moving quorum-lost; do

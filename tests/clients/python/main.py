@@ -118,7 +118,7 @@ def lease(client):
 
 @step
 def lock(client):
-    # The TTL is so long that the other client gets the lock only if this one releases it.
+    # The long TTL rules out expiry: the other client can get the lock only after a release.
     held = client.lock("lock", ttl=600)
     assert held.acquire(timeout=60)
     assert held.is_acquired()
@@ -137,7 +137,7 @@ def status(client):
     assert state.version.startswith("3."), state.version
     assert state.leader.id == next(iter(client.members)).id
     assert list(client.list_alarms()) == []
-    # The library sends this call without its token.
+    # Skip this call when auth is enabled, because the library sends it without the auth token.
     if "STELE_USER" not in os.environ:
         assert client.hash() is not None
     client.defragment()
@@ -145,7 +145,7 @@ def status(client):
 
 def main():
     host, port = os.environ.get("STELE_ENDPOINT", "127.0.0.1:2379").rsplit(":", 1)
-    # Never closed, because the client's watch thread would then print errors.
+    # The client is never closed, because closing it makes its watch thread print errors.
     client = etcd3.client(
         host=host,
         port=int(port),

@@ -11,7 +11,8 @@ export ETCDCTL_ENDPOINTS=$endpoint
 # Stop the members if a tour fails.
 trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
 
-# Simulates a reader's own background job, which the tours must neither stop nor wait for.
+# Simulate a background job in the reader's shell. The tours' commands must neither stop this job
+# nor wait for it.
 sleep infinity &
 other_job=$!
 
@@ -26,7 +27,7 @@ while IFS= read -r line; do
             commands=${block//localhost:2379/$endpoint}
             commands=${commands//stele --name/$STELE_SERVER --name}
         elif $in_tour && [[ $kind == text ]]; then
-            # Do not use a subshell, because later blocks use the variables that this one sets.
+            # Do not use a subshell, because later blocks use the variables that this block sets.
             output=$(mktemp)
             eval "$commands" >"$output" </dev/null
             # One second may be too short for a watch on a busy machine. A watch changes no data, so
@@ -35,7 +36,7 @@ while IFS= read -r line; do
                 echo "REPEATED with more time: $commands" >&2
                 eval "${commands/timeout 1 /timeout 60 }" >"$output" </dev/null
             fi
-            # The dot preserves trailing newlines.
+            # Append a dot, because command substitution would otherwise strip trailing newlines.
             equals "$commands" "$block." "$(cat "$output"; echo .)"
             rm "$output"
             pass "${commands%%$'\n'*}"

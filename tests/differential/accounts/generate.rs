@@ -65,7 +65,7 @@ pub struct Accounts {
     /// The passwords set by successful requests.
     passwords: BTreeMap<String, String>,
     is_enabled: bool,
-    /// The remaining requests of a sequence that has begun.
+    /// Queued requests that complete a multi-request sequence, such as enabling auth.
     due: VecDeque<Request>,
 }
 
@@ -109,7 +109,7 @@ impl Accounts {
         }
     }
 
-    /// Queues all requests needed to enable auth, even if root already exists.
+    /// Queues all requests needed to enable auth. They include adding root, even if root exists.
     fn enable(&mut self) {
         let root = || ROOT.to_owned();
         let add = AuthUserAddRequest {
@@ -172,8 +172,8 @@ impl Accounts {
         }
     }
 
-    /// Drops root's tokens once they are invalid, because using them would block all further auth
-    /// changes. Other users keep their invalid tokens.
+    /// Drops root's tokens once they are invalid, because all further auth changes would be refused
+    /// with such a token. Other users keep their invalid tokens.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
             self.logins.retain(|caller| caller.user != ROOT);

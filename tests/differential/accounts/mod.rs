@@ -46,7 +46,7 @@ async fn run_once(
     doubt: Option<Doubt>,
 ) -> Result<(String, bool), Box<Difference>> {
     let ledger = Ledger::new(doubt);
-    // Use cheap hashes and tokens that do not expire during the run.
+    // Use cheap password hashes, and a token TTL that outlasts the run.
     let flags = ["--bcrypt-cost=4", "--auth-token-ttl=1000000"];
     let start = |program| Side::start(program, 1, false, &flags);
     let (mut reference, mut subject) = tokio::join!(start(Program::Etcd), start(subject));

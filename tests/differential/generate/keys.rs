@@ -80,8 +80,8 @@ impl Keys {
         }
     }
 
-    /// A `range_end`. About half select a single key. The others select a prefix, an open range, a
-    /// possibly inverted range, or an edge case (RNG-3 to RNG-7).
+    /// Picks a `range_end`. About half of the results select a single key. The others select a
+    /// prefix, an open range, a possibly inverted range, or an edge case (RNG-3 to RNG-7).
     pub fn range_end(&self, random: &mut StdRng, key: &[u8]) -> Bytes {
         match random.random_range(0..100) {
             0..45 => Bytes::new(),
@@ -117,7 +117,7 @@ impl Keys {
     }
 }
 
-/// The smallest key after all that begin with `prefix` (RNG-5).
+/// The smallest key that is greater than all keys that begin with `prefix` (RNG-5).
 fn prefix_end(prefix: &[u8]) -> Bytes {
     let Some(last) = prefix.iter().rposition(|&byte| byte < 0xff) else {
         return Bytes::from_static(b"\0");

@@ -67,7 +67,7 @@ pub enum Step {
 
 /// Workload parameters that vary by seed.
 struct Profile {
-    /// Whether there are many keys. Most requests still use the common ones.
+    /// Whether this seed uses a large key set. Even then, most requests use a few common keys.
     is_wide: bool,
     /// The probability of a compaction, out of [`COMPACTION_CHANCES`]. A low value leaves long
     /// histories for reads and watches.
@@ -89,7 +89,7 @@ impl Profile {
 /// The store's state as inferred from the responses.
 pub struct Model {
     pub revision: i64,
-    /// -1 before the first compaction.
+    /// The compacted revision, or -1 before the first compaction.
     pub compacted: i64,
     leases: BTreeSet<i64>,
     compactions: HashSet<i64>,
@@ -103,7 +103,7 @@ impl Model {
     }
 }
 
-/// Whether etcd may skip or repeat keys in this RangeStream. It continues after the last key of
+/// Whether etcd may skip or repeat keys in this RangeStream. etcd continues after the last key of
 /// each chunk even if the chunk is not sorted by key (RST-4).
 fn is_unsteady_stream(request: &RangeRequest) -> bool {
     !request.count_only && request.sort_target() != SortTarget::Key
@@ -114,7 +114,7 @@ pub struct Generator {
     profile: Profile,
     keys: Keys,
     model: Model,
-    /// The remaining steps of a sequence that has begun.
+    /// Queued steps that complete a multi-step sequence, such as raising and clearing an alarm.
     due: VecDeque<Step>,
 }
 
@@ -457,8 +457,8 @@ impl Generator {
 
     fn hash(&mut self) {
         if !self.model.is_compaction_finished {
-            // This compaction only serves to wait. It is refused, but not before the previous
-            // compaction has removed its entries.
+            // Wait for the previous compaction by repeating it as a physical one. The server
+            // refuses the repeat, but only after it has removed the compacted entries.
             let revision = self.model.compacted;
             let wait = CompactionRequest {
                 revision,

@@ -52,7 +52,7 @@ fn is_covered(delete: &DeleteRangeRequest, key: &[u8]) -> bool {
 
 impl Generator {
     pub(super) fn txn(&mut self) -> TxnRequest {
-        // A wide key set is filled mainly by these large txns.
+        // Use large txns more often with a wide key set, because they put most of its keys.
         let crowded = if self.profile.is_wide { 60 } else { 12 };
         let txn = match self.random.random_range(0..1_000) {
             choice if choice < crowded => self.crowded_txn(),
@@ -67,7 +67,8 @@ impl Generator {
         without_crash(txn)
     }
 
-    /// Generates a txn with a few ops. A branch whose claims are `None` may write a key twice.
+    /// Generates a txn with a few ops. `success` and `failure` track the keys that each branch
+    /// writes. If one of them is `None`, that branch may write a key twice.
     fn branching_txn(
         &mut self,
         success: &mut Option<Claims>,
@@ -107,8 +108,8 @@ impl Generator {
                 is_allowed.then_some(Op::RequestDeleteRange(delete))
             }
             58..72 if depth > 1 => {
-                // Only one of the nested branches runs. They still share their claims, because that
-                // is the simplest way to satisfy TXN-23.
+                // The nested branches share one set of claimed keys, although only one branch runs.
+                // That is the simplest way to satisfy TXN-23.
                 Some(Op::RequestTxn(TxnRequest {
                     compare: self.compares(),
                     success: self.branch(depth - 1, claims),
@@ -231,7 +232,7 @@ impl Generator {
 
 /// Whether the txn may crash etcd. That happens if it deletes a key and then puts it with
 /// `ignore_value` or `ignore_lease`: the initial checks still see the key, and `txn/put.go` then
-/// indexes an empty result. This test is conservative and ignores branches and order.
+/// indexes an empty result. This function is conservative and ignores branches and order.
 pub fn may_crash_etcd(txn: &TxnRequest) -> bool {
     let (mut deletes, mut keeping) = (Vec::new(), Vec::new());
     visit(txn, &mut |op| match op {

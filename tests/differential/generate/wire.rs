@@ -98,7 +98,7 @@ impl Generator {
 
     fn garbage(&mut self) -> Vec<u8> {
         let length = self.random.random_range(1..40);
-        // Small bytes are more likely to be valid field tags.
+        // Low byte values are more likely to be valid field tags.
         let highest = if self.random.random_bool(0.5) {
             0x7f
         } else {

@@ -15,7 +15,8 @@ pub struct Dump {
 }
 
 impl Dump {
-    /// Reads all revisions greater than `after`. The revision `after` must not be compacted.
+    /// Reads all revisions greater than the argument `after`, which must not be a compacted
+    /// revision.
     pub async fn read(clients: &Clients, after: i64) -> Result<Dump, String> {
         let (revision, kvs) = read_back::everything(clients, 0).await?;
         if revision < after {
@@ -37,7 +38,7 @@ impl Dump {
         })
     }
 
-    /// With `may_lack_previous`, events may come without their previous values.
+    /// If `may_lack_previous` is true, events may come without their previous values.
     pub fn check(&self, history: &History, may_lack_previous: bool) -> Result<(), String> {
         for (revision, kvs) in &self.lists {
             if !history.list(*revision).eq(kvs) {

@@ -26,7 +26,7 @@ struct Lease<'a> {
     /// Successful puts with this lease, and their revisions.
     puts: Vec<(&'a Operation, i64)>,
     revokes: Vec<&'a Operation>,
-    /// The revision that deleted its keys.
+    /// The revision that deleted the lease's keys.
     end: Option<i64>,
 }
 

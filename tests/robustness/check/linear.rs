@@ -10,8 +10,9 @@
 //! 3. A request that starts after revision r was seen is ordered at r or later, and a write
 //!    strictly later. No revision is seen before its request starts.
 //!
-//! Serializable reads may be stale, so the first sentence of rule 3 does not apply to them. But
-//! their revisions count as seen, and so do those of watch events.
+//! Serializable reads may be stale, so the first sentence of rule 3 does not apply to them. The
+//! revisions that they return still count as seen in rule 3, and so do the revisions of watch
+//! events.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -222,7 +223,8 @@ fn lease_that_ended(events: &[Event]) -> Option<i64> {
     (first != 0 && events.iter().all(is_same)).then_some(first)
 }
 
-/// Checks rule 2 for reads, and for writes whose response reveals something about the state.
+/// Checks that a response matches the state at its revision (rule 2). This applies to reads, and to
+/// writes whose response reveals something about the state.
 fn check_result(history: &History, operation: &Operation) -> Result<(), String> {
     let Some(revision) = operation.outcome.revision() else {
         return Ok(());
@@ -254,7 +256,7 @@ fn check_result(history: &History, operation: &Operation) -> Result<(), String> 
 /// When each revision was first observed.
 #[derive(Default)]
 pub struct Seen {
-    /// The highest revision seen up to each time. Both values increase.
+    /// The highest revision seen up to each time. Both times and revisions ascend in this list.
     highest: Vec<Sighting>,
 }
 
@@ -287,7 +289,8 @@ impl Seen {
         self.highest.get(index).map(|(time, _)| *time)
     }
 
-    /// Checks the first sentence of rule 3.
+    /// Checks that no request is ordered before a revision that had already been seen when the
+    /// request started (rule 3).
     fn check_order(&self, operations: &[Operation], found: &Found<'_>) -> Result<(), String> {
         for operation in operations {
             let seen = self.before(operation.invoked);

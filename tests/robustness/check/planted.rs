@@ -299,7 +299,7 @@ fn a_lease_that_ends_too_early_is_found() {
     let check = |seen: u64| {
         let grant = Request::Write(Intent::Grant { lease: 7 });
         let mut operations = writes();
-        // Without the revoke, revision 8 is an expiry.
+        // Remove the revoke request, so that revision 8 looks like the expiry of the lease.
         operations.pop();
         let granted = Outcome::Lives { ttl_seconds: 3 };
         operations.push(operation(grant, 650, 660, granted));
@@ -348,7 +348,7 @@ fn a_lost_or_revoked_lease_in_the_list_is_found() {
     assert_found(check([1, 3].into()), "extra leases: {3}");
 }
 
-// Correct watches, for the tests of the history and of watches.
+// Builders of correct watches. The history tests and the watch tests both use them.
 
 pub fn response(revision: i64, content: Content) -> Response {
     Response {

@@ -15,7 +15,7 @@ fn after_compaction(compacted: i64) -> Allowances {
     }
 }
 
-/// Checks a correct watch of all keys after applying `change` to its responses.
+/// Builds a correct watch of all keys, modifies its responses with `change`, and checks the result.
 fn changed(change: impl FnOnce(&mut Vec<Response>)) -> Result<(), String> {
     let mut watch = watch(0, Spec::all());
     change(&mut watch.responses);

@@ -38,9 +38,9 @@ pub struct Compared {
 pub struct Allowances {
     /// The highest revision in any compaction request.
     pub compacted: i64,
-    /// The number of event responses at the start of a watch that may lack previous values. Only
-    /// etcd needs this: it starts a watch before it records the `prev_kv` option (3.7.3,
-    /// v3rpc/watch.go).
+    /// The number of event responses at the start of a watch that may lack previous values. stele
+    /// needs no such allowance, but etcd starts a watch before it records the `prev_kv` option
+    /// (3.7.3, v3rpc/watch.go).
     pub bare_responses: usize,
 }
 
@@ -236,7 +236,8 @@ impl<'a> Reader<'a> {
             return Err(format!("is-create: {event:?} instead of {expected:?}"));
         }
         let is_right = if self.spec.has_previous {
-            // The previous value belongs to the revision before, which may be compacted.
+            // The previous value is read at the revision before the event. If that revision is
+            // compacted, the value may be missing.
             let may_lack = revision_of(event) - 1 < self.allowances.compacted
                 || self.responses <= self.allowances.bare_responses;
             event.prev_kv == expected.prev_kv || (event.prev_kv.is_none() && may_lack)

@@ -41,7 +41,7 @@ enum Outcome {
     Refuses,
 }
 
-/// Each case has the damage, stele's expected outcome, and that of etcd 3.7.
+/// Each case lists the damage, the outcome expected of stele, and the outcome expected of etcd 3.7.
 const CASES: [(Damage, Outcome, Outcome); 13] = [
     (Damage::FlipInValue(MIDDLE), Refuses, Refuses),
     (Damage::FlipInValue(LAST), Refuses, Refuses),
@@ -108,7 +108,8 @@ async fn start(program: Program) -> Server {
 
 async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
     let mut server = start(program).await;
-    // A new member flushes its store in the background. A graceful stop waits for that flush.
+    // A new member flushes its store in the background. Restart it gracefully, so that this flush
+    // has finished before the log is removed.
     if matches!(damage, Damage::RemoveOnlySegment) {
         server.terminate().await;
         server.restart().await;

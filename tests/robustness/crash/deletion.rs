@@ -28,7 +28,8 @@ struct KeySet {
     /// A multiple of [`PUTS`].
     keys: usize,
     value_bytes: usize,
-    /// The lease that holds all keys and is revoked. If it is 0, a DeleteRange deletes the keys.
+    /// The lease to which all keys are attached. Revoking it deletes them. If this is 0, a
+    /// DeleteRange deletes the keys instead.
     lease: i64,
 }
 

@@ -39,7 +39,7 @@ const PASSES_OF_A_START: u32 = 20;
 #[derive(Clone, Copy, Debug)]
 enum Crash {
     Kill,
-    /// The second kill comes during the recovery from the first.
+    /// The member is killed, and killed again while it recovers from the first kill.
     KillTwice,
     Terminate,
     /// The member exits at this failpoint, after passing it a random number of times.
@@ -155,7 +155,8 @@ async fn inject(trial: &mut Trial, member: usize, crash: Crash) {
         cluster, random, ..
     } = trial;
     let Crash::AtPoint(point) = crash else {
-        // Count writes instead of time, so that a round tests as much on a slow machine.
+        // Wait for a number of writes instead of a fixed time, so that a round covers as many
+        // writes on a slow machine as on a fast one.
         let collected = || trial.shared.collected.load(Ordering::Relaxed);
         let (goal, started) = (collected() + random.random_range(50..600), Instant::now());
         while collected() < goal {

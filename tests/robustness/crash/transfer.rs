@@ -55,7 +55,8 @@ async fn a_member_killed_while_it_receives_a_snapshot_catches_up() {
             }
         }
         receiver.restart().await;
-        // This put is ordered after all unanswered puts. It also shows that the receiver serves.
+        // Earlier puts that got no response are ordered before this put, so they cannot change the
+        // hashes afterwards. This put also shows that the receiver serves requests.
         put(receiver, &mut random).await;
         other.wait_until_ready().await.unwrap();
         assert_eq!(

@@ -53,7 +53,7 @@ func main() {
 }
 
 // watchesOnOneStream creates watches without waiting for the responses. clientv3 would wait for
-// each.
+// each response.
 func watchesOnOneStream(ctx context.Context, client *clientv3.Client) {
 	const watches = 10_000
 	ctx, cancel := context.WithCancel(ctx)
@@ -96,7 +96,7 @@ func keptLeases(ctx context.Context, client *clientv3.Client) {
 		leases = 8_000
 		// Leases are renewed every five seconds, so they survive a stall of ten seconds.
 		ttlSeconds = 15
-		// Longer than the TTL.
+		// How long the leases are observed. This is longer than their TTL.
 		watched = 20 * time.Second
 		// The number of concurrent grants. They share the server's fsyncs.
 		granters = 64
@@ -124,7 +124,7 @@ func keptLeases(ctx context.Context, client *clientv3.Client) {
 	}
 	all, err := client.Leases(ctx)
 	must(err)
-	// The extra lease belongs to the raw stream.
+	// Expect one extra lease, which keepAlivesInOneWrite has granted.
 	check(len(all.Leases) == leases+1, "of %d leases the server knows %d", leases+1, len(all.Leases))
 }
 

@@ -22,7 +22,7 @@ const (
 	messagePrefix = 5
 	// Large enough for all responses, so that the server never waits for a window update.
 	rawWindow = 16 << 20
-	// HTTP/2's default size.
+	// The default size of the HPACK table in HTTP/2.
 	headerTable = 4096
 )
 
@@ -90,8 +90,8 @@ func requestHeaders(endpoint string) []byte {
 	return block.Bytes()
 }
 
-// answersOf reads frames until it has `count` messages. Replies need a second framer, because the
-// given one writes to a buffer instead of the connection.
+// answersOf reads frames until it has `count` messages. It replies to the server through a second
+// framer, because the given framer writes to a buffer instead of the connection.
 func answersOf(connection net.Conn, framer *http2.Framer, count int) [][]byte {
 	replies := http2.NewFramer(connection, nil)
 	framer.ReadMetaHeaders = hpack.NewDecoder(headerTable, nil)

@@ -159,7 +159,7 @@ async fn watch(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// The next `count` events, however the server spreads them over responses.
+/// Returns the next `count` events, regardless of how the server splits them into responses.
 async fn next_events(
     stream: &mut WatchStream,
     count: usize,
