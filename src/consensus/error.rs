@@ -1,4 +1,4 @@
-//! Errors of starting consensus and of proposing a command.
+//! The errors that can occur when consensus starts or a command is proposed.
 
 use thiserror::Error;
 
@@ -45,7 +45,7 @@ pub enum ProposeError {
     TimeoutConnectionLost,
     #[error("request timed out, leader transfer took too long")]
     LeaderTransferTimeout,
-    /// Only the leader can do this.
+    /// The operation requires the leader, and this member is not the leader.
     #[error("not leader")]
     NotLeader,
     /// Not every member supports this command yet.

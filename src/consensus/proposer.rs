@@ -34,7 +34,8 @@ use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
 
-/// Limit on readers that wait for a read index. The connections normally hit their limits first.
+/// Limit on readers that wait for a read index. The limits on client connections are normally
+/// reached before this one.
 const MAX_READERS: usize = 1 << 16;
 
 /// Extra queue capacity for proposals with `Priority::First`, which need no permit.
@@ -43,7 +44,7 @@ const FIRST_PROPOSALS: usize = 256;
 /// The queue has room for all proposals in flight.
 const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 
-/// LIM-7: proposals are refused while more committed entries than this wait to be applied.
+/// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
 const MAX_APPLY_BACKLOG: u64 = 5000;
 
 /// The public handle of consensus. Cheap to clone.
@@ -63,7 +64,7 @@ struct ConsensusInner {
     election_timeout: Duration,
 }
 
-/// Whether a command needs a permit, or must get through an overload.
+/// An `Ordinary` command needs a permit. A `First` command is accepted even under overload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Priority {
     Ordinary,
@@ -159,7 +160,7 @@ impl Consensus {
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Returns the proposal for a command, and its size.
+    /// Encodes a command. Returns the proposal and the command's encoded size.
     fn encode(
         &self,
         origin: Origin,
@@ -206,14 +207,14 @@ impl Consensus {
         ))
     }
 
-    /// Queues the callers for the drive loop, and fails those that it cannot take.
+    /// Queues the callers for the drive loop. If a queue is full or closed, they get an error.
     fn enqueue(&self, callers: &mut Callers) {
         let waiting = &self.inner.shared.waiting;
         let for_proposals = add_or_fail(
             &waiting.proposals,
             &mut callers.proposals,
             |proposal, error| {
-                // Fails if the caller has given up.
+                // Sending fails if the caller has given up.
                 let _ = proposal.waiter.reply.send(Err(error));
             },
         );
@@ -332,7 +333,7 @@ impl Consensus {
         self.inner.shared.lifecycle.stopped().await;
     }
 
-    /// Whether this member must stop, see [`Consensus::failed`].
+    /// Whether a write, a sync or an apply has failed. See [`Consensus::failed`].
     pub fn has_failed(&self) -> bool {
         self.inner.shared.lifecycle.has_failed()
     }
@@ -363,7 +364,7 @@ fn add_or_fail<T>(
     false
 }
 
-/// The change for raft, if the command adds, promotes or removes a member.
+/// Returns raft's change type and the member id, if the command adds, promotes or removes a member.
 fn conf_change(command: &Command) -> Option<(ConfChangeType, u64)> {
     let Some(Body::MemberChange(change)) = &command.body else {
         return None;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::transport::MAX_WAITING_BYTES;
 
-/// The default number of entries between two flushes of the store. After a crash, up to
-/// this many are applied again, at about 10 us each.
+/// The default number of entries between two flushes of the store. After a crash, up to this many
+/// entries are applied again, at about 10 us each.
 pub const ENTRIES_PER_FLUSH: u64 = 32_768;
 
 /// Limit on the size of the committed entries in one `Ready`. A restart replays the log in chunks
@@ -16,9 +16,10 @@ const COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
 /// Limit on the size of the entries in one message to a follower, as in etcd.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Limit on unacknowledged messages per follower. When a follower reconnects, raft reads this many
-/// from disk at once. That is 32 MB, and delays heartbeats by some tens of milliseconds. Under load
-/// each message carries the proposals of one sync, so the leader can still be many syncs ahead.
+/// Limit on unacknowledged messages per follower. When a follower reconnects, raft reads the
+/// entries for this many messages from disk at once. That is 32 MB, and delays heartbeats by some
+/// tens of milliseconds. Under load each message carries the proposals of one sync, so the leader
+/// can still be many syncs ahead.
 const MAX_INFLIGHT_MESSAGES: usize = 32;
 
 // The messages in flight must fit in a lane. Otherwise the transport would drop some, and raft
@@ -34,26 +35,26 @@ const READ_RETRY: Duration = Duration::from_millis(500);
 pub struct ConsensusSettings {
     /// The directory of the raft log. It is created if it is missing.
     pub raft_dir: PathBuf,
-    /// Never 0.
+    /// This member's id. Never 0.
     pub member_id: u64,
     /// One tick of raft's clock.
     pub heartbeat: Duration,
-    /// At least two heartbeats.
+    /// Must be at least twice `heartbeat`.
     pub election_timeout: Duration,
     /// The maximum size of an encoded command (LIM-1).
     pub max_request_bytes: usize,
-    /// A command that takes longer to apply is logged.
+    /// A command that takes longer than this to apply is logged.
     pub slow_apply: Duration,
     /// Acknowledge writes before they are durable. Only for testing other software.
     pub unsafe_no_fsync: bool,
     /// Use raft's pre-vote before an election.
     pub pre_vote: bool,
-    /// The first election after a start need not wait a whole timeout.
+    /// If true, the first election after startup begins before a whole election timeout has passed.
     pub initial_election_tick_advance: bool,
     /// Remove all other members, and keep the data.
     pub is_forced_new: bool,
-    /// Entries between two flushes of the store; fewer if they are large. The log is
-    /// trimmed after each flush.
+    /// The number of entries between two flushes of the store. Large entries cause an earlier
+    /// flush. The log is trimmed after each flush.
     pub entries_per_flush: u64,
     /// The number of applied entries that the log keeps for lagging peers. With `None`, it keeps
     /// all entries since the previous flush.

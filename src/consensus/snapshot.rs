@@ -8,8 +8,8 @@ use raft::eraftpb::{Snapshot, SnapshotMetadata};
 use crate::machine::Machine;
 use crate::storage::StorageError;
 
-/// The sending side: asked by the drive thread when a member needs entries
-/// that the log no longer has. Must not block.
+/// Supplies snapshots on the sending side. The drive thread calls it when a peer needs entries that
+/// have been trimmed from the log. It must not block.
 pub trait SnapshotSource: Send {
     /// Returns a snapshot for the member with id `to`. If none is ready, returns `None`, and raft
     /// asks again at the next heartbeat.
@@ -21,7 +21,7 @@ pub trait SnapshotSource: Send {
     fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot>;
 }
 
-/// The receiving side: called by the apply thread, which owns the machine.
+/// Installs snapshots on the receiving side. The apply thread, which owns the machine, calls it.
 pub trait SnapshotInstaller: Send {
     /// Replaces the state of `machine` with the snapshot. The result must be durable on return,
     /// because the log is discarded next. May block. Nothing is staged or applied during the call.

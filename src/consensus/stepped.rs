@@ -17,7 +17,7 @@ use crate::machine::Machine;
 /// A member whose loops the caller runs step by step. See the [module documentation](self).
 pub struct Stepped {
     member: Assembled,
-    /// A write that the drive loop has not been told about.
+    /// A durable log write that has not been reported to the drive loop yet.
     unreported: Option<Persisted>,
 }
 
@@ -56,7 +56,7 @@ impl Stepped {
         self.member.drive.tick(false);
     }
 
-    /// Writes everything queued to the log. Returns whether there was anything.
+    /// Performs all queued log writes. Returns false if none was queued.
     pub fn write_log(&mut self) -> bool {
         assert!(
             self.unreported.is_none(),

@@ -131,7 +131,7 @@ async fn an_entry_of_a_later_release_stops_the_member() {
 
     let mut entry = Entry::default();
     (entry.index, entry.term) = (status.applied_index + 1, status.term);
-    // A header, and a field that no command has.
+    // This encodes a header, followed by a field number that this release does not know.
     entry.data = Bytes::from_static(&[0xa2, 0x06, 0x02, 0x08, 0x07, 0xfa, 0x7f, 0x00]);
     let wal = WalSettings::on_disk(&dir.path().join("raft"));
     let log = Wal::open(&wal, MEMBER, status.applied_index, 0).unwrap();
@@ -144,7 +144,7 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     assert_eq!(refused.unwrap_err(), ProposeError::Stopped);
 }
 
-/// Left to itself, RocksDB waits for the next write before it flushes a memtable that slows reads.
+/// When a memtable slows reads, RocksDB by itself would not flush it until the next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_in_writing_is_used_to_flush() {
     let member = new_member().await;
@@ -300,7 +300,7 @@ async fn after_a_failure_no_write_is_accepted() {
         let member = new_member().await;
         let consensus = member.consensus.clone();
         member.propose(put("k/before", "v")).await.unwrap();
-        // Failpoints are global, so the callback must spare the threads of other tests.
+        // Failpoints are global, so the callback must ignore the threads of other tests.
         let drive = member.threads().drive.as_ref().unwrap().thread().id();
         let apply = member.threads().apply.as_ref().unwrap().thread().id();
         let fails = move || {
@@ -371,7 +371,7 @@ impl SteppedFollower {
         self.stepped.drive();
     }
 
-    /// Writes what is queued for the log. Returns whether there was anything.
+    /// Performs all queued log writes. Returns false if none was queued.
     fn persist(&mut self) -> bool {
         let has_any = self.stepped.write_log();
         self.stepped.report_persisted();
@@ -380,8 +380,8 @@ impl SteppedFollower {
     }
 }
 
-/// When the log's disk stalls, its queue fills up. The drive loop must not wait for room in it,
-/// because the log writer may be waiting for room in the loop's inbox.
+/// When the log's disk stalls, the log writer's queue fills up. The drive loop must not block on
+/// that queue, because the log writer may itself be blocked on the drive loop's inbox.
 #[test]
 fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
     let mut follower = SteppedFollower::start();
@@ -417,7 +417,7 @@ fn the_apply_queue_is_bounded_in_bytes() {
         follower.follow(*index, data.clone());
         follower.persist()
     });
-    // One more entry is persisted than is queued, because the last one is not committed yet.
+    // The log has one entry more than the apply queue, because the last entry is not committed yet.
     assert_eq!(persisted.count(), ENTRIES + 1);
     follower.stepped.apply();
     follower.stepped.drive();

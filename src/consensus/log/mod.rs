@@ -17,8 +17,8 @@ use crate::machine::members::FIRST_APPLIED;
 use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use raft_engine::OldFiles;
 
-/// Opens, converts or creates the log of a member whose store has applied the entry with
-/// the given index and term. See [`Wal::open`] for `history_entries`.
+/// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
+/// that the store has applied. See [`Wal::open`] for `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
@@ -37,8 +37,8 @@ pub(super) fn open(
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
-    // The log has no entries that add the founding members. Trim its first entry, so that a joining
-    // member always gets a snapshot, which lists them.
+    // No log entry adds the founding members, so a joining member can learn of them only from a
+    // snapshot. Trimming the first entry forces the leader to send one.
     log.trim(FIRST_APPLIED.0.min(applied.0));
     Ok(log)
 }

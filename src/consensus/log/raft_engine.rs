@@ -35,10 +35,10 @@ const RESERVED: &str = ".raftlog.reserved";
 const FILE_HEADER_BYTES: usize = 69;
 const BATCH_HEADER_BYTES: usize = 16;
 
-/// raft-engine's files in a log's directory. Usually there are none.
+/// The files that raft-engine left in a log's directory. Usually there are none.
 pub(super) struct OldFiles<'a> {
     dir: &'a dyn Directory,
-    /// Sorted.
+    /// The file names, sorted.
     names: Vec<String>,
 }
 
@@ -113,7 +113,7 @@ impl<'a> OldFiles<'a> {
         let files: Vec<_> = names
             .filter_map(|name| Some((number(name, suffix)?, name)))
             .collect();
-        // Files before a gap are left over from an interrupted purge.
+        // Skip files before a gap in the numbering. An interrupted purge left them behind.
         let files = files
             .chunk_by(|a, b| a.0 + 1 == b.0)
             .next_back()
@@ -184,7 +184,8 @@ struct OldLog {
 
 impl OldLog {
     fn apply(&mut self, items: Vec<BatchItem>) {
-        // A crash may have left a copy incomplete, so copied entries must not truncate the log.
+        // An entry normally replaces all entries from its index on. A copied entry must not,
+        // because a crash may have happened before the later entries were copied.
         let is_copy = items
             .iter()
             .any(|item| matches!(item, BatchItem::PartialCopy));

@@ -1,5 +1,5 @@
-//! Tests a log that disagrees with the store, raft's view of a real log, and the conversion of
-//! raft-engine logs.
+//! Tests three things: opening a log that disagrees with the store, reading a real log through
+//! raft's interface, and converting raft-engine logs.
 
 use std::fs;
 use std::ops::Range;
@@ -94,9 +94,9 @@ fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
     }
 }
 
-/// The base of the log in `tests/data/raft-engine`, which raft-engine 0.4.2 wrote with
-/// files of 1 KB. It was cleared once, and has rewritten entries, replaced entries and a
-/// recycled last file.
+/// The base of the log in `tests/data/raft-engine`, which raft-engine 0.4.2 wrote with files of
+/// 1 KB. That log was cleared once, and has rewritten entries, replaced entries and a recycled last
+/// file.
 const OLD_BASE: (u64, u64) = (300, 3);
 
 /// Copies the log in `tests/data/raft-engine`. Returns the paths of its `.raftlog` files in order.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Consensus, Proposal, Reader, Waiter};
 
 thread_local! {
-    /// Set during [`ProposalBatch::collect`].
+    /// This thread's current batch. It is set only while [`ProposalBatch::collect`] runs.
     static CURRENT: RefCell<Option<Box<Collected>>> = const { RefCell::new(None) };
 }
 

@@ -35,7 +35,7 @@ impl Permits {
     /// Takes the permits for a command of this size. Dropping the result returns them.
     ///
     /// # Errors
-    /// `TooManyRequests` when too much is waiting already.
+    /// `TooManyRequests` when the limit on waiting commands is reached.
     pub(super) async fn acquire(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ProposeError> {
         let needed = u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(PERMITS);
         let needed = needed.clamp(1, PERMITS);
@@ -70,7 +70,7 @@ mod tests {
                 tokio::spawn(async move { permits.acquire(LARGE_BYTES).await.map(drop) })
             })
             .collect();
-        // The tasks run while this one yields.
+        // Yield until the spawned tasks have taken all permits for waiting.
         while permits.waiting.available_permits() > 0 {
             tokio::task::yield_now().await;
         }

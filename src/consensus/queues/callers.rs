@@ -1,7 +1,8 @@
 //! Proposals and readers that the drive loop has not taken yet.
 //!
 //! Only the first item in a queue wakes the loop. While the log is being synced, the proposal queue
-//! is *muted*: it does not wake the loop, which checks it after the sync.
+//! is *muted*: new proposals do not wake the loop, because the loop checks the queue after the sync
+//! anyway.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -52,7 +53,7 @@ struct QueueState<T> {
     is_closed: bool,
 }
 
-/// Why an item was not taken.
+/// Why the queue refused an item.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::consensus) enum Refused {
     Full,

@@ -39,7 +39,7 @@ struct ChannelState<T> {
     has_receiver: bool,
 }
 
-/// The other side has been dropped.
+/// The other end of the channel has been dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::consensus) struct Disconnected;
 
@@ -108,7 +108,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// The number of free slots. If there is only one sender, they stay free until it sends.
+    /// The number of free slots. A channel's only sender can rely on them staying free.
     pub(in crate::consensus) fn room(&self) -> usize {
         self.0
             .capacity

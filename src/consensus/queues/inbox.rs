@@ -21,7 +21,8 @@ pub(in crate::consensus) const MAX_MESSAGES: usize = 4096;
 /// queue would not help a drive loop that is this far behind.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
-/// Room for peers' messages plus events from local threads. Local threads block if it is full.
+/// The inbox's capacity: the peers' messages plus some events from local threads. A local thread
+/// blocks if the inbox is full.
 pub(in crate::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
 
 /// Everything that the drive loop reacts to, besides the clock.
@@ -48,14 +49,14 @@ pub(in crate::consensus) enum DriveEvent {
     Received(Received),
     /// The last message to this peer was not sent.
     Unreachable(u64),
-    /// A snapshot has reached a peer, or has failed.
+    /// A snapshot transfer to a peer has succeeded or failed.
     SnapshotSent {
         id: u64,
         ok: bool,
     },
     /// A peer says that this member has been removed.
     Removed,
-    /// Finish the work in flight, and end.
+    /// Tells the drive loop to finish the work in flight and exit.
     Stop,
 }
 
@@ -118,7 +119,7 @@ impl InboxUsage {
     }
 }
 
-/// A message of a peer. It counts against the limits until it is dropped or taken.
+/// A message from a peer. It counts against the inbox's limits until it is dropped or taken.
 pub(in crate::consensus) struct Received {
     message: Message,
     bytes: usize,
@@ -145,7 +146,7 @@ impl PeerInbox {
         }
     }
 
-    /// Queues a message of a peer.
+    /// Queues a message from a peer.
     pub fn step(&self, message: Message) -> Result<(), Full> {
         let bytes = message.entries.iter().map(|entry| entry.data.len()).sum();
         if !self.usage.reserve(bytes) {
@@ -159,7 +160,7 @@ impl PeerInbox {
         self.send(DriveEvent::Received(received))
     }
 
-    /// The last message to this peer could not be sent.
+    /// Reports that the last message to this peer could not be sent.
     pub fn unreachable(&self, id: u64) {
         // Losing this report is harmless: raft notices the missing message at the next heartbeat.
         let _ = self.send(DriveEvent::Unreachable(id));
@@ -175,7 +176,7 @@ impl PeerInbox {
 
     /// Reports that, according to a peer, this member has been removed.
     pub fn removed(&self) {
-        // If this is lost, the peer repeats it after our next message.
+        // Losing this event is harmless: the peer reports the removal again after our next message.
         let _ = self.send(DriveEvent::Removed);
     }
 

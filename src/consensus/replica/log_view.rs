@@ -1,7 +1,7 @@
 //! Raft's view of the log: the stored entries, followed by recent ones in memory.
 //!
-//! An entry stays in memory until it is durable and committed. The proposer's permits and
-//! raft's window of messages bound the size of those entries.
+//! An entry stays in memory until it is durable and committed. The total size of those entries is
+//! bounded by the proposer's permits and by raft's limit on messages in flight.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -13,8 +13,7 @@ use crate::consensus::snapshot::SnapshotSource;
 
 /// Reads persisted entries.
 pub trait StoredLog {
-    /// The entries `[low, high)`, or as many of the first ones as fit in
-    /// `max_bytes` (at least one).
+    /// Reads the entries `[low, high)`. Stops early at `max_bytes`, but returns at least one entry.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, raft::Error>;
 
     fn term(&self, index: u64) -> Result<u64, raft::Error>;
@@ -40,7 +39,8 @@ pub(in crate::consensus) struct LogView<L> {
     truncated: (u64, u64),
     last_index: u64,
     recent: VecDeque<Entry>,
-    /// Raft's recent requests for snapshots: the receiver, and the offered index if any.
+    /// Raft's recent requests for snapshots. Each is the receiver's id and, if a snapshot was
+    /// offered, that snapshot's index.
     asked: RefCell<Vec<(u64, Option<u64>)>>,
 }
 
@@ -80,7 +80,7 @@ impl<L: StoredLog> LogView<L> {
         self.applied.0 = self.applied.0.max(index);
     }
 
-    /// Sets the members after an applied change.
+    /// Sets the member list after a membership change has been applied.
     pub(in crate::consensus) fn set_conf(&mut self, conf: ConfState) {
         self.applied.1 = conf;
     }
@@ -110,7 +110,7 @@ impl<L: StoredLog> LogView<L> {
         }
     }
 
-    /// Hides the entries up to `truncated`.
+    /// Hides the entries up to the given index and term from raft.
     pub(in crate::consensus) fn truncate(&mut self, truncated: (u64, u64)) {
         if truncated.0 > self.truncated.0 {
             self.truncated = truncated;

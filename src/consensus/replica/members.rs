@@ -11,12 +11,12 @@ pub(super) struct PendingConf {
     pub(super) index: u64,
     /// The number of the log write that persists a commit index of at least `index`.
     pub(super) write: u64,
-    /// The resulting members, once the machine has applied the change.
+    /// The new member list. `None` until the machine has applied the change.
     pub(super) decided: Option<Conf>,
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// Reports the members after the machine has applied the change at `index`.
+    /// Records the member list that the machine has after applying the change at `index`.
     pub fn conf_applied(&mut self, index: u64, conf: Conf) {
         let pending = self.pending_confs.iter_mut();
         for pending in pending.filter(|pending| pending.index == index) {
@@ -47,8 +47,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         voters.contains(self.id) && voters.ids().len() == 1
     }
 
-    /// Gives raft the changes that the machine has applied and whose commit index is
-    /// durable.
+    /// Passes membership changes to raft. A change is passed once the machine has applied it and a
+    /// commit index that covers it is durable.
     pub(super) fn apply_confs(&mut self) {
         while let Some(pending) = self.pending_confs.front()
             && pending.write <= self.writes.persisted
@@ -103,7 +103,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         best.map(|(&id, _)| id)
     }
 
-    /// Whether raft can safely become the leader now.
+    /// Whether this member can safely start an election and become the leader now.
     pub(super) fn may_campaign(&self) -> bool {
         let is_log_durable =
             self.is_persisted() && self.node.raft.raft_log.unstable_entries().is_empty();
@@ -111,10 +111,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
-    /// id. Raft would wait for up to two timeouts. The early retry helps after a split vote, and
-    /// when the only electable member asked for votes before the others' leader lease expired. This
-    /// requires pre-vote: otherwise each retry would raise the term and reset the other voters'
-    /// election timers.
+    /// id. Raft would wait for up to two timeouts. The early retry helps after a split vote. It
+    /// also helps when the voters ignored the only electable member because they had recently heard
+    /// from the old leader. Retrying early requires pre-vote: otherwise each retry would raise the
+    /// term and reset the other voters' election timers.
     pub(super) fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
         let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
@@ -151,7 +151,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Becomes a follower. Messages that were queued as the leader are still sent at once.
+    /// Becomes a follower. Messages that this member queued while it led are still sent at once.
     fn step_down(&mut self) {
         self.urgent.append(&mut self.node.raft.msgs);
         let term = self.node.raft.term;

@@ -60,7 +60,7 @@ use writes::WriteNumbers;
 /// or 32,768 entries.
 const MAX_POSTPONED_TRIMS: u32 = 16;
 
-/// One allocation holds the ids of 512 proposals.
+/// The size of the buffer for entry contexts. It holds the ids of 512 proposals.
 const CONTEXT_BLOCK_BYTES: usize = 4096;
 
 /// A caller that waits for a reply.
@@ -98,8 +98,9 @@ pub struct Proposal<W> {
 /// An encoded command.
 pub enum Payload {
     Command(Bytes),
-    /// A membership change, which the machine may still refuse. `kind` and `member_id` only
-    /// describe the entry: raft gets its members from the machine's resulting list.
+    /// A membership change, which the machine may still refuse. `kind` and `member_id` are stored
+    /// in the entry for information only. Raft does not act on them: after the machine has applied
+    /// `command`, raft is given the machine's member list.
     ConfChange {
         kind: ConfChangeType,
         member_id: u64,
@@ -124,7 +125,8 @@ pub struct Replica<L: StoredLog, W, R> {
     has_pre_vote: bool,
     read_retry_ticks: u64,
     tick: u64,
-    /// Commands not yet given to raft, which would drop them while there is no leader.
+    /// Commands not yet given to raft. They wait here while there is no leader, because raft would
+    /// drop them.
     queued: Vec<Entry>,
     /// Membership changes not yet given to raft. The leader accepts only one at a time.
     queued_confs: VecDeque<Entry>,
@@ -140,7 +142,7 @@ pub struct Replica<L: StoredLog, W, R> {
     /// The tick of each peer's last message.
     heard: FxHashMap<u64, u64>,
     pending_confs: VecDeque<PendingConf>,
-    /// The index of the last entry that was handed out to be applied.
+    /// The index of the last entry that was passed on for the machine to apply.
     last_sent_to_apply: u64,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
@@ -149,7 +151,8 @@ pub struct Replica<L: StoredLog, W, R> {
     writes: WriteNumbers,
     /// The current term and vote.
     vote: (u64, u64),
-    /// The tick at which the pending writes last made progress. `None` if no write is pending.
+    /// The tick since which this member has been waiting for a log write to finish. It is reset
+    /// each time a write finishes, and is `None` if no write is pending.
     waiting_since: Option<u64>,
     /// The number of the log write that belongs to the snapshot being installed, if any.
     installing: Option<u64>,
@@ -259,7 +262,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.reads.add(readers);
     }
 
-    /// Everything up to `index` has been applied.
+    /// Tells raft that the machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
         let unknown = self.pending_confs.front().map(|pending| pending.index - 1);
@@ -303,13 +306,14 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Trims raft's view of the log after the store was flushed up to `applied`. Returns the index
     /// and term of the last trimmed entry, or `None` if nothing can be trimmed yet.
     pub fn trim(&mut self, applied: u64) -> Option<(u64, u64)> {
-        // Never trim past raft's own applied index: it reads the later entries before an election.
+        // Never trim past raft's own applied index, because raft reads the entries after that index
+        // before it starts an election.
         self.applied(applied);
         let applied = applied.min(self.node.raft.raft_log.applied);
         let mut index = applied;
         if !self.is_alone() {
-            // Keep more than a restart needs, so that a slightly lagging peer needs no
-            // snapshot.
+            // Keep some entries that the store already contains, so that a slightly lagging peer
+            // can catch up without a snapshot.
             let previous_flush = std::mem::replace(&mut self.last_flushed, applied);
             let wanted = self.catch_up_entries;
             index = wanted.map_or(previous_flush, |entries| applied.saturating_sub(entries));
@@ -362,7 +366,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         })
     }
 
-    /// How many members this one sends heartbeats to.
+    /// The number of peers to which this member sends heartbeats.
     pub fn followers(&self) -> usize {
         match self.is_leader() {
             true => self.node.raft.prs().iter().count() - 1,

@@ -13,7 +13,7 @@ pub struct ReadyOutput<W, R> {
     pub messages: Vec<Message>,
     pub write: Option<LogWrite>,
     pub apply: ApplyWork<W, R>,
-    /// Readers that must fail because the leader changed during their round.
+    /// Readers that must fail because the leader changed while they waited for a read index.
     pub failed_reads: Vec<R>,
     /// The new leader, role and term, if any of them has changed.
     pub role: Option<Role>,
@@ -85,9 +85,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         !self.urgent.is_empty() || (!self.is_installing() && self.node.has_ready())
     }
 
-    /// Sends the latest heartbeat response during a snapshot install, while raft's other output
-    /// waits. The leader may need this member for its quorum, and the response promises nothing
-    /// about the disk. Only one is sent per tick, because each makes the leader repeat an append.
+    /// During a snapshot install, sends the latest heartbeat response although raft's other output
+    /// is held back. The leader may need this member for its quorum, and a heartbeat response does
+    /// not claim that anything is durable. At most one response is sent per tick, because each
+    /// makes the leader repeat an append.
     pub(super) fn answer_last_heartbeat(&mut self) {
         let responses = self.node.raft.msgs.extract_if(.., |message| {
             message.get_msg_type() == MessageType::MsgHeartbeatResponse
@@ -95,7 +96,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.urgent.extend(responses.last());
     }
 
-    /// The write with this number is durable, and so are all earlier ones.
+    /// Records that the log write with this number is durable, along with all earlier writes.
     pub fn persisted(&mut self, number: u64) {
         self.writes.persisted = number;
         self.waiting_since = (!self.is_persisted()).then_some(self.tick);
@@ -132,8 +133,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             hard_state: None,
             messages: ready.take_persisted_messages(),
         };
-        // Raft assumes that a leader's vote is durable, and lets it send at once. A sole voter's
-        // vote may not be durable yet, so its messages then wait for the write.
+        // Raft lets a leader send at once, assuming that its vote is durable. A sole voter can lead
+        // before its vote is durable, and its messages must then wait for the log write.
         match self.writes.is_vote_persisted() {
             true => output.messages.append(&mut ready.take_messages()),
             false => write.messages.append(&mut ready.take_messages()),

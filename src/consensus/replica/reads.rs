@@ -14,21 +14,21 @@ pub(super) struct ReadRounds<R> {
     run: u64,
     /// The sequence number of the last read index request.
     last_request: u64,
-    /// The readers for the next round.
+    /// The readers that wait for the next round to begin.
     waiting: Vec<R>,
     round: Option<Round<R>>,
     /// The number of ticks that readers have waited for a round to begin.
     stalled_ticks: u64,
 }
 
-/// Readers whose request has been sent.
+/// The readers for which a read index request has been sent.
 struct Round<R> {
     readers: Vec<R>,
     /// The number of the round's first request. A response to this or any later request ends the
     /// round, because all of them were sent after the readers arrived.
     first_request: u64,
     asked_at_tick: u64,
-    /// The leader and term at the first request.
+    /// The leader and the term when the round's first request was sent.
     asked: (u64, u64),
 }
 
@@ -52,7 +52,7 @@ impl<R> ReadRounds<R> {
         }
     }
 
-    /// Whether a round could begin.
+    /// Whether a round can begin: readers are waiting, and no round is running.
     pub(super) fn is_due(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()
     }
@@ -61,7 +61,7 @@ impl<R> ReadRounds<R> {
         self.round.is_none() && self.waiting.is_empty()
     }
 
-    /// Begins a round, and returns its first context.
+    /// Begins a round, and returns the context for its first read index request.
     pub(super) fn begin(&mut self, leader: u64, term: u64, tick: u64) -> Vec<u8> {
         let context = self.next_context();
         self.stalled_ticks = 0;
@@ -129,7 +129,7 @@ impl<R> ReadRounds<R> {
         words.iter().flat_map(|word| word.to_be_bytes()).collect()
     }
 
-    /// The request number, if the context is from this run.
+    /// Extracts the request number. Returns `None` unless this run of the member made the context.
     fn request_of(&self, context: &[u8]) -> Option<u64> {
         let rest = context.strip_prefix(&self.member_id.to_be_bytes())?;
         let request = rest.strip_prefix(&self.run.to_be_bytes())?;

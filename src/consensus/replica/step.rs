@@ -13,12 +13,12 @@ use crate::machine::version;
 /// Size limit for the commands forwarded to the leader in one message. Appends use the same value.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
 
-/// Limits on held messages: a few full batches per peer. Messages beyond them are dropped.
+/// Limits on held messages: a few full batches per peer. Further messages are dropped.
 const MAX_HELD_MESSAGES: usize = 256;
 const MAX_HELD_BYTES: usize = 16 << 20;
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// Handles a message of a peer.
+    /// Handles a message from a peer.
     pub fn step(&mut self, message: Message) {
         if message.to != self.id {
             return;
@@ -48,7 +48,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// The last message to a peer was not sent.
+    /// Tells raft that the last message to this peer could not be sent.
     pub fn unreachable(&mut self, id: u64) {
         self.node.report_unreachable(id);
     }
@@ -141,7 +141,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         self.held_bytes = 0;
         for (came_at, message) in std::mem::take(&mut self.held) {
-            // Drop older messages: the caller has given up, or the sender knows a newer leader.
+            // Drop a message that was held for more than two election timeouts. By then its caller
+            // has given up, or its sender knows of a newer leader.
             if self.tick <= came_at + 2 * self.election_ticks {
                 self.step_or_hold(came_at, message);
             }

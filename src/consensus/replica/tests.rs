@@ -50,9 +50,9 @@ struct Member {
     reads: Vec<(u64, Name)>,
     failed_reads: Vec<Name>,
     writes: VecDeque<LogWrite>,
-    /// Writes become durable at once.
+    /// If true, writes become durable at once.
     is_disk_fast: bool,
-    /// The machine accepts membership changes at once.
+    /// If true, the machine accepts membership changes at once.
     is_conf_decided: bool,
     undecided: VecDeque<(u64, ConfChange)>,
 }
@@ -415,7 +415,7 @@ fn a_leader_cut_off_answers_no_reader() {
 #[test]
 fn a_read_waits_only_for_the_first_commit_of_the_term() {
     let mut group = Group::led(3);
-    // The second leader is elected, but its first entry does not arrive.
+    // Member 2 becomes the leader, but its first entry does not reach the other members.
     group.cut = vec![1];
     group.lost = Some(MsgAppend);
     group.elect(2);
@@ -518,7 +518,8 @@ fn a_refused_membership_change_does_not_block_the_next() {
         group.at(id).is_conf_decided = false;
     }
     group.at(1).propose_conf(7, AddNode, 4);
-    // Raft would refuse these two while the first change is pending. Member 2 forwards the last.
+    // Raft would refuse the next two changes while the first is pending. The last change is
+    // proposed on a follower, which forwards it.
     group.at(1).propose_conf(8, RemoveNode, 3);
     group.at(2).propose_conf(9, AddLearnerNode, 5);
     group.settle();
@@ -635,7 +636,7 @@ fn a_leader_whose_disk_stalls_steps_down_without_a_successor() {
     let mut group = Group::led(3);
     group.at(1).is_disk_fast = false;
     group.write(1);
-    // The others respond, but do not take over.
+    // The followers respond, but never get the message that tells them to take over.
     group.lost = Some(MsgTimeoutNow);
     group.ticks(1, 3 * ELECTION_TICKS);
     assert!(!group.at(1).replica.is_leader());
@@ -732,7 +733,8 @@ fn the_last_voter_left_does_not_win_before_its_log_is_durable() {
     assert_eq!(group.at(2).answered(), [8]);
 }
 
-/// A voter that sent earlier could lead the same term again after a crash, with different entries.
+/// If the voter sent entries before its vote was durable, it could crash and then lead the same
+/// term again with different entries.
 #[test]
 fn a_sole_voter_tells_its_learner_nothing_before_its_vote_is_durable() {
     let all = conf(&[1], &[2]);

@@ -18,7 +18,7 @@ pub(super) struct Transfers {
 
 #[derive(Debug)]
 struct TransferProgress {
-    /// The receiver needs the entries after this one.
+    /// The receiver needs the entries after this index.
     index: u64,
     stage: TransferStage,
 }
@@ -84,7 +84,7 @@ impl Transfers {
         indexes.min().unwrap_or(u64::MAX)
     }
 
-    /// Called when this member stops leading.
+    /// Forgets all transfers. Called when this member stops leading.
     pub(super) fn clear(&mut self) {
         self.by_receiver.clear();
     }

@@ -45,7 +45,7 @@ impl LogWrite {
 pub(super) struct WriteNumbers {
     /// The last `Ready` taken from raft.
     pub(super) ready: u64,
-    /// The last write given to the caller.
+    /// The last write that was handed out to be persisted.
     pub(super) issued: u64,
     /// The last write that is durable.
     pub(super) persisted: u64,

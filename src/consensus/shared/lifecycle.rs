@@ -18,10 +18,10 @@ enum Stage {
 
 pub(in crate::consensus) struct Lifecycle {
     stage: watch::Sender<Stage>,
-    /// Whether `stage` is past `Running`. Cheap enough for every request.
+    /// Whether `stage` is past `Running`. This copy is cheap enough to read on every request.
     is_stopped: AtomicBool,
-    /// True once an entry of the current term is applied, which makes all writes from before the
-    /// restart visible. A member that has peers starts with true.
+    /// True once an entry of the current term is applied, so that all writes from before this
+    /// process started are visible. For a member with peers, it is true from the start.
     has_caught_up: AtomicBool,
     catching_up: watch::Sender<bool>,
 }
@@ -63,7 +63,7 @@ impl Lifecycle {
         self.enter(Stage::Stopping);
     }
 
-    /// Returns whether the stage has changed.
+    /// Advances to `stage`, and returns whether the stage has changed.
     fn enter(&self, stage: Stage) -> bool {
         self.is_stopped.store(true, Ordering::Release);
         self.stage.send_if_modified(|current| {

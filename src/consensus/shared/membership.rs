@@ -13,7 +13,7 @@ pub(in crate::consensus) struct Membership {
     member_id: u64,
     is_learner: AtomicBool,
     is_alone: AtomicBool,
-    /// The last term whose first entry is applied, or 0 if this member is not alone.
+    /// The latest term whose first entry has been applied, or 0 if this member has peers.
     alone_term: AtomicU64,
     removed: watch::Sender<bool>,
 }
@@ -40,7 +40,7 @@ impl Membership {
         self.member_id
     }
 
-    /// `opened_term` is the last term whose first entry is applied.
+    /// Records a new member list. `opened_term` is the latest term whose first entry is applied.
     pub(in crate::consensus) fn set(&self, conf: &Conf, opened_term: u64) {
         let is_alone = conf.voters == [self.member_id] && conf.learners.is_empty();
         let alone_term = if is_alone { opened_term } else { 0 };
@@ -51,7 +51,7 @@ impl Membership {
         metrics::SERVER_IS_LEARNER.set(i64::from(is_learner));
     }
 
-    /// Whether the machine knows no other member.
+    /// Whether this is the only member in the machine's member list.
     pub(in crate::consensus) fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
     }

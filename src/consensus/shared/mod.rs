@@ -6,7 +6,7 @@
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | whether it has caught up, is stopping, or has failed |
 //!
-//! This file has the checks that need more than one of them.
+//! This file has the checks that need state from more than one of those files.
 
 mod lifecycle;
 mod membership;

@@ -26,7 +26,7 @@ pub struct GroupStatus {
 pub(in crate::consensus) struct RaftStatus {
     leader: AtomicU64,
     term: AtomicU64,
-    /// The term that this member leads, or 0.
+    /// The current term if this member is the leader, and 0 otherwise.
     leading_term: AtomicU64,
     /// A sequence lock for the three fields above.
     role_version: AtomicU64,
@@ -155,8 +155,8 @@ impl RaftStatus {
         self.out_of_contact_millis.store(now, Ordering::Release);
     }
 
-    /// Whether the leader was elected within `before_millis` after `start`, as in etcd's
-    /// `parseProposeCtxErr`.
+    /// Whether the current leader was elected after `start`, but less than `before_millis`
+    /// milliseconds after it. etcd's `parseProposeCtxErr` makes the same check.
     pub(in crate::consensus) fn lost_leader_since(
         &self,
         start: Instant,

@@ -25,7 +25,7 @@ use crate::proto::etcdserverpb::{Member as MemberRow, PutRequest, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{self, Engine, StorageError, copy_dir};
 
-/// Polls `check` until it returns a value. The limit is generous, for busy machines.
+/// Polls `check` until it returns a value. The timeout is long, to allow for busy machines.
 pub(crate) async fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -217,7 +217,7 @@ impl Member {
         self.dir.clone()
     }
 
-    /// Stops the member and returns its files as a kill would have left them.
+    /// Stops the member, and returns a copy of its files as `kill -9` would have left them.
     pub(super) fn crash(self) -> Arc<TempDir> {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(self.dir.path(), copy.path());
@@ -280,7 +280,7 @@ impl SnapshotReceiver for NoSnapshots {
     }
 }
 
-/// Offers a snapshot without data at the applied index.
+/// Offers a snapshot that has the applied index and contains no data.
 pub(crate) struct AppliedSnapshot;
 
 impl SnapshotSource for AppliedSnapshot {

@@ -168,7 +168,7 @@ impl Cluster {
         dir
     }
 
-    /// Stops the members in parallel, because a leader waits for its successor.
+    /// Stops the members in parallel, because a leader that is stopping waits for a successor.
     fn stop_all(self) {
         std::thread::scope(|scope| {
             for member in self.members.into_values() {
@@ -242,8 +242,8 @@ impl Cluster {
     }
 }
 
-/// A writer puts new keys through random members. Readers check through random members that
-/// the last acknowledged key is there.
+/// The background load of a test. A writer puts new keys, and readers check that the last
+/// acknowledged key exists. Each request goes to a random member.
 #[derive(Default)]
 struct Load {
     clients: Mutex<BTreeMap<u64, Client>>,
@@ -453,7 +453,7 @@ async fn a_learner_follows_and_is_promoted() {
     cluster[2].expect("k", "w").await;
     let status = cluster[2].consensus.status();
     assert!(status.is_learner && status.leader == first, "{status:?}");
-    // The learner may apply an entry before the leader has its acknowledgement.
+    // The learner may apply an entry before its acknowledgement reaches the leader.
     let consensus = &cluster[1].consensus;
     loop {
         let progress = consensus.progress(2).await.unwrap().unwrap();

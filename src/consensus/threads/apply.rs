@@ -41,8 +41,8 @@ use crate::storage::StorageError;
 /// and make the first reply of the batch wait longer.
 const MAX_STAGED_BYTES: usize = 4 << 20;
 
-/// The store is flushed after this many bytes of entries. After a crash, up to this much is applied
-/// again, at about 100 MB/s.
+/// The store is flushed after this many bytes of entries. After a crash, up to this many bytes are
+/// applied again, at about 100 MB/s.
 const BYTES_PER_FLUSH: usize = 32 << 20;
 
 /// Under load, one step of background work runs after this many batches. This lets a compaction
@@ -84,13 +84,13 @@ pub(super) struct Applier {
     installer: Box<dyn SnapshotInstaller>,
     flusher: Sender<u64>,
     shared: Arc<SharedState>,
-    /// A command that takes longer is logged.
+    /// A command that takes longer than this to apply is logged.
     slow_apply: Duration,
     times: ApplyTimes,
     entries_per_flush: u64,
-    /// Outcomes that wait for the commit.
+    /// Replies that are held until the staged changes are committed.
     replies: Vec<(oneshot::Sender<Outcome>, Outcome)>,
-    /// The merged permits of the callers in `replies`. Releasing them locks the semaphore once.
+    /// The permits of all callers in `replies`, merged so that releasing them takes only one lock.
     permits: Option<OwnedSemaphorePermit>,
     /// The Tokio runtime on which the callers run. `None` in a simulation.
     pub(super) runtime: Option<Handle>,
@@ -120,8 +120,8 @@ impl Applier {
         flusher: Sender<u64>,
         shared: Arc<SharedState>,
     ) -> Applier {
-        // A new member flushes after its first entry. Without that flush, a restart could not
-        // distinguish a lost log from one that was never created.
+        // A new member flushes after its first entry. Without that flush, the next startup could
+        // not distinguish a lost log from one that was never created.
         let is_new = machine.applied() == FIRST_APPLIED;
         Applier {
             machine,
@@ -144,7 +144,7 @@ impl Applier {
             entries_since_flush: 0,
             bytes_since_flush: if is_new { BYTES_PER_FLUSH } else { 0 },
             batches_since_step: 0,
-            // A compaction may have been interrupted by the last stop.
+            // A compaction may have been in progress when the member last stopped.
             has_background_work: true,
         }
     }
@@ -165,7 +165,7 @@ impl Applier {
         self.readers.clear();
     }
 
-    /// Applies batches until the write is large enough, and commits it.
+    /// Applies batches until enough changes are staged, and then commits them in one write.
     pub(super) fn apply_group(
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
@@ -222,8 +222,8 @@ impl Applier {
         Ok(has_changes)
     }
 
-    /// Replaces the store by a received snapshot. Callers that wait for an entry within
-    /// the snapshot get no reply.
+    /// Replaces the store with a received snapshot. If the snapshot covers the entry of a waiting
+    /// proposal, that proposal's caller gets no reply.
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), ApplyFailure> {
         self.commit()?;
         metrics::SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL.set(1);
@@ -263,8 +263,8 @@ impl Applier {
         self.apply_command(entry, waiter)
     }
 
-    /// The machine applies the command inside the `ConfChange`. Raft gets the resulting
-    /// member list, and the change's own type and node id are ignored.
+    /// Applies the command that is wrapped in a `ConfChange`. Raft is then given the machine's new
+    /// member list. The type and node id of the `ConfChange` itself are ignored.
     fn apply_conf_change(
         &mut self,
         entry: Entry,
@@ -320,8 +320,8 @@ impl Applier {
         (self.on_effects)(&effects);
         let applied = self.machine.applied();
         if self.has_opened_term || !self.confs.is_empty() {
-            // This must happen before raft or a caller learns of a second member, because reads
-            // skip the read index while this member counts as alone.
+            // Update the shared membership before raft or a caller learns of a second member,
+            // because reads skip the read index while this member counts as alone.
             self.shared
                 .membership
                 .set(&self.machine.conf(), self.opened_term);
@@ -348,14 +348,15 @@ impl Applier {
         Ok(())
     }
 
-    /// Sends the replies. If there are several, one task on the callers' runtime sends them all.
-    /// Sent from this thread, each would wake its connection and cause a separate socket write.
+    /// Sends the replies. If there are several, one task on the callers' runtime sends them all. If
+    /// this thread sent them, each reply would wake its connection and cause a separate socket
+    /// write.
     fn send_replies(&mut self) {
         let count = self.replies.len();
         let replies = std::mem::replace(&mut self.replies, Vec::with_capacity(count));
         let send = || {
             for (reply, outcome) in replies {
-                // Fails if the caller has given up.
+                // Sending fails if the caller has given up.
                 let _ = reply.send(outcome);
             }
         };
@@ -376,11 +377,11 @@ impl Applier {
     }
 
     fn notify(&self, event: DriveEvent) {
-        // Fails when the drive loop has ended.
+        // Sending fails only if the drive loop has ended.
         let _ = self.drive.send(event);
     }
 
-    /// Requests a flush when enough has been applied.
+    /// Requests a flush of the store once enough entries or bytes have been applied.
     fn flush_if_due(&mut self, applied: u64) {
         let has_few_entries = self.entries_since_flush < self.entries_per_flush;
         if has_few_entries && self.bytes_since_flush < BYTES_PER_FLUSH {
@@ -391,7 +392,8 @@ impl Applier {
                 self.entries_since_flush = 0;
                 self.bytes_since_flush = 0;
             }
-            // If the trimmer is busy, the next commit asks again. If it failed, the member stops.
+            // If the trim thread is busy, the next commit repeats the request. If that thread has
+            // failed, the member is stopping anyway.
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }
     }

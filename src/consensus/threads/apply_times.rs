@@ -1,4 +1,4 @@
-//! Metrics of applying: the duration of each kind of command, and of compactions.
+//! Metrics for how long each kind of command takes to apply, and how long compactions take.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

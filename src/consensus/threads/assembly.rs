@@ -40,8 +40,8 @@ pub struct MemberParts {
     pub events: Events,
     pub links: Links,
     pub on_effects: Box<dyn FnMut(&Effects) + Send>,
-    /// The ids of proposals and read requests count up from here. They must not collide with those
-    /// of another member, or of an earlier run of this one.
+    /// The ids of proposals and read requests count up from this value. They must not collide with
+    /// the ids that another member uses, or that this member used before a restart.
     pub first_id: u64,
 }
 
@@ -177,8 +177,9 @@ fn initial_conf(
     }
     let mut conf = machine.conf();
     if conf.voters.is_empty() && log.last_index() > 0 {
-        // In the earliest data directories, a single member added itself through a log entry. This
-        // cannot be a joining member, which has no entries before its first snapshot.
+        // This is one of the earliest data directories, in which a single member added itself
+        // through a log entry. It cannot belong to a joining member, because a joining member has
+        // no entries before its first snapshot.
         conf.voters.push(settings.member_id);
     }
     Ok(conf)

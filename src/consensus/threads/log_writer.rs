@@ -50,7 +50,7 @@ impl LogWriter {
         while let Ok(first) = queue.recv()
             && let Some(persisted) = self.write(queue.try_iter().fold(first, LogWrite::merge))
         {
-            // Fails when the drive loop has ended.
+            // Sending fails only if the drive loop has ended.
             let _ = drive.send(DriveEvent::Persisted(persisted));
         }
     }
@@ -78,7 +78,8 @@ impl LogWriter {
     }
 
     /// Reports a slow sync. In etcd, operators notice a slow disk through slow applies and late
-    /// heartbeats. In stele neither waits for a sync, so the sync itself must raise the warning.
+    /// heartbeats. In stele neither applies nor heartbeats wait for a sync, so the sync itself must
+    /// raise the warning.
     fn report_if_slow(&self, took: Duration) {
         if took > self.slow_apply {
             metrics::SERVER_SLOW_APPLY_TOTAL.inc();

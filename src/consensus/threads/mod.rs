@@ -36,7 +36,7 @@ use crate::wal::{Wal, WalSettings};
 use assembly::{Assembled, Links, MemberParts, assemble, open_log};
 use trim::Trimmer;
 
-/// The threads behind [`Consensus`]. Dropping it stops them.
+/// The threads behind [`Consensus`]. Dropping this value stops them.
 pub struct Threads {
     drive_inbox: Sender<DriveEvent>,
     pub(super) drive: Option<Thread<()>>,
@@ -76,7 +76,7 @@ pub fn start(
         events,
         links,
         on_effects,
-        // The first id is random. One based on the clock or the member id could collide, because
+        // The first id is random. An id based on the clock or the member id could collide, because
         // clocks can go back and member ids can be close together.
         first_id: rand::random(),
     };
@@ -133,7 +133,7 @@ impl Threads {
 
     fn join_all(&mut self) {
         self.shared.lifecycle.begin_stop();
-        // Fails when the drive loop has ended by itself.
+        // Sending fails only if the drive loop has already ended.
         let _ = self.drive_inbox.send(DriveEvent::Stop);
         // Each thread exits once the thread that feeds its queue has exited.
         join(self.drive.take());

@@ -4,7 +4,7 @@
 //! flush began are then durable without the log (invariant 9). The drive loop trims those
 //! that no peer needs, and this thread deletes their segments the next time it wakes.
 //!
-//! A flush writes some tens of megabytes. Neither applying nor the log waits for it.
+//! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,9 +93,10 @@ impl Trimmer {
         }
     }
 
-    /// Flushes without a request, for two reasons. Files that a compaction has made
-    /// obsolete are deleted only by a flush. And lists are slow on a memtable with many
-    /// versions of its keys; RocksDB notices that, but flushes only at the next write.
+    /// Flushes the store even though the apply thread has not asked, for two reasons. First, files
+    /// that a compaction has made obsolete are not deleted until a flush. Second, range reads are
+    /// slow on a memtable with many versions of its keys, and RocksDB by itself would not flush
+    /// that memtable until the next write.
     fn flush_if_useful(&self, checks: &mut IdleChecks) -> Result<(), TrimFailure> {
         checks.record(self.engine.unflushed_bytes());
         let frees_files =
@@ -109,7 +110,8 @@ impl Trimmer {
     fn flush(&self, applied: u64) -> Result<(), TrimFailure> {
         self.engine.flush()?;
         tracing::debug!(index = applied, "flushed the store");
-        // Fails when the drive loop has ended. Shutdown or the next startup then trims the log.
+        // Sending fails if the drive loop has ended. The log is then trimmed at shutdown or at the
+        // next startup.
         let _ = self.drive.send(DriveEvent::Flushed(applied));
         Ok(())
     }
@@ -129,7 +131,7 @@ mod tests {
                 checks.is_worth_a_flush()
             })
         };
-        // The first check still sees a write.
+        // The first check sees the byte count change, so it does not count as a pause.
         assert_eq!(checks_until_flush(64 << 20), Some(1));
         assert_eq!(checks_until_flush(2 << 20), Some(2));
         assert_eq!(checks_until_flush(1 << 20), Some(4));

@@ -52,7 +52,7 @@ impl StateCheckpoint {
         };
         fs::create_dir_all(parent).map_err(io_error(parent))?;
         remove_dir(&dir).map_err(io_error(&dir))?;
-        // Create the value first, so that its `Drop` removes the directory on failure.
+        // Build the struct first, so that its `Drop` removes the directory if a later step fails.
         let mut made = StateCheckpoint {
             key,
             made_at: Instant::now(),

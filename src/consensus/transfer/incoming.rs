@@ -39,7 +39,8 @@ use crate::proto::peer::{
 use crate::storage::StorageError;
 use crate::storage::data_dir::FORMAT_VERSION;
 
-/// RocksDB's files are 32 MB or larger, so no real snapshot comes close to this limit.
+/// Limit on the number of files in a snapshot. RocksDB's files are 32 MB or larger, so no real
+/// snapshot comes close to it.
 const MAX_FILES: usize = 1 << 20;
 
 /// Delay between attempts while raft's inbox is full.
@@ -53,7 +54,7 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 pub struct IncomingSnapshots {
     dir: PathBuf,
     inbox: PeerInbox,
-    /// Transfers run on this runtime, so they do not slow the one that carries raft's messages.
+    /// Transfers run on this runtime, so they do not slow the runtime that carries raft's messages.
     runtime: Handle,
     latest: Arc<Mutex<Option<AdmittedCall>>>,
 }
@@ -147,7 +148,8 @@ impl IncomingSnapshots {
     }
 
     /// Admits a call if no other is running. A call with a higher term aborts the running call and
-    /// replaces it. An equal term is refused, because two calls could keep aborting each other.
+    /// replaces it. A call with an equal term is refused, because two calls could keep aborting
+    /// each other.
     fn admit(&self, term: u64) -> Result<CancellationToken, ReceiveError> {
         let mut latest = self.latest.lock();
         if let Some(other) = &*latest {
@@ -249,6 +251,6 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, ReceiveError> {
     let done = tokio::task::spawn_blocking(work).await;
-    // A panic was reported by the panic hook.
+    // If `work` panicked, the panic hook has already reported it.
     done.unwrap_or_else(|error| Err(ReceiveError::Write(error.into())))
 }

@@ -55,8 +55,8 @@ pub use outgoing::OutgoingSnapshots;
 /// File bytes per message: small enough to buffer a few, large enough to make overhead negligible.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A call without progress for this long counts as broken, at both ends. Longer
-/// than the receiver's disk needs to sync a file.
+/// A call without progress for this long counts as broken, at both ends. The limit is longer than
+/// the receiver's disk needs to sync a file.
 const STALL_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]

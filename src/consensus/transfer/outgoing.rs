@@ -1,8 +1,8 @@
 //! Creates checkpoints of the state and sends them as snapshots.
 //!
 //! Raft's request for a snapshot must not block, but a checkpoint needs a flush. So the first
-//! request starts one in the background and returns nothing, and raft asks again at the next
-//! heartbeat. A recent checkpoint is reused for all followers.
+//! request starts a checkpoint in the background and returns nothing, and raft asks again at the
+//! next heartbeat. A recent checkpoint is reused for all followers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -37,11 +37,11 @@ use crate::storage::data_dir::FORMAT_VERSION;
 /// A checkpoint younger than this is reused, if the log still has the entries that follow it.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// A checkpoint is removed after this long without a request.
+/// A checkpoint is removed once raft has not asked for a snapshot for this long.
 const KEEP_UNUSED: Duration = Duration::from_secs(30);
 
-/// Allows one checkpoint that is still being sent and one fresh one. Each pins the files that
-/// RocksDB has compacted away since it was made.
+/// Limit on checkpoints on disk: one that is still being sent, and a fresh one. A checkpoint uses
+/// disk space, because it keeps the files that RocksDB has since compacted away.
 const MAX_CHECKPOINTS: usize = 2;
 
 /// Backoff after a failed checkpoint. Without it, raft would trigger ten attempts a second.
@@ -50,7 +50,7 @@ const MAKE_RETRY: Duration = Duration::from_secs(10);
 /// Number of chunks that are read ahead of the connection.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Delay before a failure is reported, because raft then retries immediately.
+/// A failed transfer is reported after this delay, because raft retries as soon as it is told.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends snapshots to other members. Cheap to clone.
@@ -193,7 +193,8 @@ impl OutgoingSnapshots {
                 self.inner.closing.run_until_cancelled(pause).await;
             }
         }
-        // Report only the latest transfer, because raft cannot tell the outcomes apart.
+        // Report the outcome only if this is the latest transfer to the peer, because raft cannot
+        // tell which transfer a report is about.
         let mut state = self.inner.state.lock();
         if state.sending.get(&to) == Some(&key.number) {
             state.sending.remove(&to);
@@ -242,7 +243,7 @@ impl OutgoingSnapshots {
                 let parent = &inner.settings.outgoing_dir;
                 StateCheckpoint::make(&inner.engine, parent, key, &inner.checkpoints)
             });
-            // A panic has been reported by the panic hook.
+            // If the task panicked, the panic hook has already reported it.
             let made = making.await.ok().and_then(|made| {
                 made.inspect_err(
                     |error| tracing::error!(%error, "no checkpoint of the state was made"),
@@ -309,7 +310,7 @@ impl SnapshotSource for OutgoingSnapshots {
                 return Some(latest.snapshot());
             }
             let old = state.latest.take();
-            // Dropping it removes files, which must not block the drive thread.
+            // Dropping a checkpoint removes files, which must not block the drive thread.
             self.inner.runtime.spawn_blocking(move || drop(old));
         }
         let is_full = Arc::strong_count(&self.inner.checkpoints) > MAX_CHECKPOINTS;

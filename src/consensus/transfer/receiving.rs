@@ -48,7 +48,7 @@ impl PartialSnapshot {
             open: None,
             dir,
         };
-        // Create any leading empty files.
+        // If the file list begins with empty files, create them now: they get no chunks.
         receiving.close_complete()?;
         Ok(receiving)
     }

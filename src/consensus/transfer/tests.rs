@@ -87,7 +87,7 @@ impl Member {
         self.store.hash_kv(0).unwrap()
     }
 
-    /// Polls as raft does, until a snapshot is ready.
+    /// Asks for a snapshot repeatedly, as raft does, until one is ready.
     async fn offer(&self, to: u64) -> Message {
         let offer = || self.outgoing.offer(to, &SnapshotMetadata::default(), 0);
         let mut message = message(MessageType::MsgSnapshot, SENDER, to, 0);
@@ -127,7 +127,7 @@ impl Member {
         fs::read_dir(self.dir.path().join("incoming")).map_or(0, Iterator::count)
     }
 
-    /// Waits until `count` snapshots are on disk. They are removed in the background.
+    /// Waits until exactly `count` snapshots are on disk, because removal runs in the background.
     async fn keeps(&self, count: usize) {
         until("a removal", || self.on_disk() == count).await;
     }

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-/// Limit on one pause. A very slow chunk was mostly waiting for the receiver, not using resources.
+/// Limit on one pause. If a chunk took longer than this, most of the time was spent waiting for the
+/// receiver, which uses no local resources.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The throttle of one transfer.

@@ -1,8 +1,9 @@
 //! The public handle for calls to other members.
 //!
-//! Calls share the connection of raft's messages, so they need no new handshake and fail at once if
-//! the peer is disconnected. The peer's statuses are returned unchanged. Callers must set their own
-//! timeout: a call to a silent peer fails only when a ping times out, after five seconds or more.
+//! Calls use the connection that carries raft's messages, so they need no new handshake and fail at
+//! once if the peer is disconnected. The peer's statuses are returned unchanged. Callers must set
+//! their own timeout: a call to a silent peer fails only when a ping times out, after five seconds
+//! or more.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ use crate::proto::peer::{MembersRequest, ProgressRequest, VersionRequest, Versio
 /// How long a joining member waits for a response from each URL.
 const JOIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Limit on a peer's response. It is gRPC's maximum, because a response may carry all keys of a
-/// lease for a client.
+/// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
+/// forwarded client request may list all keys of a lease.
 const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
 /// A handle for calling the other members. Cheap to clone.
@@ -55,7 +56,7 @@ impl Peers {
         answered(self.client(leader)?.lease_time_to_live(request).await)
     }
 
-    /// Returns the member list after the promotion.
+    /// Asks the leader to promote a learner. Returns the member list after the promotion.
     pub async fn member_promote(&self, leader: u64, id: u64) -> Result<Vec<Member>, Status> {
         let request = MemberPromoteRequest { id };
         let response = self.client(leader)?.member_promote(request).await;

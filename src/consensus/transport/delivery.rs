@@ -107,7 +107,7 @@ impl PeerGroup {
                 "a snapshot comes with the state it speaks of",
             ));
         }
-        // Raft tolerates the loss of a message if the inbox is full.
+        // If the inbox is full, the message is dropped. Raft tolerates lost messages.
         if self.local.inbox.step(message).is_err() {
             self.count_failure(from);
         }

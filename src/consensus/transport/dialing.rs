@@ -31,8 +31,8 @@ const REMOVED_PAUSE: Duration = Duration::from_secs(5);
 /// How often the round trip is measured.
 const PING_PERIOD: Duration = Duration::from_secs(3);
 
-/// As in etcd, a larger clock difference causes a warning. It does not affect leases, but it makes
-/// the members' logs hard to compare.
+/// As in etcd, a warning is logged if a peer's clock differs from ours by more than this. The
+/// difference does not affect leases, but it makes the members' logs hard to compare.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
 /// Why a connection failed or ended.
@@ -70,7 +70,7 @@ pub(super) struct Dialing {
     urls: watch::Receiver<Vec<Url>>,
     /// The delay before the next round of dialing.
     delay: Duration,
-    /// The current backoff. The next `delay` is a random value between half of it and all of it.
+    /// The current backoff. The next `delay` is a random value between 50% and 100% of it.
     pause: Duration,
     /// The last logged error. Repeats are not logged.
     last_error: String,

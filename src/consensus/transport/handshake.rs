@@ -36,7 +36,7 @@ const REFUSAL: &str = "stele-refusal";
 const REMOVED: &str = "removed";
 const OTHER_CLUSTER: &str = "other-cluster";
 
-/// Limit on the URLs that are accepted from an unknown peer.
+/// Limit on the number of URLs that are accepted from an unknown peer.
 const MAX_URLS: usize = 8;
 
 /// The member that has made a call.

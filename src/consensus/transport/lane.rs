@@ -28,7 +28,7 @@ pub(in crate::consensus) const MAX_WAITING_BYTES: usize = 64 << 20;
 /// Messages are added to a frame until it reaches this size.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// A larger message is split into pieces, one per frame.
+/// A message larger than this is split into pieces, one per frame.
 const WHOLE_BYTES: usize = 2 << 20;
 
 /// The largest frame that a receiver accepts. It allows for an almost full frame, one more unsplit
@@ -105,8 +105,8 @@ impl LaneSender {
 }
 
 impl LaneReceiver {
-    /// Waits for messages and packs them into one frame, followed by the pieces of an oversized
-    /// message if there is one. Returns `None` once the lane is closed.
+    /// Waits for messages and packs them into one frame. If a message is too large, it is split
+    /// into further frames that follow the first. Returns `None` once the lane is closed.
     pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
         let mut next = Some(self.messages.recv().await?);
         let mut frames = Vec::new();

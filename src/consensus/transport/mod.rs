@@ -73,7 +73,7 @@ pub struct TransportSettings {
     pub peer_urls: Vec<String>,
     /// Also determines the timeouts for connecting and for pings.
     pub election_timeout: Duration,
-    /// For dialing `https`.
+    /// The TLS settings for dialing `https` URLs.
     pub tls: Option<ClientTls>,
     /// The source address of outgoing connections. `None` lets the system choose.
     pub local_address: Option<IpAddr>,
@@ -119,7 +119,7 @@ struct Remotes {
 }
 
 impl PeerTransport {
-    /// The connections run on `runtime`.
+    /// Creates the transport. Its connections run on `runtime`.
     pub fn new(
         settings: TransportSettings,
         inbox: PeerInbox,

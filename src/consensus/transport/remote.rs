@@ -21,8 +21,8 @@ use crate::proto::peer::peer_client::PeerClient;
 /// Sends requests to a peer; each carries the handshake.
 pub type PeerLink = Link<Body>;
 
-/// Minimum time between two reports that a peer is unreachable. After one report, raft already
-/// pauses appends until it hears from the peer.
+/// Minimum time between two reports to raft that a peer is unreachable. More would be useless:
+/// after one report, raft pauses appends until it hears from the peer.
 const REPORT_PERIOD: Duration = Duration::from_millis(100);
 
 /// The state of one peer, shared by its sending task, the drive loop and the `Peers` handles.
@@ -42,7 +42,8 @@ pub(super) struct Remote {
 
 /// A working route to the peer.
 struct PeerRoute {
-    /// `None` while we send over calls that the peer opened. Those carry only raft's messages.
+    /// Our own connection to the peer. `None` while we send over calls that the peer opened, which
+    /// can carry only raft's messages.
     link: Option<PeerLink>,
     since: Instant,
 }

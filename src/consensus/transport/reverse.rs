@@ -1,4 +1,4 @@
-//! The fallback route to a peer: the response streams of the calls that it has opened.
+//! The fallback route to a peer: the response streams of the calls that the peer has opened.
 //!
 //! The peer treats messages on these streams like messages on a connection that we have dialed.
 

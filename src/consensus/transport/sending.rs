@@ -93,8 +93,8 @@ async fn send_back(remote: &Remote, lanes: &mut [LaneReceiver; 2]) -> Infallible
     }
 }
 
-/// Opens a lane's call, sends its messages, and returns why the call ended. Also delivers the
-/// messages that the peer sends back if it has no connection of its own.
+/// Opens a lane's call, sends its messages, and returns why the call ended. A peer that cannot dial
+/// us sends its messages back over this call, and they are delivered here too.
 async fn send_lane(
     link: &PeerLink,
     kind: LaneKind,
@@ -109,7 +109,7 @@ async fn send_lane(
             for frame in next {
                 let bytes = frame.encoded_len() as u64;
                 if frames.send(frame).await.is_err() {
-                    // The call has ended, and its result says why.
+                    // The call has ended. Wait here, so that the call's own error is returned.
                     return std::future::pending().await;
                 }
                 remote.metrics.sent_bytes.inc_by(bytes);

@@ -56,8 +56,8 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     fn version(&self) -> VersionResponse;
 
-    /// Whether the member has been removed. Needed only for removals before this process started;
-    /// the transport remembers later ones.
+    /// Whether the member has been removed. The transport remembers the removals since this process
+    /// started, and needs this method for earlier removals.
     fn is_removed(&self, _id: u64) -> bool {
         false
     }

@@ -140,7 +140,7 @@ fn serve(
     ))
 }
 
-/// A port that refuses connections while the socket exists.
+/// Reserves a port that refuses connections for as long as the returned socket exists.
 fn closed_port() -> (TcpSocket, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -249,7 +249,7 @@ async fn pair() -> (Endpoint, Endpoint) {
     (one, two)
 }
 
-/// Starts member 1 and connects it to the member `id` through a proxy, which then stalls.
+/// Connects two new members, with the ids 1 and `id`, through a proxy. Then stalls the proxy.
 async fn stalled_pair(id: u64, election_timeout: Duration) -> (Endpoint, Endpoint, Proxy) {
     let mut settings = settings(1);
     settings.election_timeout = election_timeout;
@@ -421,7 +421,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
         tokio::task::yield_now().await;
     }
     let taken = 200 - failures.get();
-    // The lane holds 64 MB. Sockets and frames hold the rest.
+    // The lane holds 64 MB. Any further data is in socket buffers and in frames being sent.
     assert!((60..=80).contains(&taken), "{taken} MB were taken");
     one.told_unreachable(9).await;
     // The fast lane still accepts messages.
@@ -459,7 +459,8 @@ async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
         assert_eq!(broken.code(), Code::Unavailable, "{broken}");
     }
     until("a disconnect", || !one.has_connection(2)).await;
-    // The limit must exceed an election timeout, because pings take that long on a slow link.
+    // The disconnect must take longer than an election timeout, because a ping can take that long
+    // on a slow link.
     assert!(began.elapsed() > Duration::from_secs(2));
     one.told_unreachable(2).await;
     proxy.is_stalled.store(false, Ordering::Relaxed);
@@ -739,7 +740,7 @@ impl Authority {
         }
     }
 
-    /// Trusts this CA, and requires the given common name of the server.
+    /// Trusts this CA, and requires the server's common name to be `server_name`.
     fn client(&self, own: Option<KeyPair>, server_name: &str) -> Option<ClientTls> {
         let mut tls = ClientTls::new(own, Trust::Authorities(self.file("ca.pem")));
         tls.allowed_common_names = vec![server_name.to_owned()];

@@ -1,7 +1,7 @@
 //! Converts between raft's message types and the prost types, which have the same encoding.
 //!
-//! prost decodes a peer's messages with limits on size and depth. [`from_wire`] then rejects those
-//! that would make raft panic, where this can be seen from the message alone.
+//! prost decodes a peer's messages with limits on size and depth. [`from_wire`] then rejects
+//! messages that would make raft panic, as far as that can be detected without raft's state.
 
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
