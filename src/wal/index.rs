@@ -53,7 +53,7 @@ impl Index {
         Some(self.entries.get(position as usize)?.1)
     }
 
-    /// Adds an entry. It replaces those with the same or a higher index.
+    /// Adds an entry, replacing all entries with the same or a higher index.
     pub(super) fn insert(&mut self, (index, term): (u64, u64), location: Location) {
         let (first, last) = (self.base.0 + 1, self.last_index());
         assert!(

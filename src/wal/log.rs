@@ -38,7 +38,8 @@ pub fn create(
 /// A raft log that this process has locked.
 pub struct Wal {
     dir: Arc<dyn Directory>,
-    /// `None` after a failure. A failed sync may have lost data even if a later sync succeeds.
+    /// Set to `None` after a failure, which blocks all further writes. Retrying would be unsafe: a
+    /// failed sync may have lost data even if a later sync succeeds.
     writer: Mutex<Option<SegmentWriter>>,
     /// Never locked during I/O.
     durable: Mutex<Durable>,
@@ -48,7 +49,7 @@ pub struct Wal {
 struct Durable {
     index: Index,
     hard_state: HardState,
-    /// Oldest first.
+    /// The ids of the segments, oldest first.
     ids: Vec<SegmentId>,
     /// The last segment. Readers share the writer's file descriptor, because closing a second
     /// descriptor would release the file lock.
@@ -56,8 +57,8 @@ struct Durable {
 }
 
 impl Wal {
-    /// Creates a log, atomically, in a directory that has none. `base` is the index and
-    /// term of the entry before the first one.
+    /// Atomically creates a log in a directory that does not contain one yet. `base` is the index
+    /// and term of the entry before the first one.
     pub fn create(
         settings: &WalSettings,
         metadata: Metadata,
@@ -203,7 +204,7 @@ impl Wal {
         self.durable.lock().index.trim(index);
     }
 
-    /// Deletes the segments before the base.
+    /// Deletes the segments that contain only entries before the base.
     pub fn purge(&self) -> Result<(), WalError> {
         let mut durable = self.durable.lock();
         let unneeded = segment::first_needed(&durable.ids, durable.index.base().0).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Reads a log that etcd wrote, by etcd's rules and without changing it.
+//! Reads a log that etcd wrote. It follows etcd's rules for reading, and never modifies the log.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::record::{Metadata, Record};
 use super::scan::{self, ENTRY_GAP, Remainder};
 use super::segment::{self, Segment, SegmentId};
 
-/// The owner of the log in `dir`; `None` if there is no log.
+/// The metadata of the log in `dir`; `None` if there is no log.
 ///
 /// Do not call this while this process has the log open: closing the file would release its lock.
 pub fn metadata(dir: &Path) -> Result<Option<Metadata>, WalError> {
@@ -43,8 +43,8 @@ pub struct LogContents {
     pub hard_state: HardState,
     /// The index and term of each snapshot that the commit index covers, oldest first.
     pub snapshots: Vec<(u64, u64)>,
-    /// Consecutive entries. They begin later than requested if the member has purged the
-    /// earlier ones, or has received a snapshot in their place.
+    /// Consecutive entries. They begin after the requested index if etcd has purged the earlier
+    /// entries, or has received a snapshot in their place.
     pub entries: Vec<Entry>,
 }
 

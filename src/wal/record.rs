@@ -36,7 +36,7 @@ pub(super) enum Record {
     Snapshot((u64, u64)),
 }
 
-/// The owner of a log.
+/// Identifies the member and the cluster that a log belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Metadata {
     #[prost(uint64, required, tag = "1")]
@@ -123,7 +123,7 @@ impl Envelope {
         self.kind == STATE
     }
 
-    /// Whether the checksum is right, given that of the previous record.
+    /// Whether this record's checksum is correct, given the previous record's checksum.
     pub(super) fn follows(&self, previous_crc: u32) -> bool {
         crc32c_append(previous_crc, &self.data) == self.crc
     }
@@ -184,7 +184,7 @@ impl Encoder {
     /// Encodes the fields of [`StoredEntry`] directly. Building the struct would clone two `Bytes`
     /// per entry.
     pub(super) fn entry(&mut self, entry: &Entry) {
-        // etcd 3.7 omits a type of 0, but `etcd-dump-logs` needs it.
+        // Always write the entry type. etcd 3.7 omits a type of 0, but `etcd-dump-logs` needs it.
         let numbers = [
             (1, entry.entry_type as u64),
             (2, entry.term),
@@ -236,8 +236,8 @@ impl Encoder {
             self.crc = crc32c_append(self.crc, &buffer[buffer.len() - data_bytes..]);
         }
 
-        // The checksum is a varint that precedes the data, so its maximum size was reserved. One
-        // checksum in 16 is shorter, and the unused bytes must then be removed.
+        // The checksum is a varint that precedes the data, so space for the longest possible varint
+        // was reserved. One checksum in 16 needs fewer bytes, and the gap must then be closed.
         let mut space = &mut buffer[crc_end - MAX_CRC_BYTES..crc_end];
         encode_varint(self.crc.into(), &mut space);
         let unused = space.len();

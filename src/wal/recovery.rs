@@ -37,7 +37,7 @@ pub(super) fn recover(
         return Err(WalError::OtherMember { owner, member_id });
     }
 
-    // Deletions are not synced, so there may be gaps among the segments that are not needed.
+    // Segment deletions are not synced, so a crash can leave gaps among the old, unneeded segments.
     let ids = &ids[segment::after_last_gap(ids)..];
     let needed = segment::first_needed(ids, applied);
     let needed = needed.ok_or_else(|| WalError::MissingSegment(ids[0].path(dir)))?;
@@ -127,8 +127,9 @@ impl Replay {
             Record::Entry(entry) => self.pending.push(((entry.index, entry.term), location)),
             Record::Snapshot(base) => self.index = Some(Index::after(base)),
             Record::State(state) => {
-                // No checksum covers the record type, so one flipped bit can turn an entry into a
-                // state. The entry's type, 0 or 1, is then read as the term, which appears to drop.
+                // No checksum covers the record type, so one flipped bit can turn an entry record
+                // into a state record. The entry's type, 0 or 1, would then be read as the term. A
+                // term that decreases reveals such damage.
                 if state.term < self.hard_state.term {
                     return Err(MALFORMED);
                 }
@@ -146,7 +147,8 @@ impl Replay {
             match &mut self.index {
                 Some(index) if entry.0 > index.last_index() + 1 => return Err(ENTRY_GAP),
                 Some(index) if entry.0 > index.base().0 => index.insert(entry, location),
-                // The scan began in the middle of the log. The lowest entry is the base.
+                // The scan began in the middle of the log, so the lowest entry found becomes the
+                // base.
                 _ => self.index = Some(Index::after(entry)),
             }
         }

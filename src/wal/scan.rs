@@ -150,7 +150,7 @@ impl<'a> Cursor<'a> {
         Ok(Some((record, location, crc)))
     }
 
-    /// Buffers at least `bytes`, or the rest of the file.
+    /// Reads until the buffer's length is at least `bytes`, or the file ends.
     fn fill(&mut self, bytes: usize) -> Result<(), WalError> {
         if self.buffer.len() < bytes {
             let end = self.offset + bytes.max(CHUNK_BYTES) as u64;
@@ -234,12 +234,13 @@ fn has_later_write(rest: &Bytes) -> bool {
     })
 }
 
-/// Whether the zeros at `offset` result from copying a live log. The copier can read the zeros
-/// after the last write, be overtaken by the writer, and then read newer writes. Such zeros begin
-/// at a frame boundary inside a sector, whereas a failing disk loses whole sectors.
+/// Whether the zeros at `offset` result from copying a log that was being written. The copier may
+/// read preallocated zeros just before the writer fills them, and then read newer records further
+/// on. Such zeros begin at a frame boundary inside a sector, whereas a failing disk loses whole
+/// sectors.
 fn is_overtaken_copy(rest: &[u8], offset: u64) -> bool {
     let (sector, _) = split_at_sector(rest, offset);
-    // Require more zeros than the length field, which a single flipped bit could have cleared.
+    // The zeros must extend past the length field, because one flipped bit could zero that field.
     !offset.is_multiple_of(SECTOR_BYTES) && sector.len() > LENGTH_BYTES && is_zero(sector)
 }
 

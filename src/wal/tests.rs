@@ -168,7 +168,8 @@ fn trimmed_entries_stay_on_disk_until_a_purge() {
     wal.trim(300);
     assert_eq!((wal.term(299), wal.term(300)), (None, Some(2)));
     drop(wal);
-    // Trimmed entries stay on disk. A copy of a live directory may need them for an older store.
+    // Trimmed entries stay on disk. In a copy of a live data directory, the store may be older than
+    // the log and still need them.
     assert_eq!(read_all(&fixture.open(250).unwrap()), entries(251..301, 2));
     let wal = Wal::open(&fixture.settings, 1, 300, 60).unwrap().unwrap();
     assert_eq!(wal.base(), (240, 2));
@@ -227,7 +228,7 @@ fn no_flipped_bit_loses_a_write_silently() {
     let broken = segment.with_extension("wal.broken");
     let content = fs::read(segment).unwrap();
     let offsets = frame_offsets(&content);
-    // A wrong length of the last entry looks like a torn write, as it does to etcd.
+    // Damage to the last entry's length field is treated as a torn write, as in etcd.
     let last_entry = offsets[offsets.len() - 3];
     for bit in 0..content.len() * 8 {
         let mut damaged = content.clone();

@@ -32,17 +32,19 @@ const ALLOCATIONS_PER_SEGMENT: u64 = 4;
 /// The number of bytes that are filled with zeros at a time.
 const ZEROED_BYTES: u64 = 256 << 10;
 
-/// Space is zeroed in advance only for small writes. Above this size it costs more than it saves.
+/// Space is zeroed in advance only for small writes. For writes above this size, zeroing costs more
+/// time than it saves.
 const SMALL_WRITE_BYTES: u64 = 32 << 10;
 
-/// Zeros are written page by page. Linux would cache a larger write as one unit, and every
-/// later append would mark all of it dirty.
+/// Zeros are written page by page. Linux would cache a larger block of zeros as one unit, and every
+/// later append would mark that whole unit dirty.
 const PAGE_BYTES: u64 = 4096;
 
-/// A larger write is passed to the kernel in parts, which bounds the buffer.
+/// A write larger than this is passed to the kernel in parts, which limits the buffer's size.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// The name of a segment until its first write is durable. etcd's tools ignore it.
+/// The file name that a new segment has until its first write is durable. etcd's tools ignore a
+/// file with this name.
 const TEMPORARY: &str = "0.tmp";
 
 /// Where and how a log is written.
@@ -51,7 +53,7 @@ pub struct WalSettings {
     pub dir: Arc<dyn Directory>,
     /// Once a segment reaches this size, the next write starts a new segment.
     pub segment_bytes: u64,
-    /// Appends return before they are durable.
+    /// If true, appends return before they are durable.
     pub unsafe_no_fsync: bool,
 }
 
