@@ -6,8 +6,8 @@
 //! same revision, so groups merge as they advance. Ten thousand watchers that resume at different
 //! revisions after a restart need only a few passes over the history.
 //!
-//! Turns alternate between the watchers that are nearly synced and a sweep that starts at the
-//! oldest watcher, so neither kind starves the other.
+//! Every second turn serves the watchers that are nearly synced. The other turns sweep through the
+//! watchers, starting with the one furthest behind. So neither kind of watcher starves the other.
 //!
 //! A watcher becomes synced under the hub's lock, once it has every published revision. With a busy
 //! writer a watcher might never reach that point, so the last few revisions are read from the ring
@@ -27,24 +27,24 @@ use crate::mvcc::{Event, EventsRequest, ReadError, RevisionEvents};
 const PAGE_REVISIONS: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Limits of one turn, which takes some tens of milliseconds. They bound the turn's memory and the
-/// wait of other watchers.
+/// Limits of one turn, which takes some tens of milliseconds. They bound how much memory a turn
+/// uses and how long other watchers wait.
 const TURN_REVISIONS: i64 = 16_000;
 const TURN_BYTES: usize = 16 << 20;
 
 /// Limit on watchers in one turn. Further watchers need another turn over the same history.
 const TURN_WATCHERS: usize = 8192;
 
-/// Limits of one response. The number of revisions is etcd's. The size stays well below 4 MB, the
-/// default message limit of gRPC clients.
+/// Limits of one response. The limit on revisions is the same as in etcd. The size stays well below
+/// 4 MB, the default message limit of gRPC clients.
 const RESPONSE_REVISIONS: usize = 1000;
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// The events of a response below this size are copied out of their page. Otherwise one queued
-/// event could keep a whole page in memory.
+/// If a response is smaller than this, its events are copied out of their page of history.
+/// Otherwise one queued event could keep a whole page in memory.
 const COPIED_BELOW_BYTES: usize = PAGE_BYTES / 4;
 
-/// Limits on the revisions and events that are routed under the hub's lock, in about 0.1 ms.
+/// Limits on the revisions and events routed while the hub's lock is held (about 0.1 ms of work).
 const JOIN_REVISIONS: i64 = 32;
 const JOIN_EVENTS: usize = 512;
 
@@ -62,8 +62,9 @@ pub struct CatchUpScheduler {
     turns: u64,
     /// The revision at which the sweep continues.
     position: i64,
-    /// At this revision the sweep returns to the oldest watcher. It is fixed when a sweep begins.
-    /// Otherwise slow readers that trail the writer could keep the sweep from ending.
+    /// The revision at which the sweep ends and starts over with the watcher furthest behind. It is
+    /// fixed when the sweep begins. If it advanced with new writes, slow readers could keep the
+    /// sweep from ever ending.
     end: i64,
 }
 
@@ -134,7 +135,7 @@ struct ClaimedWatcher {
     /// `claim.next` advances with each response that is queued.
     claim: Claim,
     response: PartialResponse,
-    /// The claim has not ended yet.
+    /// True until the turn releases its claim on this watcher.
     is_active: bool,
 }
 
@@ -172,7 +173,7 @@ impl CatchUpGroup {
             }
             match self.read_page(shared, compacted) {
                 Ok(Some(bytes)) => budget = budget.saturating_sub(bytes),
-                // The next turn handles a compaction that happened after the check above.
+                // If the store was compacted after the check above, the next turn handles that.
                 Ok(None) | Err(ReadError::Compacted | ReadError::FutureRevision) => break,
                 Err(ReadError::Storage(error)) => {
                     tracing::error!(%error, revision = self.reached, "failed to read history for watchers; their streams end");
@@ -383,7 +384,8 @@ impl ClaimedWatcher {
         };
         if watcher.offer_events(response.events, current) {
             self.claim.next = response.last + 1;
-            // Store the position now, because a suspension may end the claim at any time.
+            // Update the watcher's position now, because the watcher may be suspended at any time,
+            // which ends the claim.
             watcher.next = self.claim.next;
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(count);
         } else {
@@ -392,8 +394,8 @@ impl ClaimedWatcher {
         }
     }
 
-    /// Sends a `Compacted` response and removes the watcher. Its id can be reused at once, whereas
-    /// etcd waits for the client to cancel it (WAT-36).
+    /// Sends a `Compacted` response and removes the watcher. The watch id can be reused at once,
+    /// whereas etcd keeps it until the client cancels the watcher (WAT-36).
     fn drop_compacted(&mut self, state: &mut HubState, compact_revision: i64, reached: i64) {
         let was_active = std::mem::take(&mut self.is_active);
         let Some(watcher) = state.claimed(&self.claim).filter(|_| was_active) else {

@@ -97,7 +97,7 @@ impl Hub {
         }
     }
 
-    /// Suspends the watchers that `may_watch` refuses, and resumes those that it allows. The apply
+    /// Checks each watcher with `may_watch`, and suspends or resumes it accordingly. The apply
     /// thread calls this before it acknowledges a change of permissions, so later events reach only
     /// authorized users.
     pub fn review(&self, may_watch: &MayWatch<'_>) {
@@ -148,7 +148,7 @@ impl Drop for Hub {
         self.close();
         self.shared.stop();
         if let Some(thread) = self.catch_up.take() {
-            // A panic of the thread has been reported by the panic hook.
+            // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
     }

@@ -37,7 +37,7 @@ impl Filters {
 pub struct CreateRequest {
     pub key: Bytes,
     pub range_end: Bytes,
-    /// 0 starts after the current revision.
+    /// With 0, the watcher starts after the current revision.
     pub start_revision: i64,
     pub progress_notify: bool,
     pub filters: Filters,
@@ -79,14 +79,14 @@ pub enum Body {
     Created,
     /// Sent instead of `Created`, with the watch id [`NO_WATCHER`].
     Refused(CreateError),
-    /// Whole revisions, ascending. An event is an encoded `mvccpb.Event`.
+    /// The events of one or more whole revisions, in order. Each is an encoded `mvccpb.Event`.
     Events {
         events: Vec<Bytes>,
         /// Whether a large response may be split into fragments.
         fragment: bool,
     },
-    /// The user lacks permission for the watched keys; contains the reason for the client. It
-    /// either cancels an existing watcher or is sent instead of `Created`.
+    /// The user lacks permission for the watched keys. The string is the reason for the client.
+    /// This response either cancels an existing watcher or is sent instead of `Created`.
     Denied(Arc<str>),
     /// Confirms the client's cancel request.
     Canceled,
@@ -94,7 +94,7 @@ pub enum Body {
     Compacted {
         compact_revision: i64,
     },
-    /// Every event up to the header's revision was sent before this.
+    /// Every event up to the header's revision was sent before this response.
     Progress,
 }
 

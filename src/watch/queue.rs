@@ -137,7 +137,7 @@ impl ResponseQueue {
             queue.sender = Some(context.waker().clone());
             return Poll::Pending;
         };
-        // Wait until the queue is half empty, to avoid unparking for every single free entry.
+        // Unpark watchers only once the queue is half empty, rather than after every response.
         let unparks = queue.has_parked && self.has_room(&queue, 2);
         if unparks {
             queue.has_parked = false;

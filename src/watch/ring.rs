@@ -54,7 +54,8 @@ impl Ring {
     }
 
     /// Returns up to `max_revisions` revisions, starting at `from`. With `needs_prev`, stops before
-    /// a revision that lacks previous values. Returns `None` if it cannot supply `from` itself.
+    /// a revision that lacks previous values. Returns `None` if not even the first revision can be
+    /// returned.
     pub(super) fn page(
         &self,
         from: i64,

@@ -53,14 +53,14 @@ pub(super) struct HubState {
     /// A watcher's index here is its *slot*.
     watchers: Slab<Watcher>,
     streams: HashMap<u64, StreamWatchers>,
-    /// The queued watchers by their next revision.
+    /// The next revision and the slot of each queued watcher, sorted by revision.
     queued: BTreeSet<(i64, u32)>,
     suspended: BTreeMap<u32, denials::Suspension>,
     next_stream: u64,
     next_serial: u64,
     /// Number of watchers that want previous values.
     previous_wanted: Arc<AtomicUsize>,
-    /// New streams end immediately.
+    /// Once this is true, new streams end immediately.
     is_closed: bool,
     /// Scratch buffer for `publish`: pairs of slot and event index.
     matches: Vec<(u32, u32)>,
@@ -218,8 +218,8 @@ impl HubState {
         }
     }
 
-    /// Responds to a progress request if the stream has watchers and all are synced and have
-    /// reached their start revision. Otherwise drops the request (WAT-39 to WAT-41).
+    /// Responds to a progress request. The request is dropped if the stream has no watchers, or if
+    /// any watcher is behind or has not reached its start revision (WAT-39 to WAT-41).
     pub(super) fn progress(&self, number: u64) {
         let Some(stream) = self.streams.get(&number) else {
             return;
@@ -351,7 +351,8 @@ impl HubState {
             .iter()
             .map(|(_, index)| &revision.events[*index as usize]);
         if watcher.prev_kv && events.clone().any(|event| event.lacks_prev) {
-            // No watcher wanted previous values at the time of the write. Read them from the store.
+            // This revision lacks previous values, because no watcher wanted them when it was
+            // written. Let the catch-up thread read them from the store.
             self.set_phase(slot, Phase::Queued, revision.revision);
             return 0;
         }
@@ -441,7 +442,7 @@ impl HubState {
         }
     }
 
-    /// Returns the numbers of all watchers, of watchers that are behind, and of streams.
+    /// Returns three counts: all watchers, watchers that are behind, and streams.
     #[cfg(test)]
     pub(super) fn counts(&self) -> (usize, usize, usize) {
         let phases = self.watchers.iter().map(|(_, watcher)| watcher.phase);

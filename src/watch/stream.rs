@@ -68,7 +68,8 @@ impl StreamHandle {
         poll_fn(|context| self.queue.poll_room(context)).await;
     }
 
-    /// Calls `change` under the hub's lock with the store's revision, unless the hub is gone.
+    /// Calls `change` under the hub's lock, passing it the store's revision. Returns `None` if the
+    /// hub has been dropped.
     fn update<T>(&self, change: impl FnOnce(&mut HubState, i64) -> T) -> Option<T> {
         let shared = self.shared.upgrade()?;
         Some(shared.update(|state| change(state, shared.history.revision())))

@@ -19,7 +19,7 @@ pub(super) enum Phase {
     Reading,
     /// Waits for room in its stream's queue.
     Parked,
-    /// Gets nothing unless its owner's permission returns (`state/denials.rs`).
+    /// Gets no events until its owner regains read permission (`state/denials.rs`).
     Suspended,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Watcher {
     pub(super) phase: Phase,
 }
 
-/// A copy of the watcher's fields that the catch-up thread needs in order to read without the lock.
+/// A copy of some of a watcher's fields, so that the catch-up thread can work without the lock.
 pub(super) struct Claim {
     pub(super) slot: u32,
     pub(super) serial: u64,

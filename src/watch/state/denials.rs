@@ -5,8 +5,9 @@
 //! the permission returns, it catches up from where it stopped. Otherwise it is cancelled after
 //! some ticks.
 //!
-//! A watcher without an owner began before authentication was on, when no client could log in. Its
-//! stream ends, so that the client reconnects and logs in.
+//! A watcher has no owner if it was created while authentication was off and clients could not log
+//! in. When authentication is enabled, its stream is ended, so that the client reconnects and logs
+//! in.
 
 use std::sync::Arc;
 

@@ -482,8 +482,8 @@ fn a_closed_hub_ends_all_streams() {
     handle.progress();
 }
 
-/// A write reaches the store before it is published. A watcher that catches up in between must not
-/// get it yet, or the next progress response would go backwards.
+/// A revision is stored before it is published. A watcher that catches up in between must not get
+/// that revision yet, or the next progress response would report an older one.
 #[test]
 fn an_unpublished_revision_is_not_read_from_the_store() {
     let script = Scripted::default();
@@ -582,7 +582,7 @@ fn an_old_watch_is_served_while_recent_ones_keep_falling_behind() {
     let script = Scripted::default();
     let hub = hub(&script, HubSettings::default());
     let first = script.put(&hub, "old");
-    // More revisions than one turn reads.
+    // Commit more revisions than one turn can read.
     for _ in 0..17_000 {
         script.commit(&[]);
     }

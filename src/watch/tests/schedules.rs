@@ -203,7 +203,7 @@ fn random_request(rng: &mut StdRng, revision: i64) -> CreateRequest {
             no_delete: rng.random_bool(0.1),
         },
         prev_kv: rng.random(),
-        // Avoid -1. It is a valid id, but its progress looks like that of the whole stream.
+        // Avoid the valid id -1: its progress responses look like those for the whole stream.
         watch_id: [0, 0, 0, 0, 0, 0, -2, rng.random_range(1..9)][rng.random_range(0..8)],
         fragment: rng.random(),
     }
