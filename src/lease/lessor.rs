@@ -5,10 +5,11 @@
 //! or the leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot
 //! be renewed, but it stays here until its revocation is applied (LEA-19).
 //!
-//! A new leader does not know when leases were last renewed, so restarting them could add hours to
-//! a long lease. The leader therefore replicates the remaining time of long leases periodically.
-//! This is a *checkpoint* (LEA-32). After a renewal, the caller must clear the checkpoint before it
-//! responds, or the next leader would expire the lease early (see [`Renewal::Renewed`]).
+//! A new leader does not know when leases were last renewed, so restarting their countdowns could
+//! add hours to a long lease. The leader therefore replicates the remaining time of long leases
+//! periodically. This is a *checkpoint* (LEA-32). After a renewal, the caller must clear the
+//! checkpoint before it responds, or the next leader would expire the lease early (see
+//! [`Renewal::Renewed`]).
 //!
 //! Operations on one lease are O(log n). One tree orders leases by deadline, so finding the expired
 //! ones needs no scan. A second tree orders long leases by their next checkpoint. A million leases
@@ -41,8 +42,8 @@ pub enum Renewal {
     Renewed {
         /// The granted TTL.
         ttl_seconds: i64,
-        /// A checkpoint is stored or has been proposed. Before responding, the caller must clear
-        /// it, using a new sequence number.
+        /// True if a checkpoint is stored or has been proposed. Before responding, the caller must
+        /// then clear the checkpoint, using a new sequence number.
         has_checkpoint: bool,
     },
     NotFound,
@@ -111,7 +112,7 @@ impl LeaseTimer {
         lease
     }
 
-    /// The time that a new leader gives the lease.
+    /// The seconds that the lease has left when a new leader restarts its countdown.
     fn start_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
@@ -271,7 +272,7 @@ impl Lessor {
             waiting.push(sender);
             gone
         };
-        // Dropping the sender is the signal.
+        // No value is ever sent: the wait ends when the sender is dropped.
         let _ = gone.await;
     }
 
@@ -362,8 +363,8 @@ impl Deadlines {
         }
     }
 
-    /// Postpones deadlines until no second contains more than [`ENDS_PER_SECOND`], and rebuilds
-    /// both trees. Never shortens a lease.
+    /// Postpones deadlines so that at most [`ENDS_PER_SECOND`] leases expire in any second, and
+    /// rebuilds both trees. Never shortens a lease.
     fn spread(&mut self) {
         let ends = self.leases.iter().map(|(&id, lease)| (lease.end, id));
         let mut ends: Vec<(Instant, i64)> = ends.collect();
@@ -410,7 +411,7 @@ mod tests {
     use super::*;
     use crate::lease::table::GrantedLease;
 
-    /// The tests' clock, which began at least 20 seconds ago.
+    /// The instant at the given second of the tests' clock. Second 0 is at least 20 seconds ago.
     fn at(seconds: f64) -> Instant {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         *START - Duration::from_secs(20) + Duration::from_secs_f64(seconds)
@@ -567,7 +568,7 @@ mod tests {
     #[test]
     fn deadlines_are_spread_after_a_start() {
         let total = 10_000;
-        // Deadlines outside the crowded seconds are not postponed.
+        // These two leases expire long before and after the others, so they are not postponed.
         let alone = [(-1, 5), (-2, 500)];
         let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone));
         assert_eq!(lessor.expired(at(59.9), 10), [-1]);

@@ -117,7 +117,7 @@ impl LeaseTable {
         Ok(table)
     }
 
-    /// Like [`LeaseTable::open`], but does not read the attached keys. Only for listing
+    /// Like [`LeaseTable::open`], but does not read the attached keys. Use the result only to list
     /// the [leases](LeaseTable::leases).
     pub(crate) fn open_without_keys(state: &impl Lookup) -> Result<LeaseTable, StorageError> {
         let mut table = LeaseTable::default();
