@@ -1,9 +1,9 @@
 //! Checks a request against its user's permissions.
 //!
-//! This is the only code that walks a request for that purpose. It checks a transaction's compares,
-//! both branches and all nested operations, regardless of which branch will run (AUT-34). A put
-//! gets the same check inside and outside a transaction. etcd has had vulnerabilities where such
-//! checks were implemented twice (CVE-2026-33343, CVE-2026-44283).
+//! This is the only code that traverses a request to check permissions. It checks a transaction's
+//! compares, both branches and all nested operations, regardless of which branch will run (AUT-34).
+//! A put gets the same check inside and outside a transaction. etcd has had vulnerabilities where
+//! such checks were implemented twice (CVE-2026-33343, CVE-2026-44283).
 //!
 //! `permission` computes each user's access. The machine runs these checks when it applies a
 //! command, and `rpc` runs them when it reads.

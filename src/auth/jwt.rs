@@ -33,7 +33,7 @@ use super::{AuthInfo, IssueError};
 /// cache is cleared when it is full.
 const MAX_KNOWN: usize = 4096;
 
-/// Longer tokens are rejected. Ours contain only a header and three claims.
+/// Tokens longer than this are rejected. Our own are short: a header and three claims.
 const MAX_TOKEN_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,7 +193,7 @@ impl Jwt {
         }
         let identity = AuthInfo {
             user: claims.username.into(),
-            // Truncates, as Go does. A negative number becomes 0 and counts as an old revision.
+            // The cast truncates, as in Go. A negative number becomes 0, an outdated revision.
             auth_revision: claims.revision as u64,
         };
         let checked = (identity, claims.exp);

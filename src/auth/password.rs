@@ -11,7 +11,7 @@ use thiserror::Error;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-/// bcrypt ignores any further bytes.
+/// bcrypt ignores the bytes of a password beyond this length.
 const MAX_PASSWORD_BYTES: usize = 72;
 
 /// Limit on running and queued calls. On one core the last call in a full queue waits about a
@@ -45,7 +45,7 @@ pub struct Passwords {
 }
 
 impl Passwords {
-    /// `cost` ranges from 4 to 31. Each step doubles the work.
+    /// `cost` is bcrypt's cost factor, from 4 to 31. Raising it by one doubles the work.
     pub fn new(cost: u32) -> Passwords {
         // Leave half of the cores to other requests.
         let cores = available_parallelism().map_or(1, |cores| cores.get() / 2);

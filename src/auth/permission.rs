@@ -69,7 +69,7 @@ impl Permissions {
 /// The union of the permissions of a user's roles.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct UserPermissions {
-    /// Sorted.
+    /// The names of the user's roles, sorted.
     roles: Vec<String>,
     reads: PermittedRanges,
     writes: PermittedRanges,
@@ -282,7 +282,8 @@ mod tests {
             (asked, end) in (key(), range_end()),
         ) {
             let ranges = PermittedRanges::merge(granted.iter().map(|(key, end)| PermittedRange::of(key, end)));
-            // Generate keys up to one byte longer than any bound, so every gap contains one.
+            // Generate keys up to one byte longer than any range bound, so that every gap between
+            // ranges contains a generated key.
             let mut keys: Vec<Vec<u8>> = vec![vec![]];
             for _ in 0..4 {
                 let longer = keys.iter().flat_map(|key| {

@@ -12,8 +12,9 @@
 //! | `auth/user/` name | `authpb.User` |
 //! | `auth/role/` name | `authpb.Role` |
 //!
-//! `auth/state` is missing until the first change. Each change copies the map of users but shares
-//! their permissions. That is cheap enough, because users are few and rarely change.
+//! `auth/state` is missing until the first change. Each change copies the map of users but not the
+//! users' permissions, which are reference-counted. That is cheap enough, because users are few and
+//! rarely change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ pub enum AuthError {
     /// invalid range.
     #[error("invalid auth management")]
     InvalidManagement,
-    /// The hash is not valid base64. Only a hash supplied by a client can cause this.
+    /// The password hash is not valid base64. This can happen only if the client supplied the hash.
     #[error("the password's hash cannot be read")]
     BadHash,
 }
@@ -185,7 +186,7 @@ impl AuthTable {
         Ok(())
     }
 
-    /// The root user cannot be deleted while auth is enabled (AUT-12).
+    /// Deletes a user. The root user cannot be deleted while auth is enabled (AUT-12).
     pub fn delete_user(&mut self, rows: &mut impl MetaRows, name: &str) -> Result<(), AuthError> {
         if self.permissions.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
@@ -197,8 +198,8 @@ impl AuthTable {
         Ok(())
     }
 
-    /// For a `no_password` user, only the auth revision changes (AUT-13). etcd stores an empty
-    /// password as an empty hash, which matches no password.
+    /// Replaces a user's password hash. For a `no_password` user, only the auth revision changes
+    /// (AUT-13). etcd stores an empty password as an empty hash, which matches no password.
     pub fn change_password(
         &mut self,
         rows: &mut impl MetaRows,
@@ -214,7 +215,7 @@ impl AuthTable {
         Ok(())
     }
 
-    /// Does nothing if the user already has the role (AUT-14).
+    /// Grants a role to a user. Does nothing if the user already has the role (AUT-14).
     pub fn grant_role(
         &mut self,
         rows: &mut impl MetaRows,
@@ -285,9 +286,10 @@ impl AuthTable {
         Ok(())
     }
 
-    /// If the role already has this range, its access type is replaced (AUT-19). etcd differs when
-    /// another range of the role starts at the same key: it adds a second permission for the range
-    /// and keeps the old permission. `is_from_etcd` selects etcd's rule.
+    /// Grants a permission to a role. If the role already has a permission for this range, that
+    /// permission's access type is replaced (AUT-19). etcd differs when another range of the role
+    /// starts at the same key: it adds a second permission for the range and keeps the old
+    /// permission. `is_from_etcd` selects etcd's rule.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
@@ -319,7 +321,7 @@ impl AuthTable {
         Ok(())
     }
 
-    /// The range must match a granted range exactly (AUT-20).
+    /// Revokes a permission from a role. The range must match a granted range exactly (AUT-20).
     pub fn revoke_permission(
         &mut self,
         rows: &mut impl MetaRows,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::jwt::Jwt;
 use super::{AuthInfo, IssueError, TokenChange};
 
-/// As in etcd (AUT-24).
+/// The length of a simple token's secret, as in etcd (AUT-24).
 const SECRET_LETTERS: usize = 16;
 
 /// How long to wait for the log entry whose index a token contains. The wait is limited because a
@@ -48,7 +48,7 @@ pub enum Issued {
 /// This member's token provider.
 pub struct Tokens {
     kind: TokenKind,
-    /// Index of the last entry whose logins are known here.
+    /// The logins of all log entries up to this index have been applied on this member.
     applied_index: watch::Sender<u64>,
 }
 
@@ -73,8 +73,8 @@ impl Tokens {
     /// this member has applied a login that went through another member.
     ///
     /// `revision` returns the current auth revision. It is called after any wait and before the
-    /// token is looked up. In the opposite order, a change could revoke the token between the two
-    /// steps, and the revoked token would get the new, valid revision.
+    /// token is looked up. If the lookup came first, the token could be revoked right after it. The
+    /// revoked token would then be paired with the new auth revision and be accepted.
     pub async fn identify(&self, token: &str, revision: impl Fn() -> u64) -> Option<AuthInfo> {
         match &self.kind {
             TokenKind::Simple(logins) => {
