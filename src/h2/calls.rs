@@ -1,7 +1,7 @@
 //! The open calls of a connection: which one runs next, their memory and their timers.
 //!
-//! Ready calls run first. A call is ready if it has new data, was woken, or has a due timer. Then
-//! partly sent responses take turns, so a small response never waits for all of a large one.
+//! Ready calls run first. A call is ready if it has new data, was woken, or has an expired timer.
+//! Next, the partly sent responses take turns, so a large response cannot hold up a small one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use super::service::{End, Service};
 use super::stream::{ResponsePhase, Stream, StreamState};
 use super::wakes::{CallWaker, WakeList};
 
-/// How many reset streams are remembered. Frames may still be in flight when the server resets a
-/// stream, and they are ignored if the stream is remembered.
+/// The server remembers this many of the streams that it has reset. Frames that were already in
+/// flight for those streams are ignored.
 const REMEMBERED_RESETS: usize = 128;
 
 pub(super) struct Calls<S: Service> {
@@ -30,7 +30,6 @@ pub(super) struct Calls<S: Service> {
     pub(super) output: Output,
     open: HashMap<u32, Box<OpenCall<S::Call>>>,
     stream_window_bytes: usize,
-    /// The total memory use of all open calls.
     memory: MemoryUse,
     /// The earliest timer of each call that has one.
     timers: BTreeSet<(Instant, u32)>,
@@ -58,7 +57,7 @@ struct OpenCall<C> {
 /// Memory use in bytes. Each field counts against a different limit.
 #[derive(Default)]
 struct MemoryUse {
-    /// For one call, this excludes the received data. The connection's total includes that data.
+    /// Received data is counted here in the connection's total, but not in a single call's usage.
     request: usize,
     granted: usize,
     backlog: usize,
@@ -146,7 +145,7 @@ impl<S: Service> Calls<S> {
             && open.stream.is_untouched()
             && open.memory.granted == 0
         {
-            // Refusing is safe: the call has had no effect, and gRPC clients retry it.
+            // Refusing the stream is safe: the call has had no effect, and gRPC clients retry it.
             return Err(ErrorCode::RefusedStream);
         }
         if request_bytes > MAX_REQUEST_BYTES + REQUEST_RESERVE_BYTES {
@@ -171,12 +170,11 @@ impl<S: Service> Calls<S> {
             .map_err(|code| code.because("a stream window exceeds 2^31 - 1"))
     }
 
-    /// Whether any calls are ready but have not been polled yet.
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Whether a pass would run a call, not counting wakes and timers.
+    /// Whether the next pass has a call to run, even if no waker or timer fires.
     pub(super) fn has_work(&self) -> bool {
         self.has_ready() || self.may_resume() || self.may_grant() || self.may_give_turn()
     }
@@ -210,7 +208,7 @@ impl<S: Service> Calls<S> {
                 break;
             }
         }
-        // Always give one waiting response a turn, so that a busy call cannot starve them all.
+        // Give one waiting response a turn in every pass, so busy calls cannot starve responses.
         if let Some(id) = self.next_turn() {
             self.run(id, now);
         }
@@ -240,7 +238,7 @@ impl<S: Service> Calls<S> {
             &mut self.awaiting_grant,
             &mut self.postponed,
         ] {
-            // Remove closed streams, or a queue that is not being drained would grow forever.
+            // Remove the ids of closed streams. Otherwise a blocked queue would grow forever.
             if queue.len() > 2 * self.open.len() {
                 queue.retain(|id| self.open.contains_key(id));
             }
@@ -301,7 +299,7 @@ impl<S: Service> Calls<S> {
         None
     }
 
-    /// Gives a call one turn, then closes it or notes what it waits for.
+    /// Gives a call one turn. Then closes the call, or records what it is waiting for.
     fn run(&mut self, id: u32, now: Instant) {
         let open = self.open.get_mut(&id).expect("only open calls are chosen");
         open.stream.wake_at.take_if(|time| *time <= now);
@@ -416,8 +414,8 @@ impl<C> OpenCall<C> {
         }
     }
 
-    /// Updates the call's timer. A timer is only ever moved earlier. If it then fires before
-    /// anything is due, it is set again.
+    /// Moves the call's timer to an earlier time if needed, but never to a later one. A timer that
+    /// fires before anything is due is simply set again.
     fn set_timer(
         &mut self,
         is_writable: bool,

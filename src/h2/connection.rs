@@ -23,11 +23,10 @@ const MAX_INPUT_BYTES: usize = 128 << 10;
 /// A connection that was idle for this long frees its buffers.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a client may take to confirm GOAWAY, and to close its side. grpc-go waits equally long
-/// for the close.
+/// How long a client may take to confirm GOAWAY, and also how long it may take to close its side of
+/// the socket. grpc-go has the same limit for closing.
 const PARTING_LIMIT: Duration = Duration::from_secs(1);
 
-/// Why a connection ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     #[error(transparent)]
@@ -77,7 +76,7 @@ pub async fn serve<S: Service>(
             }
             task.poll_slice(cx)
         });
-        // Turn off Tokio's cooperative budget: all calls would have to share its 128 operations.
+        // Turn off Tokio's cooperative budget, or all calls would share 128 operations per poll.
         match tokio::task::unconstrained(slice).await {
             Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
             Ok(SliceEnd::Closed) => break Ok(()),
@@ -93,7 +92,7 @@ pub async fn serve<S: Service>(
     };
     let last_bytes = task.session.output().to_vec();
     drop(task.session);
-    // The socket is closed next, whether or not the client cooperates.
+    // Ignore the result: the socket is closed next in any case.
     let _ = tokio::time::timeout(PARTING_LIMIT, part(task.socket, &last_bytes)).await;
     result
 }
@@ -135,7 +134,7 @@ enum SliceEnd {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
-    /// Makes passes until there is nothing to do or the time slice is over.
+    /// Runs passes until there is nothing to do or the time slice is over.
     fn poll_slice(&mut self, cx: &mut Context<'_>) -> Poll<Result<SliceEnd, ConnectionError>> {
         let mut now = Instant::now();
         let until = now + TIME_SLICE;
@@ -164,7 +163,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         Poll::Ready(Ok(SliceEnd::OutOfTime))
     }
 
-    /// Reads until the socket is empty (pending) or the buffer is full (ready).
+    /// Reads until the socket has no data (returns `Pending`) or the buffer is full (`Ready`).
     fn poll_read(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<io::Result<()>> {
         while !self.is_input_closed && self.input.len() < MAX_INPUT_BYTES {
             self.input.reserve(MIN_READ_BYTES);
@@ -241,7 +240,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         Ok(())
     }
 
-    /// Polls the timer. A running timer is only ever moved earlier, so most passes do not reset it.
+    /// Polls the timer. To save work, a running timer is reset only if it must fire earlier.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
         let timers = self.timers().into_iter().flatten().map(|timer| timer.0);
         let Some(next) = timers.chain(self.session.next_timer()).min() else {

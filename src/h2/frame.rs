@@ -113,7 +113,6 @@ impl<'a> Frame<'a> {
         self.flags & flag != 0
     }
 
-    /// The payload of DATA or HEADERS without its padding.
     pub(super) fn unpadded(&self) -> Result<&'a [u8], Violation> {
         match self.payload {
             payload if !self.has(PADDED) => Ok(payload),

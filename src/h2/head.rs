@@ -46,7 +46,7 @@ impl Head {
         self.pseudo_value(2)
     }
 
-    /// Empty if the client sent none.
+    /// The value of `:authority`, or an empty slice if the client sent none.
     pub fn authority(&self) -> &[u8] {
         self.pseudo_value(3)
     }
@@ -57,13 +57,13 @@ impl Head {
         self.regular.iter().map(field)
     }
 
-    /// The first value of a field.
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<&[u8]> {
         let found = self.fields().find(|field| field.0 == name.as_ref());
         found.map(|field| field.1)
     }
 
-    /// Copies the fields into a request. An authority that is invalid in a URI becomes `Host`.
+    /// Copies the fields into a request. If `:authority` is not valid in a URI, it is passed as the
+    /// `Host` header instead.
     ///
     /// # Errors
     /// If the `http` crate refuses the method, the path or the number of fields.

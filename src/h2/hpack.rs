@@ -1,4 +1,4 @@
-//! Header compression (RFC 7541). A field that is in a table costs no allocation.
+//! Header compression (RFC 7541). Decoding a field from a header table does not allocate.
 
 use std::collections::VecDeque;
 
@@ -200,7 +200,7 @@ impl HeaderEncoder {
     const MAX_RECENT: usize = 16;
     const MAX_RECENT_BYTES: usize = TABLE_BYTES / Self::MAX_RECENT - FIELD_OVERHEAD_BYTES;
 
-    /// A client that shrinks its table gets only literals from then on.
+    /// If the client shrinks its dynamic table, all later fields are sent as literals.
     pub(super) fn set_table_size(&mut self, size_bytes: usize) {
         if size_bytes < TABLE_BYTES {
             self.recent.clear();
@@ -209,7 +209,7 @@ impl HeaderEncoder {
         }
     }
 
-    /// Begins a block. Trailers have no status.
+    /// Begins a header block. `status` is `None` for trailers.
     pub(super) fn begin(&mut self, status: Option<u16>, out: &mut Vec<u8>) {
         if std::mem::take(&mut self.must_announce_resize) {
             out.push(RESIZE);

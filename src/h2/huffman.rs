@@ -1,11 +1,11 @@
 //! Decodes the Huffman code of header strings (RFC 7541, appendix B).
 //!
-//! The code is canonical: ordered by length and then by symbol, each code is the previous
-//! one plus one. The lengths alone therefore define it.
+//! This is a canonical Huffman code: when the codes are sorted by length and then by symbol, each
+//! follows from the one before. The code lengths are therefore enough to rebuild all codes.
 
 use std::sync::LazyLock;
 
-/// The code length in bits for each byte value, and last for the end-of-string symbol (EOS).
+/// The code length in bits of each byte value. The last entry is for end-of-string (EOS).
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,

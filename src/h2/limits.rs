@@ -29,7 +29,7 @@ pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 /// Enough for 150,000 watch streams, or for 1,500 large puts at once.
 pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 pub(super) const STREAM_BYTES: usize = 1 << 10;
-/// Extra memory beyond `MAX_REQUEST_BYTES` for calls that a client cannot safely retry.
+/// Extra memory beyond `MAX_REQUEST_BYTES`, reserved for calls that a client cannot safely retry.
 pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 
 /// A message larger than the stream window needs a grant of memory before it can be received. Once
@@ -42,22 +42,22 @@ pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
 /// New calls are postponed while this many bytes of finished responses wait for the client.
 pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;
-/// Calls that are already running can grow the backlog further. Once it reaches this size, a call
-/// whose finished response would have to wait is reset.
+/// Calls that are already running can grow the backlog beyond `MAX_BACKLOG_BYTES`. At this size,
+/// the server resets a finished call instead of adding its response to the backlog.
 pub(super) const HARD_BACKLOG_BYTES: usize = 256 << 20;
-/// One response adds at most this much to the backlog, so a huge one cannot postpone all calls.
+/// One response counts as at most this much backlog, so a huge one cannot postpone all new calls.
 pub(super) const MAX_BACKLOG_SHARE_BYTES: usize = 1 << 20;
 
 /// DATA frames fill the output buffer only up to this size, so that it fits in the CPU cache.
 pub(super) const OUTPUT_BYTES: usize = 256 << 10;
-/// Frames other than DATA are always added to the output. When the output reaches this size, the
-/// server stops reading from the client, whose input would cause more of them.
+/// Frames other than DATA are added to the output even if it is full. At this output size the
+/// server stops reading from the client, because more input would produce more such frames.
 pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
-/// A response sends this much, then the other responses of the connection have their turn.
+/// After sending this many bytes, a response yields to the connection's other responses.
 pub(super) const TURN_BYTES: usize = 64 << 10;
 
-/// A connection works this long, then lets other tasks use the thread.
+/// After running for this long, a connection's task yields its thread to other tasks.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// How long a client may hold memory without reading or sending anything.
@@ -72,9 +72,9 @@ pub struct Limits {
     /// The server pings a client that was silent for this long.
     pub ping_interval: Option<Duration>,
     pub ping_timeout: Duration,
-    /// A client that pings more often is disconnected (LIM-8). Zero allows any rate.
+    /// The shortest allowed interval between a client's pings (LIM-8). Zero allows any rate.
     pub min_ping_interval: Duration,
-    /// How long open calls may take once the server stops.
+    /// How long open calls may keep running after shutdown begins.
     pub drain_limit: Duration,
 }
 

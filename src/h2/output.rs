@@ -6,9 +6,8 @@ use super::limits::OUTPUT_BYTES;
 
 pub(super) struct Output {
     buffer: Vec<u8>,
-    /// The number of bytes of `buffer` that have been written to the socket.
     written: usize,
-    /// Stream and offset of the last frame, if it is DATA that can still grow.
+    /// The stream id and offset of the last frame, if it is a DATA frame that can still grow.
     last_data: Option<(u32, usize)>,
     pub(super) window: i64,
     pub(super) encoder: HeaderEncoder,

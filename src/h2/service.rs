@@ -8,7 +8,6 @@ use super::stream::Stream;
 /// Answers the calls of one connection. All methods run in the connection's task and must
 /// return quickly. Tokio's cooperative budget is off there.
 pub trait Service {
-    /// The state of one call.
     type Call;
 
     /// Starts a call. Leave costly work to [`Service::poll`], which is skipped if the
@@ -23,16 +22,16 @@ pub trait Service {
     /// Runs once for every call, at its end.
     fn close(&mut self, _call: Self::Call, _end: End) {}
 
-    /// Runs at the end of a pass. All requests polled in the pass arrived before its first poll.
+    /// Runs at the end of a pass. Every request in a pass arrived before the pass polled any call.
     fn end_pass(&mut self) {}
 }
 
 /// Why a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The whole response, or the service's reset, is in the connection's output.
+    /// The whole response is in the output buffer, or the service has reset the stream.
     Finished,
-    /// The client reset the stream, or broke a rule on it.
+    /// The client reset the stream, or violated the protocol on that stream.
     Cancelled,
     /// The deadline from [`Stream::set_deadline`] has passed.
     Deadline,

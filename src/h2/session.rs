@@ -18,8 +18,8 @@ use super::limits::{
 use super::service::{End, Service};
 use super::stream::ResponsePhase;
 
-/// Limit on the total size of the new requests in one pass: about 400 ordinary calls. Limiting the
-/// input is not enough, because a few bytes can decode to a large header block.
+/// Limit on the decoded size of all new requests in one pass: about 400 ordinary calls. A limit on
+/// input bytes would not be enough, because a few bytes can decode to a large header block.
 const PASS_HEAD_BYTES: usize = 512 << 10;
 
 /// A header block above this size is charged to the throttle, as one costly frame per KiB.
@@ -28,7 +28,6 @@ const FREE_BLOCK_BYTES: usize = 64 << 10;
 /// The payload of the ping that follows the first GOAWAY.
 const DRAIN_PING: &[u8; 8] = b"draining";
 
-/// The server's side of one connection.
 pub struct Session<S: Service> {
     pub(super) calls: Calls<S>,
     pub(super) limits: Limits,
@@ -47,7 +46,6 @@ pub struct Session<S: Service> {
     now: Instant,
 }
 
-/// What the client must send next.
 enum Expected {
     Preface,
     Settings,
@@ -121,8 +119,9 @@ impl<S: Service> Session<S> {
     pub fn pass(&mut self, input: &[u8], clock: impl Fn() -> Instant) -> Result<usize, Violation> {
         self.now = clock();
         let takes_input = self.takes_input(self.now);
-        // Schedule newly woken calls only after those left from the last pass have run. Input is
-        // read only while no call is ready, so constant wakes could otherwise block it forever.
+        // Schedule newly woken calls only after the previous pass's ready calls have all run. The
+        // session accepts no input while any call is ready. Without this check, calls that are
+        // woken constantly could keep it from ever accepting input.
         if !self.calls.has_ready() {
             self.calls.collect_news(self.now);
         }
@@ -135,7 +134,7 @@ impl<S: Service> Session<S> {
         Ok(input.len() - rest.len())
     }
 
-    /// Whether another pass would make progress without a wake or a timer.
+    /// Whether another pass would make progress even if no waker or timer fires.
     pub fn has_work(&self, input: &[u8]) -> bool {
         let has_frame = match self.expected {
             Expected::Preface => input.len() >= PREFACE.len(),
@@ -150,12 +149,10 @@ impl<S: Service> Session<S> {
         resume.into_iter().chain(self.calls.next_timer()).min()
     }
 
-    /// The bytes for the client.
     pub fn output(&self) -> &[u8] {
         self.calls.output.unwritten()
     }
 
-    /// Removes the first `len` bytes of the output.
     pub fn advance_output(&mut self, len: usize) {
         self.calls.output.advance(len);
     }
@@ -179,7 +176,7 @@ impl<S: Service> Session<S> {
         !matches!(self.drain, Drain::After { .. })
     }
 
-    /// Completes an announced drain: later calls are refused.
+    /// Completes the drain that `begin_drain` announced. New calls are refused from here on.
     pub(super) fn refuse_new_calls(&mut self) {
         if self.drain == Drain::Announced {
             self.go_away(ErrorCode::NoError, "graceful_stop");
@@ -358,7 +355,7 @@ impl<S: Service> Session<S> {
             self.calls.output.window_update(0, increment);
         }
         if data.is_empty() && self.calls.stream(frame.id).is_none() {
-            // A request may be answered before its last, empty frame arrives.
+            // Not an error: the call may have ended before its last, empty DATA frame arrived.
             self.charge(Throttle::CHEAP);
             return Ok(());
         }
@@ -419,8 +416,8 @@ impl<S: Service> Session<S> {
             }
         }
         if self.initial_send_window != old_window {
-            // Changing the window visits every stream. So charge the throttle in proportion to the
-            // number of streams, and handle no more input in this pass.
+            // A new window size must be applied to every stream, so charge the throttle in
+            // proportion to the number of streams, and handle no more input in this pass.
             self.charge(Throttle::CHEAP * (self.calls.count() / 4) as u32);
             self.pass_head_bytes = PASS_HEAD_BYTES;
             self.calls
@@ -441,7 +438,7 @@ impl<S: Service> Session<S> {
         self.calls
             .output
             .frame(frame::PING, frame::ACK, 0, frame.payload);
-        // gRPC clients ping after responses to estimate the bandwidth. Do not throttle that.
+        // gRPC clients ping after a response to estimate bandwidth. Such pings are not throttled.
         let has_responded = std::mem::take(&mut self.calls.output.has_responded);
         if !has_responded {
             self.charge(Throttle::COSTLY);

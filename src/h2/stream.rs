@@ -28,7 +28,7 @@ pub(super) struct StreamState {
 
     pub(super) received: BytesMut,
     pub(super) receive_window: usize,
-    /// The service waits until `received` is this long.
+    /// The number of bytes that the service needs in `received` before it can continue.
     pub(super) wanted_bytes: usize,
     has_taken: bool,
     /// The part of `content-length` that has not arrived.
@@ -41,7 +41,7 @@ pub(super) struct StreamState {
     /// Unsent data.
     queue: VecDeque<Bytes>,
     pub(super) queued_bytes: usize,
-    /// Whether the stream is queued for room in the connection's window or output buffer.
+    /// Whether the stream is waiting for room in the connection's window or output buffer.
     pub(super) awaits_turn: bool,
 
     pub(super) deadline: Option<Instant>,
@@ -56,7 +56,7 @@ pub(super) enum ResponsePhase {
     #[default]
     Headers,
     Body,
-    /// The service has finished. These trailers wait behind queued data.
+    /// The service has finished. Holds the trailers, which are sent after the queued data.
     Draining(Vec<(Vec<u8>, Vec<u8>)>),
     Sent,
     Reset(ErrorCode),
@@ -72,7 +72,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// When this turn began. Saves reading the clock.
+    /// The time at which this turn began. This is cheaper than reading the clock.
     pub fn now(&self) -> Instant {
         self.now
     }
@@ -82,7 +82,6 @@ impl<'a> Stream<'a> {
         &self.state.received
     }
 
-    /// Whether the client has sent the whole request.
     pub fn is_request_complete(&self) -> bool {
         self.state.is_request_complete
     }
@@ -139,7 +138,8 @@ impl<'a> Stream<'a> {
         self.state.phase = ResponsePhase::Sent;
     }
 
-    /// Whether more data can be sent without queueing. If not, the call is polled once it can.
+    /// Whether more data can be sent without queueing. If not, the call is polled again when the
+    /// stream becomes writable.
     pub fn is_writable(&self) -> bool {
         self.state.queued_bytes == 0 && self.room() > 0
     }
@@ -198,8 +198,8 @@ impl<'a> Stream<'a> {
         self.state.wake_at = Some(self.state.wake_at.map_or(time, |other| other.min(time)));
     }
 
-    /// Resets the stream if the client reads nothing for this long. By default an unfinished
-    /// response may wait forever, and a finished one for [`STALL_LIMIT`].
+    /// Resets the stream if the client reads nothing for `limit`. By default there is no limit
+    /// until the service finishes the response, and [`STALL_LIMIT`] applies after that.
     pub fn set_stall_limit(&mut self, limit: Duration) {
         self.state.stall_limit = Some(limit);
     }
@@ -245,7 +245,7 @@ impl<'a> Stream<'a> {
 }
 
 impl StreamState {
-    /// Whether the service still waits for its first message, so the call has had no effect.
+    /// Whether the service is still waiting for its first message. Such a call has had no effect.
     pub(super) fn is_untouched(&self) -> bool {
         self.wanted_bytes > 0 && !self.has_taken && matches!(self.phase, ResponsePhase::Headers)
     }

@@ -7,7 +7,6 @@ use std::task::{Wake, Waker};
 
 use parking_lot::Mutex;
 
-/// The streams whose calls were woken.
 #[derive(Clone, Default)]
 pub(super) struct WakeList(Arc<Mutex<Woken>>);
 
@@ -19,7 +18,7 @@ struct Woken {
 }
 
 impl WakeList {
-    /// The waker of a new call, which counts as scheduled until its first poll.
+    /// Creates the waker of a new call. The call counts as scheduled until its first poll.
     pub(super) fn waker(&self, id: u32) -> Arc<CallWaker> {
         Arc::new(CallWaker {
             id,
