@@ -1,7 +1,7 @@
 //! The table of all methods: their permissions, and the functions that answer them.
 //!
-//! A method without a row cannot be called; a test compares the table with the
-//! descriptors. Every request reaches its function through [`Api::run`].
+//! Only methods in the table can be called; a test compares it with the protobuf descriptors. Every
+//! request reaches its function through [`Api::run`].
 
 use std::sync::{Arc, LazyLock};
 
@@ -26,7 +26,6 @@ use super::watch::WatchService;
 use crate::consensus::Consensus;
 use crate::traces::Tracer;
 
-/// Decodes a request and answers it.
 pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<CallReply>>;
 
 macro_rules! methods {

@@ -95,7 +95,8 @@ impl Drop for AuditEntry {
     fn drop(&mut self) {
         let line = &mut self.line;
         if line.user.is_none() {
-            // Look again: this member may have applied the login only after the call arrived.
+            // Look up the user again. When the call arrived, this member may not yet have applied
+            // the login that issued the token.
             line.user = self.auditor.authorizer.name(&self.caller);
         }
         line.ts = timestamp();
@@ -110,7 +111,7 @@ impl Drop for AuditEntry {
 #[derive(Default, Serialize)]
 struct Line {
     ts: String,
-    /// From the token or the certificate. `None` for an anonymous call.
+    /// The user named by the token or the certificate. `None` for an anonymous call.
     user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<SocketAddr>,

@@ -4,7 +4,7 @@
 //! go through the raft log: they wait at the read barrier and then read the rows. Passwords are
 //! hashed here before a command is proposed, and verified here at login.
 //!
-//! Headers hold the revision of the key space, not the auth revision (GEN-9).
+//! Response headers carry the key-value store's revision, not the auth revision (GEN-9).
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) struct AuthService {
     pub(super) tokens: Arc<Tokens>,
 }
 
-/// Defines the methods that only propose their request as an auth change.
+/// Defines the methods that do nothing but propose their request as an auth change.
 macro_rules! changes {
     ($($method:ident: $request:ident => $response:ident, $kind:ident;)*) => {$(
         pub(super) async fn $method(&self, call: Call<pb::$request>) -> Result<pb::$response> {
@@ -103,15 +103,15 @@ impl AuthService {
         })
     }
 
-    /// Users may read their own roles. Reading another user's requires root (AUT-16).
+    /// Users may list their own roles. Only root may list another user's roles (AUT-16).
     pub(super) async fn user_get(
         &self,
         call: Call<pb::AuthUserGetRequest>,
     ) -> Result<pb::AuthUserGetResponse> {
         let (caller, name) = (call.caller, call.message.name);
         let principal = self.recognise(&caller).await?;
-        // An unauthenticated caller has the empty name, which no user has. etcd does the same
-        // (server/etcdserver/apply/auth.go, `UserGet`).
+        // An anonymous caller is treated as having the empty name, which matches no user. etcd does
+        // the same (server/etcdserver/apply/auth.go, `UserGet`).
         if principal.user().as_deref().unwrap_or_default() != name {
             principal.require(Right::Root)?;
         }
@@ -225,7 +225,7 @@ impl AuthService {
         }
     }
 
-    /// Hashing is expensive, so non-root callers are refused here and not only at apply time.
+    /// Hashes a password. Hashing is expensive, so callers other than root are refused first.
     async fn hash(&self, caller: &Caller, password: Zeroizing<String>) -> Result<String> {
         Passwords::check_length(&password)?;
         self.authorizer.require(Right::Root, caller).await?;

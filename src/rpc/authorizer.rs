@@ -1,9 +1,9 @@
 //! Identifies callers and checks their permissions.
 //!
 //! A token or a certificate identifies a user, and `auth` checks the request against the published
-//! permissions. Commands are only tagged with their user here. The machine authorizes them when it
-//! applies them, so every member decides alike. With authentication off, the only cost is one
-//! atomic load of the published permissions.
+//! permissions. Commands are not checked here, just tagged with their user. The machine authorizes
+//! a command when applying it, so all members reach the same decision. With authentication off, the
+//! only cost is one atomic load of the published permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct Authorizer {
     consensus: Consensus,
 }
 
-/// How long this member tries to catch up before it refuses a caller.
+/// How long this member may spend catching up with the leader before it refuses a caller.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 impl Authorizer {
@@ -205,9 +205,9 @@ impl Principal {
         })
     }
 
-    /// Fails if users or roles have changed during the call. Unlike
-    /// [`Principal::confirm`] it accepts a JWT from before the last change, as etcd
-    /// does for leases (`checkLeaseRenew` in etcdserver/v3_server.go).
+    /// Fails if users or roles have changed during the call. Unlike [`Principal::confirm`], it
+    /// accepts a JWT that was issued before the latest auth change. etcd does the same for leases
+    /// (`checkLeaseRenew` in etcdserver/v3_server.go).
     pub(super) fn confirm_unchanged(&self) -> Result<(), Denied> {
         self.confirm_revision(|known| Some(known.permissions.revision()))
     }

@@ -35,7 +35,8 @@ where
     async { task.await.map_err(|_| status::STOPPED)? }
 }
 
-/// Runs `work` with a permit from `turn`, held until the work ends even if the caller gives up.
+/// Runs `work` with a permit from the semaphore `turn`. The permit is held until the work ends,
+/// even if the caller gives up.
 pub(super) async fn in_turn<T: Send + 'static>(
     turn: &Arc<Semaphore>,
     work: impl FnOnce() -> Result<T> + Send + 'static,

@@ -32,10 +32,9 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// A learner can be promoted once it has this share of the leader's log (CLU-10).
 const READY_PERCENT: u64 = 90;
 
-/// How long to wait for a learner to acknowledge entries. It must sync them first.
+/// How long to wait for a learner to acknowledge entries, which it must first sync to disk.
 const ACKNOWLEDGEMENT_LIMIT: Duration = Duration::from_millis(250);
 
-/// How long to wait before asking the leader again after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
 
 pub(super) struct ClusterService {
@@ -185,9 +184,9 @@ impl ClusterService {
         Ok(members)
     }
 
-    /// Automatic promotion, which is stricter than a requested one. The learner must be healthy,
-    /// and the healthy voters alone must be a quorum of the enlarged cluster. A cluster with one
-    /// voter can never meet the second condition and is exempt from it.
+    /// Promotes a learner automatically, under stricter rules than for a client's request. The
+    /// learner must be healthy, and the healthy voters alone must be a quorum of the enlarged
+    /// cluster. A cluster with one voter is exempt from the quorum rule, which it can never meet.
     pub(super) async fn promote_unasked(&self, id: u64) -> Result<Vec<Member>> {
         refuse_if(!self.is_connected(id), status::UNHEALTHY)?;
         self.check_health_for_growth()?;

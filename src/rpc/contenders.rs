@@ -54,8 +54,8 @@ pub(super) struct Contenders {
     pub(super) shutdown: CancellationToken,
 }
 
-/// A caller in the queue. If it has to wait and is dropped before [`Contenders::turn`] finishes,
-/// its key is deleted.
+/// A caller in the queue. Dropping a waiting contender before [`Contenders::turn`] finishes deletes
+/// the contender's key.
 pub(super) struct Contender {
     pub(super) key: Bytes,
     /// The key's create revision, which is its position in the queue.
@@ -80,7 +80,7 @@ impl Drop for Contender {
     }
 }
 
-/// Proposes the deletion as the member, because the caller's credentials may have expired.
+/// Proposes the deletion with the member's own identity, as the caller's token may have expired.
 async fn remove(consensus: Consensus, txn: TxnRequest) {
     for _ in 0..REMOVALS {
         match consensus.propose(Origin::Member, txn.clone()).await {
@@ -93,7 +93,7 @@ async fn remove(consensus: Consensus, txn: TxnRequest) {
 
 /// Builds the transaction that deletes a contender's key. If `was_there` is true, another call with
 /// the same lease created the key and may hold the lock by now. In that case the key is deleted
-/// only if an older key still exists.
+/// only if an older key still exists, which proves that the other call does not hold the lock.
 fn removal(name: &Bytes, key: &Bytes, created: i64, was_there: bool) -> TxnRequest {
     let delete = if_created_at(key, created, Op::RequestDeleteRange(delete(key)));
     match was_there {
@@ -110,8 +110,8 @@ impl Contenders {
     /// Joins the queue under `name`, or finds the lease's existing key (LCK-1 to LCK-4). The same
     /// transaction finds the head of the queue.
     ///
-    /// If the future is dropped, the key is still created, and then deleted. A key at the head of
-    /// the queue is kept, because the caller may have retried with the same lease and won.
+    /// If the future is dropped, the key is still created and is then deleted, unless it heads the
+    /// queue. In that case it is kept: the caller may have retried with the same lease and won.
     pub(super) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
@@ -179,7 +179,7 @@ impl Contenders {
         }
         let outcome = tokio::select! {
             waited = self.wait(caller, name, contender) => waited?.ok_or(gone),
-            // Keep the position, so the caller can retry on another member with the same lease.
+            // Keep the key queued, so the caller can retry on another member with the same lease.
             () = self.shutdown.cancelled() => Err(status::STOPPED),
         };
         contender.removal = None;
@@ -194,7 +194,7 @@ impl Contenders {
         own: &Contender,
     ) -> Result<Option<ResponseHeader>> {
         loop {
-            // Check our key and find the key ahead of it in one transaction, at one revision.
+            // In one transaction, check that our key exists and find the key queued just before it.
             let predecessor = Op::RequestRange(last_before(name, own.created));
             let read = if_created_at(&own.key, own.created, predecessor);
             let reply = self.read(caller, read).await?;

@@ -15,8 +15,8 @@ use crate::consensus::{Consensus, ProposeError};
 use crate::machine::txn;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 
-/// Runs `read` on a state that is recent enough, if the caller has the permission.
-/// Also returns the principal, which a stream confirms again for each message.
+/// Runs the closure `read` once the state is recent enough and the caller is authorized. Also
+/// returns the principal, so that a stream can recheck the permission before each message.
 pub async fn guarded_read<R: ReadRequest, Reading: Future>(
     consensus: &Consensus,
     authorizer: &Authorizer,

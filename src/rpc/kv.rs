@@ -24,7 +24,6 @@ use crate::proto::etcdserverpb::{
 };
 use crate::space::StoreLimit;
 
-/// How often a physical compaction checks whether it is done.
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
 pub(super) struct KvService {
@@ -58,7 +57,7 @@ impl KvService {
     pub(super) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
-        // Only authorize here. The stream does the reading, and rechecks before each chunk.
+        // This step authorizes but reads nothing. The stream reads, and reauthorizes each chunk.
         let (message, principal) =
             guarded_read(&self.consensus, &self.authorizer, &caller, message, ready).await?;
         range_stream::start(self.reader.clone(), message, principal, self.chunk_bytes).await
@@ -100,8 +99,8 @@ impl KvService {
     pub(super) async fn txn(&self, call: Call<TxnRequest>) -> Result<ListResponse<TxnResponse>> {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
-            // A quota error takes precedence (GEN-24). An invalid transaction may have a million
-            // operations, so another thread computes its cost and frees it.
+            // Quota errors come before validation errors (GEN-24). An invalid transaction may have
+            // a million operations, so another thread computes its cost and drops it.
             let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
             self.limit.admit(cost).await?;
             return Err(refusal.into());
@@ -128,8 +127,8 @@ impl KvService {
         let Call { caller, message } = call;
         let kind = RequestKind::Compaction;
         let mut reply = match self.authorizer.propose(&caller, kind, message).await {
-            // A member may have just compacted on its own to free space. Report success, so that an
-            // operator's recovery script does not fail.
+            // A member may already have compacted this revision automatically to free space. Report
+            // success, so that an operator's recovery script does not fail.
             Err(error)
                 if error.message() == status::COMPACTED.text && self.limit.may_have_compacted() =>
             {

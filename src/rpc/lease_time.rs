@@ -35,7 +35,6 @@ use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use crate::storage::Engine;
 
-/// How long to wait before asking again after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
 
 pub(super) struct LeaseTimes {
@@ -80,7 +79,7 @@ impl LeaseTimes {
         loop {
             let consensus = self.consensus.status();
             let attempt = async {
-                // The attempt returns `None` if it should be retried.
+                // The attempt evaluates to `None` if the request should be retried.
                 if consensus.is_leader {
                     return match here().await {
                         Err(error) if error.message() == status::NOT_LEADER.text => None,
@@ -103,7 +102,7 @@ impl LeaseTimes {
                 answer = attempt => if let Some(Some(outcome)) = answer {
                     return outcome;
                 },
-                // Retry on a leader change, or a call to a dead leader would hang for seconds.
+                // Retry when the leader changes, since a call to a dead leader hangs for seconds.
                 () = self.consensus.leader_changed(consensus.leader) => {}
                 () = self.consensus.stopped() => return Err(status::STOPPED.into()),
             }
@@ -117,7 +116,8 @@ impl LeaseTimes {
         }
     }
 
-    /// Also serves forwarded requests. Fails with `NOT_LEADER` unless this member leads throughout.
+    /// Renews a lease for a local or forwarded request. Fails with `NOT_LEADER` unless this member
+    /// is the leader for the whole call.
     pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64> {
         let mut is_applied = false;
         loop {
@@ -215,8 +215,8 @@ fn not_leader(_: ProposeError) -> Status {
     status::NOT_LEADER.into()
 }
 
-/// Whether the response exceeds the receiver's or the sender's limit. A retry would
-/// only make the leader read it again.
+/// Whether the call failed because the response exceeds the receiver's or the sender's size limit.
+/// A retry would make the leader build the same response again, and fail again.
 fn is_too_large(status: &Status) -> bool {
     matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
 }

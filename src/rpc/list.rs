@@ -26,14 +26,14 @@ use crate::proto::etcdserverpb::{
     RangeStreamResponse, TxnResponse, WatchResponse,
 };
 
-/// Records are copied into slices of this size, to avoid small frames. The rest of a large
-/// record is sent without a copy.
+/// Records are copied into slices of this size, to avoid small frames. If a large record overflows
+/// its slice, the remainder is sent without copying.
 const SLICE_BYTES: usize = 64 << 10;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// A serving thread sums the sizes of at most this many records, in far less than a millisecond.
+/// The most records that a serving thread measures itself. That takes far less than a millisecond.
 const QUICK_RECORDS: usize = 32_000;
 
 /// An open view keeps the store from removing old data. The view is therefore released if the
@@ -49,7 +49,7 @@ pub(super) struct ListResponse<M> {
     deferred: Option<Box<Deferred>>,
 }
 
-/// List records that are read from the store only when sent. The message has no other list.
+/// Records that stay in the store until they are sent. They must be the message's only list.
 struct Deferred {
     /// False if the records are too large to be in memory all at once.
     may_read_all: bool,
@@ -91,8 +91,8 @@ impl<M: Message> ListResponse<M> {
 }
 
 impl ListResponse<RangeResponse> {
-    /// If the response exceeds `max_bytes`, a slow client does not cause the remaining records to
-    /// be buffered. The response keeps its view open instead.
+    /// Limits buffering for a slow client. A response larger than `max_bytes` keeps its view open
+    /// instead of reading all remaining records into memory.
     pub(super) fn holding_at_most(mut self, max_bytes: usize) -> Self {
         if let Some(deferred) = &mut self.deferred {
             deferred.may_read_all = self.bytes <= max_bytes;
@@ -148,7 +148,7 @@ impl<M: Split> IntoReply for ListResponse<M> {
     }
 }
 
-/// Runs `work` inline, or in the blocking pool if the number of `records` it visits is large.
+/// Runs `work` inline, or in the blocking pool if it has many records to visit.
 pub(super) async fn visit_records<T: Send + 'static>(
     records: usize,
     work: impl FnOnce() -> T + Send + 'static,
@@ -190,7 +190,7 @@ struct List {
 }
 
 impl Parts {
-    /// Encodes the message `before`, then appends `records` as the repeated field number `field`.
+    /// Encodes the message `before`, then appends `records` as a repeated field numbered `field`.
     fn list(
         &mut self,
         field: u32,
@@ -242,7 +242,7 @@ impl Parts {
 
 impl Deferred {
     /// Sends the records, reading one block ahead. If the client is slow, reads all remaining
-    /// blocks so that the view can be released. The response's reservation covers them.
+    /// blocks so that the view can be released. Memory for those blocks is already reserved.
     async fn send(self, field: u32, pipe: &Pipe) -> Result<()> {
         let read = |unread| spawn_on(&self.long_reads, move || read_block(unread, field));
         let mut next = Some(read(self.unread));
@@ -292,8 +292,8 @@ pub(super) trait Split: Message + 'static {
     /// Appends the message's fields to `parts`, in field number order.
     fn split(self, parts: &mut Parts);
 
-    /// The number of records, which decides whether sizing needs the blocking pool. Messages that
-    /// are sized by the thread that reads them return 0.
+    /// The number of records, which decides whether the message is measured in the blocking pool.
+    /// It is 0 for message types that are measured on the thread that reads them from the store.
     fn records(&self) -> usize {
         0
     }

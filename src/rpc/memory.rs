@@ -89,8 +89,8 @@ impl MemoryBudget {
         Ok(response)
     }
 
-    /// For a response whose size is unknown until it is read. If there is no memory, the
-    /// response is dropped and read again later, so a waiting caller holds nothing.
+    /// Reads a response whose size cannot be estimated, then reserves its memory. If too little is
+    /// free, the response is dropped and read again later, so a waiting caller holds no memory.
     pub(super) async fn hold_or_repeat<M, Reading>(
         &self,
         read: impl Fn() -> Reading,
@@ -115,7 +115,7 @@ impl MemoryBudget {
     }
 
     /// Shrinks the reservation to the response's size. If the reservation is too small, releases it
-    /// and returns false, because two responses that waited to grow theirs could deadlock.
+    /// and returns false. Waiting for more memory while holding some could deadlock.
     fn fit<M>(&self, response: &mut ListResponse<M>) -> bool {
         let held = response.memory.0.take();
         if response.bytes < LARGE_BYTES {
@@ -132,7 +132,8 @@ impl MemoryBudget {
         Ok(Reservation(Some(self.in_time(waiting).await?)))
     }
 
-    /// Picks the portion for a response, and the permits it needs, capped at the whole portion.
+    /// Returns the portion of the budget that serves a response of this size, and the number of
+    /// permits to take. A response larger than the portion takes all of its permits.
     fn portion(&self, bytes: usize) -> (&Portion, usize) {
         let portion = match bytes {
             ..=MEDIUM_BYTES => &self.medium,

@@ -34,7 +34,7 @@ impl Usage {
     }
 }
 
-/// Answers `request`, or returns the usage at which `is_too_much` stopped it.
+/// Answers `request`. If `is_too_much` stops the read, returns the usage at that point instead.
 pub(super) fn read_txn(
     store: &Store,
     request: &TxnRequest,
@@ -48,7 +48,7 @@ pub(super) fn read_txn(
     };
     let outcome = txn::read_only(&view, request);
     Ok(match view.stopped_at.get() {
-        // The view hid keys once it stopped, so the outcome is unreliable, even if it is an error.
+        // After reaching its limit the view found no keys, so discard the result or error.
         Some(usage) => Err(usage),
         None => Ok(outcome?),
     })
@@ -61,7 +61,7 @@ pub(super) fn stop_if(condition: bool) -> ControlFlow<()> {
     }
 }
 
-/// A view that counts its reads. After it has reached the limit, it finds no keys.
+/// A view that counts what it reads. Once the limit is reached, all reads return no keys.
 struct MeteredView<F> {
     view: View,
     is_too_much: F,

@@ -122,7 +122,7 @@ pub struct RpcSettings {
     pub max_inflight_bytes: usize,
     /// The most memory that one response may hold.
     pub max_response_bytes: usize,
-    /// Also determines how long a request waits for a leader (GEN-12, GEN-19).
+    /// Raft's election timeout. It affects how long a request waits for a leader (GEN-12, GEN-19).
     pub election_timeout: Duration,
     /// How often idle watchers get a progress notification (WAT-37).
     pub progress_notify_interval: Duration,
@@ -130,7 +130,7 @@ pub struct RpcSettings {
     pub checks_reconfiguration: bool,
     /// `--max-learners` (CLU-6).
     pub max_learners: u32,
-    /// A call that takes longer is logged with its steps.
+    /// A call that takes longer than this is logged, with the duration of each step.
     pub slow_request: Duration,
     pub traces: Option<TraceSettings>,
 }

@@ -9,7 +9,6 @@ use crate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 /// The cost of a put in addition to its key and value.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
-/// The cost of a lease grant.
 pub(super) const LEASE_BYTES: u64 = 64;
 
 /// The quota as reported by Status and the metric. As in the flag, negative means unlimited.

@@ -60,7 +60,7 @@ pub(super) async fn start(
     };
     let first = cursor.wait_and_read().await?;
     let send = |pipe| cursor.send_all(first, principal, pipe);
-    // The empty reservation only enables the stall limit. Each chunk reserves its own memory.
+    // Hold an empty reservation to turn on the stall limit. Each chunk reserves its own memory.
     Ok(Streaming::new(send).holding(Reservation::default()))
 }
 
@@ -68,7 +68,8 @@ pub(super) async fn start(
 #[derive(Clone)]
 struct RangeCursor {
     reader: KvReader,
-    /// Released after a long wait. Chunks are then read from the history, which is slower.
+    /// Released after a long wait for the client or for memory. Later chunks are then read from the
+    /// history, which is slower.
     view: Option<Arc<View>>,
     /// The store's revision when the stream began, for the header (GEN-7).
     store_revision: i64,
@@ -82,7 +83,7 @@ struct RangeCursor {
 impl RangeCursor {
     async fn send_all(mut self, mut chunk: Chunk, principal: Principal, pipe: Pipe) -> Result<()> {
         loop {
-            // Recheck for each chunk, as access may be revoked. etcd does so only at the end.
+            // Access may be revoked, so recheck it for each chunk. etcd rechecks only at the end.
             principal.confirm()?;
             match &chunk.message.range_response {
                 Some(range) if range.header.is_none() => self.advance(range)?,
@@ -113,7 +114,7 @@ impl RangeCursor {
         chunk.send(&pipe).await
     }
 
-    /// Waits for memory without a time limit, so that overload does not fail a started stream.
+    /// Reads the next chunk. Waits for memory indefinitely, so overload cannot fail the stream.
     async fn resume(&mut self) -> Result<Chunk> {
         loop {
             match self.wait_and_read().await {
@@ -170,8 +171,8 @@ impl RangeCursor {
         Ok(to_chunk(range))
     }
 
-    /// Reads a chunk, and retries with fewer keys if it is too large. That can happen when large
-    /// values follow thousands of small ones.
+    /// Reads a chunk. If it is too large, retries with fewer keys. A chunk can be too large when
+    /// large values follow thousands of small ones.
     fn read_bounded(&self) -> Result<RangeResult, ReadError> {
         // The limit must fit the first chunk's ten keys, even with maximum-size values (RST-5).
         let max_bytes = self.target_bytes.saturating_mul(FIRST_CHUNK_KEYS as usize);
@@ -198,7 +199,7 @@ impl RangeCursor {
     }
 }
 
-/// Sends a range that had to be read whole to be sorted (RST-4).
+/// Sends a sorted range in chunks. The whole range is already in memory for sorting (RST-4).
 async fn send_sorted(
     mut whole: RangeResponse,
     principal: Principal,
@@ -227,8 +228,8 @@ fn to_chunk(range: RangeResponse) -> Chunk {
     ListResponse::new(RangeStreamResponse { range_response })
 }
 
-/// Adapts the number of keys to the size of the last chunk (RST-5).
-/// A key takes at least one byte, so the target also bounds the number of keys.
+/// Computes the next chunk's key count from the previous chunk's size (RST-5). A key takes at least
+/// one byte, so `target_bytes` is also an upper bound on the count.
 fn next_chunk_keys(keys: i64, chunk_bytes: usize, target_bytes: usize) -> i64 {
     if chunk_bytes < target_bytes / 2 {
         (keys * 2).min(target_bytes.try_into().unwrap_or(i64::MAX / 2))

@@ -63,7 +63,7 @@ pub(super) struct KvReader {
     pub(super) header: HeaderSource,
     pub(super) memory: Arc<MemoryBudget>,
     pub(super) max_response_bytes: usize,
-    /// The pool for long reads. It has few threads, so its work must wait only for the disk.
+    /// The pool for long reads. It has few threads, so its jobs must block on nothing but the disk.
     pub(super) long_reads: Handle,
 }
 
@@ -84,7 +84,6 @@ impl KvReader {
         Ok(response)
     }
 
-    /// Answers a transaction that writes nothing.
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<ListResponse<TxnResponse>> {
         let attempt = if is_short_txn(&request) {
             self.try_txn(&request)?
@@ -242,7 +241,6 @@ fn has_few_keys(request: &RangeRequest) -> bool {
     request.range_end.is_empty() || is_bounded || request.count_only
 }
 
-/// Whether the range is neither sorted nor filtered.
 fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_order == 0 && request.sort_target == 0 && !request.has_filters()
 }
@@ -285,7 +283,8 @@ fn expected_txn_bytes(store: &Store, request: &TxnRequest) -> Result<usize, Read
     Ok(of_branch(&request.success)?.max(of_branch(&request.failure)?))
 }
 
-/// Estimates the response size as the mean record size so far times the current key count.
+/// Estimates the response size: the mean size of the records read so far, multiplied by the number
+/// of keys that the range currently has.
 fn expected_bytes(
     store: &Store,
     request: &RangeRequest,

@@ -12,7 +12,7 @@ pub(super) const LARGE_BYTES: usize = 64 << 10;
 pub(super) struct Reservation(pub(super) Option<OwnedSemaphorePermit>);
 
 impl Reservation {
-    /// Reserves the same amount again, or all that is left.
+    /// Makes a second reservation of the same size, or of all free memory if that is less.
     pub(super) fn duplicate(&self) -> Reservation {
         let again = |held: &OwnedSemaphorePermit| take_up_to(held.semaphore(), held.num_permits());
         Reservation(self.0.as_ref().map(again))

@@ -1,8 +1,8 @@
 //! `Maintenance.Snapshot`: streams the store in etcd's database format (MNT-24).
 //!
-//! A few snapshots run at a time, and further callers wait. Each shows one revision while
-//! writes continue. A snapshot is aborted if the client leaves or is too slow (see
-//! [`next_timeout`]), or if the server stops.
+//! A few snapshots run at a time, and further callers wait. Each captures one revision while writes
+//! continue. A snapshot is aborted if the client leaves or is too slow (see [`next_timeout`]), or
+//! if the server stops.
 
 use std::sync::Arc;
 use std::thread;
@@ -20,13 +20,13 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::snapshot::{self, Piece, STORAGE_VERSION, SaveError};
 
-/// Pieces of 32 KiB that may wait for the client, so that producing and sending overlap.
+/// How many 32 KiB pieces may be queued for the client, so that producing and sending overlap.
 const PIECES_AHEAD: usize = 16;
 
-/// How long a client may pause.
+/// How long a client may go without reading.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// Each piece extends the client's timeout by this much, so it must read at least 1 MiB/s.
+/// Each piece adds this much to the timeout, so a client must read at least 1 MiB/s to keep up.
 const TIME_PER_PIECE: Duration = Duration::from_millis(31);
 
 const TOO_SLOW: &str = "stele: the snapshot was read too slowly; try again, without pauses \
@@ -124,8 +124,8 @@ impl Snapshots {
     }
 }
 
-/// The client's timeout for the next piece. It is [`STALL_LIMIT`] as long as another snapshot could
-/// still start. Otherwise it shrinks as the client falls behind the minimum rate.
+/// How long the client may take to read the next piece. While a snapshot slot is free, this is
+/// [`STALL_LIMIT`]. When all slots are taken, it shrinks if the client reads too slowly.
 fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
     match has_free_turn {
         true => STALL_LIMIT,
@@ -137,7 +137,7 @@ fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Durati
 /// time spent working, so they get longer on a busy machine.
 struct CpuThrottle {
     working_since: Instant,
-    /// The number of reads and writes so far, and when it last changed.
+    /// The total number of reads and writes so far, and the time at which that total last changed.
     activity: (u64, Instant),
 }
 

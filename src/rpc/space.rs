@@ -26,10 +26,10 @@ use crate::proto::space::{
 use crate::storage::StorageError;
 use growth::GrowthSamples;
 
-/// Limited because a quota's prefix is kept in memory and used as a metric label.
+/// A quota's prefix must be short, because it is kept in memory and used as a metric label.
 const MAX_QUOTA_PREFIX_BYTES: usize = 1024;
 
-/// Limited because the separator is compared at every position of a key.
+/// A separator must be short, because it is compared at every position of a key.
 const MAX_SEPARATOR_BYTES: usize = 16;
 
 pub(super) struct SpaceService {

@@ -1,6 +1,6 @@
 //! The one place where domain errors become gRPC statuses.
 //!
-//! etcd's clients match the text more often than the code, so both are exactly etcd's. A test
+//! Both the codes and the texts are exactly etcd's, because clients often compare the text. A test
 //! compares them with `tests/data/errors.tsv`. Two cases look wrong but match etcd: "too many
 //! requests" has the code Unknown (LIM-7), and an empty operation in a transaction is "key not
 //! found" (TXN-25).
@@ -130,7 +130,7 @@ pub const HISTORY_FAILED: Refusal = Refusal {
     code: Code::Unavailable,
     text: "stele: failed to read the watched history",
 };
-/// We encoded the record ourselves, so this means corruption that no checksum detected.
+/// A stored record cannot be decoded. This indicates corruption that no checksum detected.
 pub const RECORD_DAMAGED: Refusal = Refusal {
     code: Code::Unknown,
     text: "stele: a stored record does not decode",
@@ -227,7 +227,7 @@ impl From<QuotaError> for Status {
     fn from(error: QuotaError) -> Status {
         let (code, advice) = match error {
             QuotaError::Keys { .. } | QuotaError::Bytes { .. } => {
-                // Counted here, so that only the member that responds counts it.
+                // Count the refusal here. Counting at apply time would count it on every member.
                 crate::metrics::STELE_QUOTA_REFUSALS_TOTAL.inc();
                 (Code::ResourceExhausted, "delete keys or raise the limit")
             }

@@ -353,7 +353,7 @@ async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
 async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
     let fixture = Fixture::alone();
     fixture.grant(7, 1).await;
-    // This must come before the sleep, because a new leader restarts every lease's TTL.
+    // Make the lessor the leader before the sleep, because doing so restarts every lease's TTL.
     let now = Instant::now();
     fixture.lessor.lead(fixture.consensus.status().term, now);
     tokio::time::sleep(Duration::from_millis(1300)).await;

@@ -1,7 +1,7 @@
 //! Times calls and their steps, for traces, the slow-request log and the duration histograms.
 //!
-//! The clock is read once per poll, and all measurements share that reading. Slow work within a
-//! poll calls [`read_clock`] afterwards to refresh it.
+//! The clock is read once per poll, and all measurements share that reading. Code that does slow
+//! work within a poll calls [`read_clock`] afterwards to refresh the reading.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -67,7 +67,7 @@ impl Steps {
         }
     }
 
-    /// Makes this the current call while `poll` runs.
+    /// Runs `poll` with these steps installed as the thread's current call.
     pub(super) fn during<T>(&mut self, now: Instant, poll: impl FnOnce() -> T) -> T {
         self.now = self.now.max(now);
         CURRENT.set(Some(*self));
@@ -80,7 +80,7 @@ impl Steps {
         self.now - self.began
     }
 
-    /// Each step with the time from the start of the call to its end.
+    /// Yields each step's name and the time from the start of the call to the end of that step.
     pub(super) fn times(&self) -> impl Iterator<Item = (&'static str, Duration)> {
         let done = self.done.into_iter().flatten();
         done.map(|(step, nanos)| (step.name(), Duration::from_nanos(nanos)))
@@ -136,7 +136,7 @@ static RANGES: LazyLock<Outcomes> = LazyLock::new(|| {
     ["false", "true"].map(|ok| metrics::SERVER_RANGE_DURATION_SECONDS.with_label_values(&[ok]))
 });
 
-/// Measures work until it is dropped. Without [`Timer::succeed`] the work counts as failed.
+/// Measures the time until the timer is dropped. Records a failure unless [`Timer::succeed`] ran.
 pub(super) struct Timer {
     outcomes: &'static Outcomes,
     started_at: Instant,
@@ -149,7 +149,7 @@ impl Timer {
         Timer::start(&REQUESTS[kind as usize])
     }
 
-    /// Measures only the reading of a range.
+    /// Measures the part of a Range call that reads the store.
     pub(super) fn range() -> Timer {
         metrics::MVCC_RANGE_TOTAL.inc();
         Timer::start(&RANGES)

@@ -18,7 +18,7 @@ use crate::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// How deep transactions may nest, the outermost included.
+/// The maximum nesting depth of transactions, counting the outermost one.
 ///
 /// An accepted request must be decodable from the raft log, and prost decodes at most 100 nested
 /// messages. Each level uses two (the transaction and its operation) and the log entry uses one, so

@@ -27,8 +27,8 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
-/// Only every nth response of each kind is timed. Reading the clock for all of them would be a
-/// large part of an event's cost.
+/// One in this many responses of each kind is timed. Reading the clock for every response would add
+/// noticeably to the cost of an event.
 const MEASURED_EACH: u8 = 16;
 
 pub(super) struct WatchService {
@@ -37,7 +37,7 @@ pub(super) struct WatchService {
     pub(super) auditor: Option<Auditor>,
     /// Larger responses are split, if the client allows it (WAT-31).
     pub(super) fragment_bytes: usize,
-    /// Zero means the default.
+    /// The interval between progress notifications. Zero selects the default.
     pub(super) progress_interval: Duration,
 }
 
@@ -133,7 +133,7 @@ impl WatchService {
     }
 }
 
-/// The parts of etcd's send loop that its metrics tell apart.
+/// The kinds of watch responses that etcd's send-loop metrics distinguish.
 #[derive(Clone, Copy)]
 enum SendKind {
     Events,

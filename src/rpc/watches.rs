@@ -1,7 +1,7 @@
 //! Authorizes watches, both at creation and while they run.
 //!
 //! All watches go through here, including the internal ones of Lock and Election. A watch needs the
-//! same permission as a range over its keys (AUT-29), also if the range is open-ended (etcd's
+//! same permission as a range over its keys (AUT-29), even if the range is open-ended (etcd's
 //! GHSA-xg4h-6gfc-h4m8). Once the permission is revoked, the watch gets no new events
 //! ([`end_denied`]). Events that are already queued still arrive.
 
@@ -26,7 +26,7 @@ use crate::watch::{Body, CreateRequest, Filters, Hub, Responses, StreamEnd, Stre
 const GRACE_TICKS: u32 = 3;
 const GRACE_TICK: Duration = Duration::from_secs(1);
 
-/// Clients reconnect on this code, log in, and resume after their last event.
+/// This status code makes clients reconnect, log in, and resume after their last event.
 const LOGIN_REQUIRED: Refusal = Refusal {
     code: Code::Unavailable,
     text: "stele: authentication was enabled; log in and watch again",

@@ -16,7 +16,7 @@ use crate::rpc::caller::{Call, Caller};
 use crate::rpc::status;
 use crate::undo::{Repair, Undo, UndoTarget};
 
-/// The most keys that one call restores. They are not displayed, so this exceeds a normal page.
+/// The most keys that one call restores. This is more than a page, as the keys are not displayed.
 const RESTORE_KEYS: usize = 1000;
 
 impl ConsoleService {

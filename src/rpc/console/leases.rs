@@ -1,7 +1,7 @@
 //! Lists leases, and the locks and elections that are built on them.
 //!
-//! Locks and elections are not registered anywhere. They are recognised by their contenders' keys,
-//! which end with a slash and the id of their own lease.
+//! Locks and elections are not registered anywhere, so they are recognised by their keys. A
+//! contender's key ends with a slash and the id of the lease that the key is attached to.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -11,7 +11,7 @@ use crate::mvcc::{Reads as _, View};
 use crate::proto::console::{SearchRequest, SearchResponse};
 use crate::rpc::caller::Call;
 
-/// Stepping to a key costs about as much as reading this many bytes.
+/// Advancing to the next key costs about as much as reading this many bytes.
 const STEP_BYTES: usize = 200;
 
 impl ConsoleService {

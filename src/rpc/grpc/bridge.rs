@@ -84,7 +84,7 @@ impl BridgedCall {
 
     fn advance(&mut self, cx: &mut Context<'_>) {
         if let Some(deadline) = &mut self.deadline {
-            // This only registers the waker. The call checks the time itself.
+            // Poll the timer just to register the waker. The call checks its deadline itself.
             let _ = deadline.as_mut().poll(cx);
         }
         while let Some(call) = &mut self.call {
@@ -143,7 +143,7 @@ struct Buffers {
     head: Option<Response<()>>,
     frames: VecDeque<Result<Frame<Bytes>>>,
     is_finished: bool,
-    /// Reserves memory for the second copy that the gateway makes when it converts to JSON.
+    /// Reserves memory for the JSON copy of the response that the gateway makes.
     second_copy: Reservation,
 }
 

@@ -31,7 +31,7 @@ pub struct ActiveCall {
     deadline: Option<Instant>,
     /// Resolves when the leader is lost. Set only for streams that require a leader (GEN-19).
     leader_lost: Option<BoxFuture<()>>,
-    /// The response's reservation, released once its last byte is sent.
+    /// The response's memory reservation, released when the last byte has been sent.
     memory: Option<Arc<Reservation>>,
 }
 
@@ -213,8 +213,8 @@ impl ActiveCall {
     }
 }
 
-/// Checks the learner rule (CLU-11), the client's version (GEN-20) and the leader (GEN-18), in
-/// etcd's order.
+/// Checks, in etcd's order, whether a learner may serve the method (CLU-11), whether the client's
+/// version is valid (GEN-20), and whether a required leader exists (GEN-18).
 fn admit(
     api: &Api,
     metadata: &CallMetadata<'_>,

@@ -38,7 +38,7 @@ impl Leadership {
         let mut is_lost = self.is_lost.clone();
         Box::pin(async move {
             if is_lost.wait_for(|is_lost| *is_lost).await.is_err() {
-                // The server is stopping, and ends the streams itself.
+                // The server is stopping. Never resolve, because shutdown ends the streams.
                 std::future::pending::<()>().await;
             }
         })

@@ -28,7 +28,7 @@ const PREFIX_BYTES: usize = 5;
 /// uncompressed, which gRPC allows for each message.
 const QUICK_GZIP_BYTES: usize = 64 << 10;
 
-/// Limits concurrent slow decodes, because 2 MB of empty operations decode to 150 MB.
+/// Limits how many slow decodes run at once: a 2 MB request of empty operations decodes to 150 MB.
 static DECODING_TURNS: LazyLock<Arc<Semaphore>> =
     LazyLock::new(|| Arc::new(Semaphore::new(max_readers())));
 
@@ -75,7 +75,7 @@ impl MessageReader {
             return Poll::Ready(Err(Status::resource_exhausted(text)));
         }
         let end = PREFIX_BYTES + length;
-        // A server-streaming call reads past its request, so that it can refuse a second one.
+        // A server-streaming call also waits for the next prefix, to refuse a second request.
         let is_server_stream = self.method.cardinality == Cardinality::ServerStream;
         let wanted = end + if is_server_stream { PREFIX_BYTES } else { 0 };
         if received < wanted && !is_complete {
@@ -110,7 +110,6 @@ impl MessageReader {
     }
 }
 
-/// A request message that is not decoded yet.
 pub(in crate::rpc) struct RawMessage {
     bytes: Bytes,
     is_compressed: bool,
@@ -157,7 +156,7 @@ impl RawMessage {
         let is_unary = self.reader.method.is_unary();
         let reason = match codec::decode(self.into_plain()?).map_err(DecodeFailure::from) {
             Ok(message) => return Ok(message),
-            // Only transactions can nest, so report a transaction error.
+            // Transactions are the only requests that nest, so report "too many operations".
             Err(DecodeFailure::TooDeep) => return Err(status::TOO_MANY_OPS.into()),
             Err(DecodeFailure::NotUtf8) => "string field contains invalid UTF-8",
             Err(DecodeFailure::Malformed) => "proto: cannot parse invalid wire-format data",
@@ -168,7 +167,7 @@ impl RawMessage {
         }))
     }
 
-    /// Returns false, and changes nothing, if the result would exceed `max_bytes`.
+    /// Decompresses in place. Returns false and changes nothing if the result exceeds `max_bytes`.
     fn decompress(&mut self, max_bytes: usize) -> Result<bool> {
         let mut plain = Vec::new();
         let mut decoder = GzDecoder::new(&*self.bytes).take((max_bytes as u64).saturating_add(1));
@@ -195,7 +194,7 @@ pub(in crate::rpc) fn encode(
     Ok(())
 }
 
-/// The prefix of an uncompressed message. Fails if no message can be that long (LIM-4).
+/// Builds the gRPC prefix of an uncompressed message. Fails if `len` exceeds the limit (LIM-4).
 pub(in crate::rpc) fn prefix(len: usize) -> Result<[u8; PREFIX_BYTES]> {
     if len > MAX_MESSAGE_BYTES {
         return Err(status::too_large(len));

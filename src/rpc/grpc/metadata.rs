@@ -1,4 +1,4 @@
-//! The headers of a call, and the refusals that depend only on them.
+//! Parses the headers of a call, and refuses the call if they are invalid.
 //!
 //! Codes, HTTP statuses and the order of the checks are grpc-go's (`http2_server.go`).
 

@@ -1,7 +1,7 @@
 //! A method's name and counters.
 //!
-//! Every method appears in the metrics from the start, with a zero for each code, so
-//! rates are right from the first call.
+//! Every method's counters are exported from startup, with a zero for each status code, so that
+//! computed rates include the first call.
 
 use std::sync::OnceLock;
 
@@ -13,7 +13,7 @@ use crate::rpc::status;
 
 const CODES: usize = 17;
 
-/// Which sides send more than one message.
+/// Whether a method streams its requests or responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::rpc) enum Cardinality {
     Unary,

@@ -14,10 +14,11 @@ use crate::rpc::status::{self, Refusal};
 use crate::rpc::timing::Steps;
 use crate::traces::{Span, Tracer};
 
-/// Client versions beyond this many share the label `other`, so fake ones cannot exhaust memory.
+/// Limits the client versions that get a metric label, so that made-up versions cannot exhaust
+/// memory. Further versions share the label `other`.
 const MAX_VERSIONS: usize = 64;
 
-/// Client versions in the order of their first call, with counters of unary calls and streams.
+/// The client versions seen so far, each with one counter for unary calls and one for streams.
 static VERSIONS: [OnceLock<(String, [IntCounter; 2])>; MAX_VERSIONS] =
     [const { OnceLock::new() }; MAX_VERSIONS];
 
@@ -53,7 +54,7 @@ impl CallRecord {
         }
     }
 
-    /// The method has returned. The time that the client takes to read does not count.
+    /// Called when the method returns, so the time the client takes to read is not measured.
     pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow: &SlowCalls, code: Code) {
         if let (Some(tracer), Some(span)) = (tracer, self.span.take()) {
             tracer.finish(*span, code as i32, self.steps.times());
@@ -62,7 +63,7 @@ impl CallRecord {
         if spent > slow.threshold && self.method.is_unary() {
             slow.add(self.method.path, self.remote, code, &self.steps);
             let remote = self.remote.map(|address| address.to_string());
-            // Operators search etcd's log for these words.
+            // The wording matches etcd's, because operators search logs for it.
             tracing::warn!(
                 "time spent" = ?spent,
                 remote = remote.unwrap_or_default(),

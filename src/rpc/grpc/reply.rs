@@ -8,7 +8,7 @@ use tonic::Result;
 use super::{Streaming, message};
 
 pub(in crate::rpc) enum CallReply {
-    /// One message with its prefix.
+    /// One encoded message, including its gRPC prefix.
     Encoded(Vec<u8>),
     Streaming(Streaming),
 }
@@ -16,7 +16,6 @@ pub(in crate::rpc) enum CallReply {
 pub(in crate::rpc) trait IntoReply: Any + Sized {
     fn into_reply(self) -> Result<CallReply>;
 
-    /// The response message, for the audit log.
     fn message(&self) -> &dyn Any {
         self
     }

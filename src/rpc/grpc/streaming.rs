@@ -44,7 +44,7 @@ struct PipeState {
     chunks: Vec<Bytes>,
     tail: Vec<u8>,
     messages: usize,
-    /// Bytes of the current long message still to be written. The status must wait for them.
+    /// The bytes of the current long message that must still be written before a status is sent.
     missing_bytes: usize,
     /// If set, the call ends with this status as soon as `missing_bytes` is zero.
     failure: Option<Status>,
@@ -55,7 +55,7 @@ struct PipeState {
 }
 
 impl Streaming {
-    /// The call ends with the result of `task`.
+    /// Creates a response that `task` writes. The task's result becomes the call's status.
     pub(in crate::rpc) fn new<F>(task: impl FnOnce(Pipe) -> F) -> Streaming
     where
         F: Future<Output = Result<()>> + Send + 'static,
@@ -159,7 +159,7 @@ impl Pipe {
         Ok(())
     }
 
-    /// Lets `write` append a whole message with its prefix.
+    /// Calls the closure `write`, which must append one whole message with its gRPC prefix.
     pub(in crate::rpc) fn write_message<T>(&self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut state = self.state.lock();
         state.messages += 1;

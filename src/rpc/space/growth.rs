@@ -1,4 +1,4 @@
-//! Computes the growth of a prefix from this member's earlier responses. Nothing is sampled
+//! Computes a prefix's growth from the sizes that this member reported earlier. Nothing is sampled
 //! in the background, so growth costs nothing while no client asks for it.
 
 use std::collections::HashMap;
@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 use crate::proto::space::{Growth, Usage};
 
-/// A client that polls sees the growth of the last one to two periods.
+/// For a client that polls regularly, growth is measured over the last one to two periods.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// Takes about 2 MB, and is enough for a few `stele top` clients. A full table is cleared.
+/// The sample table is cleared at this size (about 2 MB), enough for a few `stele top` clients.
 const MAX_PREFIXES: usize = 14_000;
 
 /// The older and the newer sample of each prefix. Prefixes are hashed, as they can be long.

@@ -274,7 +274,7 @@ async fn only_the_whole_server_has_a_health_status() {
     }
 }
 
-/// etcd compresses large responses, but here that would block a serving thread.
+/// etcd compresses large responses. stele does not, because that would block a serving thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_answers_are_not_compressed() {
     let fixture = Fixture::alone();
