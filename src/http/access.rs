@@ -1,9 +1,9 @@
 //! Checks the origin (`--cors`) and host name (`--host-whitelist`) of HTTP requests.
 //!
-//! Browsers enforce CORS themselves, based on our response headers. They do not for
-//! WebSockets, so those are refused here. The host check prevents DNS rebinding. It applies
-//! only without TLS, since a certificate already proves the server's name. Native gRPC skips
-//! both checks, because browsers cannot send it.
+//! Browsers enforce CORS themselves, based on our response headers. They skip CORS for WebSockets,
+//! so the server checks a WebSocket's origin. The host check prevents DNS rebinding. It applies
+//! only without TLS, since a certificate already proves the server's name. Native gRPC skips both
+//! checks, because browsers cannot send it.
 //!
 //! This follows etcd's `embed/serve.go`, except that etcd has no gRPC-Web and accepts
 //! WebSockets from any origin.
@@ -25,7 +25,7 @@ pub(super) const GRPC_WEB: &[u8] = b"application/grpc-web";
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
-/// [`HEADERS`], plus the headers that gRPC-Web libraries send and etcd's metadata keys.
+/// [`HEADERS`], plus etcd's metadata keys and the headers that gRPC-Web libraries send.
 const WEB_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, x-grpc-web, x-user-agent, grpc-timeout, token, \
      hasleader, client-api-version",

@@ -1,6 +1,6 @@
 //! Sets up an accepted connection: the TLS handshake, then HTTP/1 or HTTP/2.
 //!
-//! The first bytes decide the HTTP version, also with TLS, so clients need no ALPN.
+//! The HTTP version is detected from the first bytes, even over TLS, so clients need no ALPN.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::h2;
 /// How long a TLS handshake may take. A healthy client needs only milliseconds.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
-/// The first byte of every TLS connection (RFC 8446, section 5.1), and of no HTTP request.
+/// Every TLS connection starts with this byte (RFC 8446, section 5.1). No HTTP request does.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// rustls reads 4 KiB at a time. With this buffer, a full record takes one system call
@@ -104,7 +104,7 @@ impl<G: GrpcServer> Port<G> {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no TLS handshake".to_owned(),
         };
-        // Operators search etcd's log for these words.
+        // The wording matches etcd's, because operators search logs for it.
         warn!(url = %self.url, "remote-addr" = peer, error, "rejected connection on {} endpoint", self.kind);
         None
     }

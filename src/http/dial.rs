@@ -25,8 +25,8 @@ use super::connection::ByteStream;
 use super::socket::{tcp_socket, tune};
 use super::tls::{ClientTls, TlsError};
 
-/// The receive window of each stream and of the connection. Responses are small: snapshots and
-/// appends are sent as requests.
+/// The receive window of each stream and of the connection. It can be small, because the bulk data
+/// (snapshots and appends) travels in requests and not in responses.
 const WINDOW_BYTES: u32 = 1 << 20;
 
 #[derive(Debug, Clone)]

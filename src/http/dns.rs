@@ -46,7 +46,6 @@ pub enum DnsError {
     Failed(String, SocketAddr, String),
 }
 
-/// The name servers and the retry policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolver {
     /// The text of the hosts file.
@@ -79,7 +78,6 @@ impl Resolver {
         })
     }
 
-    /// Creates a resolver that queries only `server` and does not retry.
     pub fn of_server(server: SocketAddr, timeout: Duration) -> Resolver {
         Resolver {
             hosts: String::new(),

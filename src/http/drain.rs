@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 /// long-lived streams themselves, and writes time out within a few seconds.
 pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Shutdown waits until a connection is this old, because its first request may be in flight.
+/// Shutdown lets a new connection reach this age first, because a request may be in flight.
 const MIN_AGE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ pub(super) struct ConnectionGuard {
     _open: watch::Receiver<()>,
     stop: CancellationToken,
     accepted_at: Instant,
-    /// `http1` adds every byte read. A WebSocket uses the count to detect an incomplete message.
+    /// The bytes read, as counted by `http1`. A WebSocket uses it to detect an incomplete message.
     pub(super) bytes_read: Arc<AtomicUsize>,
 }
 
@@ -58,7 +58,7 @@ impl ConnectionGuard {
         sleep_until(self.accepted_at + MIN_AGE).await;
     }
 
-    /// Keeps only the connection's slot, so that shutdown does not wait for this connection.
+    /// Drops the guard but keeps its slot, so that shutdown does not wait for this connection.
     pub(super) fn into_slot(self) -> Arc<OwnedSemaphorePermit> {
         self.slot
     }

@@ -110,7 +110,7 @@ fn count(kind: &str, check: &str, is_good: bool) {
         .inc();
 }
 
-/// The older probe: 200 or 503 with a JSON object whose values are strings.
+/// Answers `/health` with status 200 or 503, and a JSON object whose values are strings.
 async fn health(_: GetOnly, state: State<RouteState>, query: QueryPairs) -> Response {
     match examine(state.member(), &query).await {
         Ok(()) => {
@@ -127,7 +127,7 @@ async fn health(_: GetOnly, state: State<RouteState>, query: QueryPairs) -> Resp
     }
 }
 
-/// Checks the alarms, the leader and a read, and returns the first failure.
+/// Checks for alarms, checks for a leader and tries a read. Returns the first failure.
 async fn examine(
     member: Option<&dyn MemberProbe>,
     query: &[(String, String)],

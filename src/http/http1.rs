@@ -1,8 +1,7 @@
 //! Serves an HTTP/1 connection with hyper.
 //!
-//! hyper has no write timeout and does not poll a body while the socket is full. So the timer
-//! for clients that stop reading is in the stream ([`TimedStream`]), where it also covers
-//! WebSockets.
+//! hyper has no write timeout and does not poll a body while the socket is full. Clients that stop
+//! reading are therefore timed out by a socket wrapper, [`TimedStream`]. It covers WebSockets too.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -37,10 +36,10 @@ pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
 /// Bounded because hyper reserves 64 bytes per allowed header line when it parses a request.
 const MAX_HEADER_LINES: usize = 4096;
 
-/// How long to wait for the client to close its side. grpc-go waits as long.
+/// How long to wait for the client to close its side. grpc-go uses the same limit.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(1);
 
-/// The reservation of the response that a connection is sending, if it has one.
+/// The memory reservation, if any, of the response that the connection is currently sending.
 type CurrentReservation = Arc<Mutex<Weak<ResponseMemory>>>;
 
 pub(super) async fn serve(
@@ -71,7 +70,7 @@ pub(super) async fn serve(
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_LIMIT)
-        // hyper must queue chunks, not copy them, or their reservation would end too early.
+        // Make hyper queue the chunks. Copying them would release their reservation too early.
         .writev(true)
         .max_headers(MAX_HEADER_LINES)
         .max_buf_size(MAX_HEADER_BYTES)
@@ -133,7 +132,7 @@ impl AsRef<[u8]> for ReservedChunk {
     }
 }
 
-/// A stream whose blocked writes fail after `stall_limit`, or at a large response's deadline.
+/// Fails a blocked write after `stall_limit`, or when the deadline of a large response passes.
 struct TimedStream<S> {
     stream: S,
     /// The bytes that were read to detect the protocol.

@@ -88,7 +88,6 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
     }
 }
 
-/// Passes the streams of a connection to axum.
 pub struct RouterBridge {
     services: HttpServices,
     client: Arc<ClientInfo>,

@@ -18,7 +18,7 @@ pub use super::socket::{BindError, Listener, SocketOptions};
 use super::{GrpcServer, Url, tls};
 use crate::h2;
 
-/// A listener that cannot accept connections logs this at most once per interval.
+/// A listener that fails to accept connections logs an error at most this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit on concurrent calls from one peer. They carry raft messages and client requests that
@@ -43,7 +43,7 @@ pub struct PortSettings {
     pub ping_interval: Option<Duration>,
     /// How long a client may take to answer a ping.
     pub ping_timeout: Duration,
-    /// A client that pings more often is disconnected (LIM-8).
+    /// The shortest allowed interval between a client's pings (LIM-8).
     pub min_ping_interval: Duration,
 }
 

@@ -82,7 +82,7 @@ pub struct OwnVersions {
 
 /// The state that all routes share. Cheap to clone.
 ///
-/// It begins without a member, because the metrics ports open before the store does. Probes
+/// The state has no member at first, because the metrics ports open before the store does. Probes
 /// fail with 503 until [`RouteState::serve`] is called.
 #[derive(Clone)]
 pub struct RouteState {

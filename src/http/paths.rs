@@ -56,7 +56,7 @@ fn clean(path: &str) -> String {
     clean
 }
 
-/// Percent-encodes a path. As in Go, an encoded path is encoded again.
+/// Percent-encodes a path. As in Go, a path that is already encoded is encoded a second time.
 fn escape(path: &str) -> String {
     let mut escaped = String::new();
     for byte in path.bytes() {
@@ -81,8 +81,8 @@ fn html_escape(text: &str) -> String {
         .replace('\'', "&#39;")
 }
 
-/// Decodes the unreserved characters of the path, or returns `None` if there are none. An
-/// encoded slash stays encoded, since it does not separate segments.
+/// Decodes percent-encoded unreserved characters in the path, or returns `None` if there are none.
+/// An encoded slash stays encoded, since it does not separate segments.
 fn unescape(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let mut rest = path.split('%');

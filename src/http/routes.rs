@@ -113,13 +113,13 @@ async fn debug_vars(_: GetOnly, State(state): State<RouteState>) -> Response {
     json(StatusCode::OK, body.to_string())
 }
 
-/// Go's router redirects the root of a subtree to its form with a trailing slash.
+/// Redirects `/v3` to `/v3/`, as Go's router does.
 async fn gateway_root(method: Method, uri: Uri) -> Response {
     paths::redirection(&method, "/v3/", uri.query())
 }
 
-/// The gateway ignores client certificates. Like etcd, it refuses a client whose certificate
-/// names a user, instead of treating it as anonymous.
+/// The gateway does not authenticate by certificate. As in etcd, a client whose certificate names a
+/// user is refused instead of being treated as anonymous.
 async fn call_gateway(gateway: Gateway, state: State<RouteState>, request: Request) -> Response {
     let client = request.extensions().get::<Arc<ClientInfo>>();
     let common_name = client.and_then(|client| client.common_name.as_deref());

@@ -89,7 +89,7 @@ impl HttpServices {
         request.extensions_mut().insert(Arc::clone(client));
         match &self.grpc_web {
             Some(web) if access::is_grpc_web(&request) || access::is_preflight(&request) => {
-                // gRPC-Web has no client streaming, so the stall limit covers the whole body.
+                // gRPC-Web has no client streaming, so any long pause in the body is a stall.
                 let request = request.map(|body| fail_on_stall(body, self.stall_limit));
                 web.clone().call(request)
             }

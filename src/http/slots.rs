@@ -1,7 +1,7 @@
 //! How many connections the process accepts.
 //!
-//! Connections and files share one limit, `RLIMIT_NOFILE`, and a member that cannot
-//! open a file stops. So the limit is divided once, for all listeners:
+//! Connections and files share one descriptor limit, `RLIMIT_NOFILE`. A member stops if it cannot
+//! open a file, so connections must not use up that limit. It is divided as follows:
 //!
 //! | use | descriptors | of 1,024 |
 //! |---|---|---|
@@ -17,7 +17,7 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Clients get at least this many slots, even if the division above leaves fewer.
+/// Clients get at least this many slots, even if the table above leaves them fewer.
 const MIN_CLIENTS: usize = 16;
 
 /// A higher descriptor limit, including "unlimited", is capped at this value.

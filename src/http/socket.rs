@@ -104,7 +104,7 @@ pub(super) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // It does not matter if it is gone already.
+        // Ignore errors: the file may already be gone.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -160,7 +160,7 @@ impl Listener {
         &self.urls
     }
 
-    /// The bound address, including the port chosen for port 0. `None` for a Unix socket.
+    /// The bound address, with the actual port if port 0 was requested. `None` for a Unix socket.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
@@ -212,7 +212,7 @@ impl SocketOptions {
         if is_dual_stack {
             socket2::SockRef::from(&socket).set_only_v6(false)?;
         }
-        // A restart must not wait for the previous process's connections to leave TIME_WAIT.
+        // Let a restarted member bind the port while old connections are still in TIME_WAIT.
         socket.set_reuseaddr(true)?;
         socket.set_reuseport(self.reuses_port)?;
         socket.bind(address)?;

@@ -5,7 +5,8 @@
 //! costs little compared with the handshake. Sessions are not resumed, because a resumed
 //! session would outlive a revocation.
 //!
-//! An invalid file prevents startup. On a running member, handshakes fail until it is repaired.
+//! An invalid file prevents startup. If a file becomes invalid while the member runs, handshakes
+//! fail until the file is repaired.
 //!
 //! | file | owns |
 //! |---|---|
@@ -145,7 +146,7 @@ impl From<io::Error> for TlsError {
 }
 
 impl ServerTls {
-    /// Reads the files, so that an invalid one is detected at startup.
+    /// Reads the TLS files, so that an invalid file is detected at startup.
     pub fn check(&self) -> Result<(), TlsError> {
         self.server_config().map(drop)
     }
@@ -192,7 +193,7 @@ impl ServerTls {
     }
 }
 
-/// Loads our chain and key. We allow any X.509 version and leave that check to the other side.
+/// Loads our certificate chain and key. Checking the X.509 version is left to the other side.
 fn certified_key(
     cert_file: &Path,
     key_file: &Path,
@@ -205,7 +206,7 @@ fn certified_key(
         path: key_file.to_owned(),
         problem,
     };
-    // If the certificate does not parse, our own checks are skipped.
+    // If the certificate cannot be parsed, the checks that need its public key are skipped.
     let certificate = Certificate::from_der(&chain[0]).ok();
     let own_key = certificate.map(|own| own.tbs_certificate.subject_public_key_info);
     let key = provider.key_provider.load_private_key(der);

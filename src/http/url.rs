@@ -1,7 +1,7 @@
 //! Parses the listen and advertise URLs in the configuration.
 //!
-//! A URL here is a scheme followed by a host and port, or by the path of a socket file. Only
-//! the scheme is normalised, because member ids are computed from the text and clients see it.
+//! A URL here is a scheme followed by a host and port, or by the path of a socket file. The scheme
+//! is normalised. The rest is kept as written, because clients see it and member ids depend on it.
 //! A user name or a query is kept but has no effect.
 
 use std::collections::HashSet;
@@ -117,7 +117,7 @@ impl Url {
         self.scheme.is_unix().then(|| rest.into())
     }
 
-    /// Requires an IP address or `localhost`, because other names can change their address.
+    /// Requires an IP address or `localhost`, because another host name's address can change.
     pub fn check_bindable(&self) -> Result<(), UrlError> {
         match self.host_and_port() {
             Some((host, _)) if host != "localhost" && host.parse::<IpAddr>().is_err() => {

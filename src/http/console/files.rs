@@ -7,7 +7,6 @@ use crate::http::response::not_found;
 
 macro_rules! files {
     ($($content_type:literal: $($name:literal)*;)*) => {
-        /// The name, content type and text of each file.
         const FILES: &[(&str, &str, &str)] =
             &[$($(($name, $content_type, include_str!(concat!("page/", $name))),)*)*];
     };

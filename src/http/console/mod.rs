@@ -42,7 +42,7 @@ pub enum ConsoleMode {
 #[derive(Clone)]
 pub struct Console {
     pub mode: ConsoleMode,
-    /// Translates the page's calls, even if `/v3/` is not served.
+    /// Translates the page's JSON calls to gRPC, even if the gateway at `/v3/` is disabled.
     pub gateway: Gateway,
 }
 

@@ -20,8 +20,8 @@ pub(super) const PREFIX_BYTES: usize = 5;
 const LONG_REQUEST_BYTES: usize = 64 << 10;
 const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Allows one long request per processor to be parsed at a time, because parsing happens before
-/// authentication. Long responses are already limited by the services' memory budget.
+/// Limits the parsing of long requests to one per processor, because even unauthenticated clients
+/// can send them. Long responses are already limited by the services' memory budget.
 static READERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 
@@ -34,13 +34,13 @@ pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Re
         None
     };
     let read = move || {
-        // The closure owns the permit, because it keeps running if the client disconnects.
+        // Hold the permit inside the closure, which keeps running if the client disconnects.
         let _permit = permit;
         let mut encoded = Vec::with_capacity(PREFIX_BYTES + text.len());
         encoded.resize(PREFIX_BYTES, 0);
         json::read(&method.input, &text, &mut encoded)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        // The size limit of a request is far below 4 GiB.
+        // The cast is safe, because requests are limited to far less than 4 GiB.
         let len = (encoded.len() - PREFIX_BYTES) as u32;
         encoded[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
         Ok(encoded.into())
@@ -48,7 +48,7 @@ pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Re
     run(is_long, read).await
 }
 
-/// Converts a response to JSON. A streamed one is wrapped in `result` and ends with a newline.
+/// Converts a response to JSON. A stream's message is wrapped in `result` and ends with a newline.
 pub(super) async fn to_json(method: &'static GatewayMethod, message: Bytes) -> Result<Bytes> {
     let is_long = message.len() >= LONG_RESPONSE_BYTES;
     let (before, after) = if method.is_server_streaming {

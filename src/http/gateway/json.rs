@@ -128,7 +128,7 @@ impl<'a> JsonReader<'a> {
             encode_key(field.number(), WireType::LengthDelimited, self.encoded);
             let start = self.encoded.len();
             self.message(descriptor, first)?;
-            // The length must precede the fields, so append it and rotate it to the front.
+            // The length must precede the fields. Append it, then rotate it in front of them.
             let end = self.encoded.len();
             encode_varint((end - start) as u64, self.encoded);
             self.encoded[start..].rotate_left(end - start);
@@ -138,7 +138,7 @@ impl<'a> JsonReader<'a> {
         let start = self.encoded.len();
         self.scalar(field.number(), &kind, first.text, string.as_deref())
             .ok_or_else(|| {
-                // A scalar's `Debug` output is its name in a `.proto` file.
+                // The `Debug` output of a scalar type is the type's name in a `.proto` file.
                 let kind = kind
                     .as_enum()
                     .map_or(format!("{kind:?}"), |_| "enum".into());
@@ -156,7 +156,7 @@ impl<'a> JsonReader<'a> {
     }
 
     /// Encodes a scalar token, or returns `None` if it is invalid for the field. For a string
-    /// token, `string` is the unescaped text. A test checks that requests use no other kinds.
+    /// token, `string` is the unescaped text. A test checks that requests use no other types.
     fn scalar(
         &mut self,
         number: u32,

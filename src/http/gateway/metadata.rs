@@ -49,7 +49,8 @@ fn check_base64(name: &str, value: &HeaderValue) -> Result<()> {
     Ok(())
 }
 
-/// Unlike in gRPC, zero means no timeout, and the number may be negative or exceed eight digits.
+/// Parses the `grpc-timeout` header. Unlike in native gRPC, zero means no timeout, and the number
+/// may be negative or have more than eight digits.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<CallTimeout>> {
     let value = headers.get("grpc-timeout").map(HeaderValue::as_bytes);
     let text = String::from_utf8_lossy(value.unwrap_or_default());

@@ -70,7 +70,7 @@ impl RequestReader {
         }
     }
 
-    /// The last value may be incomplete, which the parser then reports.
+    /// Returns the next JSON value. An incomplete last value is returned for the parser to reject.
     async fn next_value(&mut self) -> Result<Option<Bytes>> {
         loop {
             let value = self.values.next();
@@ -90,7 +90,7 @@ impl RequestReader {
         }
     }
 
-    /// The stall limit does not apply between a stream's messages, when nothing is buffered.
+    /// Reads a chunk of the body. The stall limit does not apply between the messages of a stream.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
         let chunk = if self.method.is_client_streaming && self.values.len() == 0 {
             // Frees the buffer of earlier messages.

@@ -18,8 +18,8 @@ use super::errors;
 use super::methods::GatewayMethod;
 use crate::http::response;
 
-/// As in etcd, the newline after a longer line is sent as a separate chunk. If a chunk exceeds
-/// nginx's buffer, nginx holds back its end until more bytes arrive.
+/// If a line is longer than this, its newline is sent as a separate chunk, as in etcd. When a chunk
+/// exceeds nginx's buffer, nginx holds back the end of the chunk until more bytes arrive.
 const MAX_WHOLE_LINE_BYTES: usize = 2048;
 
 /// The task yields after copying this many bytes of a long message.
@@ -53,7 +53,7 @@ async fn unary(mut messages: ResponseReader) -> Result<Response> {
     Ok(success(message.into()))
 }
 
-/// Waits for the first message, so that an earlier failure sets the HTTP status.
+/// Waits for the first message, so that a call that fails without one gets an HTTP error status.
 async fn streaming(mut messages: ResponseReader) -> Result<Response> {
     let Some(first) = messages.next_json().await? else {
         return Ok(Response::default());
@@ -62,7 +62,7 @@ async fn streaming(mut messages: ResponseReader) -> Result<Response> {
         Ok(messages.next_json().await?.map(|line| (line, messages)))
     });
     let rest = rest.map(|line| line.unwrap_or_else(|status| errors::line(&status).into()));
-    // Each document is one HTTP/1 chunk, because some clients parse chunks.
+    // Send each JSON document as one HTTP/1 chunk, because some clients parse chunk by chunk.
     let chunks = stream::iter([first]).chain(rest).flat_map(|mut line| {
         let newline = (line.len() > MAX_WHOLE_LINE_BYTES).then(|| line.split_off(line.len() - 1));
         stream::iter([line].into_iter().chain(newline))
@@ -80,7 +80,6 @@ struct ResponseReader {
     method: &'static GatewayMethod,
     body: GrpcBody,
     buffer: BytesMut,
-    /// Set when the call has ended.
     status: Option<Status>,
 }
 
@@ -101,7 +100,7 @@ impl ResponseReader {
                     let framed = self.buffer.split_to(end).freeze();
                     return Ok(Some(framed.slice(PREFIX_BYTES..)));
                 }
-                // Growing step by step would copy a long message several times.
+                // Reserve the full size, or the growing buffer would be copied several times.
                 self.buffer.reserve(end - self.buffer.len());
             }
             match &self.status {

@@ -67,8 +67,8 @@ async fn fake_call(call: Request<GrpcBody>) -> Response<GrpcBody> {
     }
 }
 
-/// Returns the requested key with the token as its value, one byte at a time. For the key
-/// `late`, an error follows the message.
+/// Responds with the requested key, and the caller's token as its value. The response is sent one
+/// byte at a time. If the key is `late`, an error follows the message.
 async fn fake_range(call: Request<GrpcBody>) -> Option<Response<GrpcBody>> {
     let (head, body) = call.into_parts();
     let message = body.collect().await.ok()?.to_bytes();

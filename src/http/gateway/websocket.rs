@@ -1,5 +1,5 @@
-//! The gateway over a WebSocket, which lets a browser send while it reads. Each message from
-//! the client is a value of the request body, and each response line is a message.
+//! The gateway over a WebSocket, which lets a browser send while it reads. Each WebSocket message
+//! from the client holds a JSON request, and each response is sent as one WebSocket message.
 //!
 //! Browsers cannot set headers on a WebSocket, so the token may be in the list of
 //! sub-protocols, as `Bearer, <token>`.
@@ -62,7 +62,7 @@ pub(super) async fn upgrade(
     let (requests, queue) = mpsc::channel(QUEUED_REQUESTS);
     let mut body = ReceiverStream::new(queue).take(max_requests).peekable();
     let respond = async move {
-        // Start the call and its timers on the first message, which may come much later.
+        // Delay the call and its timers until the first message, which may come much later.
         Pin::new(&mut body).peek().await;
         let body = Body::from_stream(body.map(Ok::<_, Infallible>));
         gateway.call(method, Request::from_parts(head, body)).await
@@ -84,8 +84,8 @@ pub(super) async fn upgrade(
         })
 }
 
-/// Forwards the client's messages until it closes the socket, or pauses inside a message for a
-/// whole `stall_limit`.
+/// Forwards the client's messages until the client closes the socket, or stalls in the middle of a
+/// message for `stall_limit`.
 ///
 /// The WebSocket library hides incomplete messages, so we detect them with `pending_bytes`: the
 /// bytes read since the last complete message. Bytes that arrived in the same read as that message
@@ -123,7 +123,7 @@ async fn receive(
 }
 
 async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) -> CloseCode {
-    // The head holds the response's memory reservation.
+    // Keep `_head` alive, because it holds the response's memory reservation.
     let (_head, body) = response.into_parts();
     let mut lines = body.into_data_stream();
     while let Some(Ok(line)) = lines.next().await {

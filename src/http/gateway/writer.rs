@@ -65,7 +65,7 @@ fn write_value(
     message: &mut &[u8],
     text: &mut Vec<u8>,
 ) -> Result<(), BoxError> {
-    // The varint is either the value or its length.
+    // Depending on the field's type, the varint is the value itself or the value's length.
     let number = decode_varint(message)?;
     let invalid = || BoxError::from(format!("the value of {} is invalid", field.full_name()));
     let mut content = || message.split_off(..number as usize).ok_or_else(invalid);
@@ -137,7 +137,7 @@ mod tests {
         message
     }
 
-    /// Also fails if a method gets a field of an unsupported kind, such as a map.
+    /// This test also fails if a field of an unsupported kind, such as a map, is added to the API.
     #[test]
     fn all_requests_and_responses_are_converted_as_by_prost_reflect() {
         let rng = &mut StdRng::seed_from_u64(0);

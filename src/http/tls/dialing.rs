@@ -42,7 +42,7 @@ pub struct ClientTls {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// Certificates that an authority in this file has signed for the dialed host.
+    /// Accepts a certificate for the dialed host if an authority in this file has signed it.
     Authorities(PathBuf),
     /// Any certificate. This protects against eavesdropping, but not against active attacks.
     Anybody,
@@ -70,7 +70,7 @@ impl ClientTls {
         }
     }
 
-    /// Reads the files, so that an invalid one is detected at startup.
+    /// Reads the TLS files, so that an invalid file is detected at startup.
     pub fn check(&self) -> Result<(), TlsError> {
         self.client_config().map(drop)
     }
@@ -111,7 +111,7 @@ impl ClientTls {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // A resumed session would ignore changes to the files.
+        // Disable resumption, because a resumed session would ignore changes to the TLS files.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }

@@ -1,4 +1,4 @@
-//! Restricts valid certificates to a list of names (`--client-cert-allowed-hostname`,
+//! Accepts only certificates that have an allowed name (`--client-cert-allowed-hostname`,
 //! `--peer-cert-allowed-cn`).
 
 use rustls::Error;

@@ -1,4 +1,4 @@
-//! Checks that a certificate matches the remote address, which limits the use of a stolen one.
+//! Checks that a certificate matches the remote address, so a stolen certificate is of less use.
 //!
 //! As in etcd (client/pkg/transport/listener_tls.go, `checkCertSAN`), one of these must hold:
 //! - The certificate has no alternative names.
@@ -65,7 +65,8 @@ async fn is_one_of(remote: IpAddr, hosts: &[String]) -> Result<(), Option<String
             Err(error) => failure = Some(format!("lookup {}: {error}", rejection::cut(host))),
         }
     }
-    // The system resolver returns only one name, but a pod behind two Services has two.
+    // Look up all names of the address. The system resolver returns only one, but a pod behind two
+    // Kubernetes Services has two.
     if has_name {
         match all_names(remote).await {
             Ok(names) if names.iter().any(is_listed) => return Ok(()),

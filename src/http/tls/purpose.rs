@@ -1,8 +1,7 @@
 //! Checks the extended key usage of certificates.
 //!
-//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose. rustls does not
-//! accept it. When rustls rejects a chain for its purpose, we verify the whole chain again with
-//! Go's rule.
+//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose, but rustls does not
+//! accept that usage. If rustls rejects a chain's key usage, we verify it again with Go's rule.
 
 use webpki::{
     ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext,

@@ -1,7 +1,7 @@
 //! Error messages that tell the operator why a certificate was rejected.
 //!
 //! rustls often reports only the name of an error. [`explain`] inspects the certificates and
-//! describes the problem. If it finds none, rustls's error is kept.
+//! describes the problem. If it finds no problem, rustls's error is kept.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -127,7 +127,6 @@ fn role_problem(certificate: &Certificate, is_leaf: bool) -> Option<&'static str
     })
 }
 
-/// Describes a known weakness of the key.
 pub(super) fn key_problem(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     const RSA: &str = "1.2.840.113549.1.1.1";
     if key.algorithm.oid.to_string() != RSA {

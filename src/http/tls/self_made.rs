@@ -24,7 +24,6 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelfMade {
     pub directory: PathBuf,
-    /// Addresses and names the certificate is for.
     pub hosts: Vec<String>,
     pub validity_years: u32,
 }
@@ -60,7 +59,7 @@ impl SelfMade {
             .recursive(true)
             .mode(0o700)
             .create(&self.directory)
-            // Remove both first, so that a crash cannot leave a mismatched pair.
+            // Remove both old files first, so that a crash cannot leave a mismatched pair.
             .and_then(|()| remove(&cert_file))
             .and_then(|()| remove(&key_file))
             .and_then(|()| write(&key_file, &key, 0o600))

@@ -49,13 +49,11 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// Issues a certificate with the authority's key algorithm.
     fn issue(&self, params: CertificateParams) -> (rcgen::Certificate, KeyPair) {
         let key = KeyPair::generate_for(self.issuer.key().algorithm()).unwrap();
         (params.signed_by(&key, &self.issuer).unwrap(), key)
     }
 
-    /// Overwrites the server's files with a new certificate and key.
     fn renew_server(&self) -> CertificateDer<'static> {
         let (certificate, key) = self.issue(params("server", &["localhost"]));
         self.write("server.pem", certificate.pem());
@@ -151,7 +149,6 @@ pub(super) fn certificate_of(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_file(data(&format!("{name}.pem"))).unwrap()
 }
 
-/// A certificate and its key from `tests/data/tls`.
 fn stored(name: &str) -> CertifiedKey {
     let key = std::fs::read_to_string(data(&format!("{name}.key"))).unwrap();
     let key = KeyPair::from_pem(&key).unwrap();

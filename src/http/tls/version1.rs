@@ -1,8 +1,8 @@
 //! Certificates of X.509 versions 1 and 2. A bare `openssl x509 -req` creates them, and rustls
 //! cannot parse them.
 //!
-//! They have no extensions, so no alternative names, purpose or constraints. As in etcd (Go's
-//! crypto/x509), a client may present one that a configured authority has signed directly. An
+//! They have no extensions, and thus no alternative names, key usage or constraints. As in etcd
+//! (Go's crypto/x509), a client may present one that a configured authority has signed directly. An
 //! intermediate must be version 3, because it needs CA:TRUE.
 //!
 //! This file checks the validity period, the issuer and its right to sign for clients. webpki
@@ -59,12 +59,12 @@ pub(super) fn verify(
     Err(error)
 }
 
-/// Whether an authority may sign client certificates. It must have no name constraints, since
-/// an old certificate has no names to check them against.
+/// Whether an authority may sign version 1 or 2 client certificates. It must have no name
+/// constraints, since those certificates have no alternative names to check.
 fn may_sign(authority: &Certificate, now: UnixTime) -> bool {
     let own = &authority.tbs_certificate;
     let usage = own.get::<KeyUsage>();
-    // Old versions have no CA flag, so being in the CA file is enough.
+    // Versions 1 and 2 have no CA flag, so any such certificate in the CA file is an authority.
     (own.version != Version::V3 || rejection::is_authority(authority))
         && usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
         && matches!(own.get::<NameConstraints>(), Ok(None))
@@ -131,7 +131,7 @@ pub(super) fn verify_handshake(
     let Some((_, candidates)) = mapping.find(|(scheme, _)| *scheme == signature.scheme) else {
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
     };
-    // A TLS 1.2 scheme does not name the curve, so try each.
+    // A TLS 1.2 signature scheme does not name the curve, so try every candidate algorithm.
     let signature = signature.signature();
     verify_with_any(candidates.iter(), &certificate, message, signature)?;
     Ok(HandshakeSignatureValid::assertion())

@@ -83,7 +83,7 @@ function withContext(lines) {
     .filter((_, i) => isNear[i] || isNear[i - 1] !== false);
 }
 
-/** Colours lines by their sign. Remembers the sign, because a long line can span several calls. */
+/** Colours lines by their sign. The sign is kept between calls, as long lines come in parts. */
 function lineRenderer() {
   let sign = "";
   return (/** @type {string} */ part) =>

@@ -22,7 +22,7 @@ export async function createKey(prefix, onChange) {
 
 /**
  * @param {KeyValue} version The version to start from. If the key has been deleted, it gets this
- *   version's lease, so that it cannot outlive its owner.
+ *   version's lease, so that the restored key cannot outlive the lease's owner.
  * @param {KeyValue | undefined} seen The current version.
  * @param {OnChange} onChange
  */

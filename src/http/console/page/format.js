@@ -42,7 +42,7 @@ export const hexId = (/** @type {Int64} */ id = "0") => BigInt(id).toString(16);
  */
 export function label(bytes) {
   if (bytes.length <= LABEL_BYTES) return escapeLine(bytes);
-  // Drop the last character if it has several bytes, because it may have been cut.
+  // Drop a trailing multi-byte character, because shortening may have cut it in half.
   const start = bytes.slice(0, LABEL_BYTES).replace(/[\xc2-\xf4][\x80-\xbf]{0,2}$/, "");
   return `${escapeLine(start)}… (${size(bytes.length)})`;
 }

@@ -39,7 +39,7 @@ export async function keysView(visit) {
   text.oninput = () => text.value || showList();
   const search = [field("Search", text), el("label", "check", inValues, "Values too"), el("button", {}, "Find")];
 
-  // Drawing an empty frame first would delay the tree.
+  // Load the tree before returning the view. Drawing an empty view first would delay the tree.
   await showList();
   signal.throwIfAborted();
   select(visit.key || prefix, !visit.key);

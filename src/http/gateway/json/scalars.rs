@@ -7,7 +7,7 @@ use base64::{Engine as _, alphabet};
 
 use super::tokens::is_number;
 
-/// The padding is checked in [`bytes()`].
+/// Accepts any base64 padding, because [`bytes()`] checks the padding itself.
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::Indifferent);

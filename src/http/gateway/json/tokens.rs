@@ -190,7 +190,6 @@ impl<'a> Lexer<'a> {
         self.offset += rest.take_while(|byte| is_skipped(**byte)).count();
     }
 
-    /// Takes the next byte if it is one of `bytes`.
     fn accept(&mut self, bytes: &[u8]) -> bool {
         let is_found = self.peek().is_some_and(|byte| bytes.contains(&byte));
         self.offset += usize::from(is_found);

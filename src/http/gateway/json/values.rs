@@ -23,8 +23,8 @@ impl ValueSplitter {
         self.text.len()
     }
 
-    /// The next complete value. Text that does not begin with a bracket is invalid, so it is
-    /// returned at once for the parser to reject.
+    /// Returns the next complete value. Text that does not begin with a bracket is invalid, and is
+    /// returned at once so that the parser rejects it.
     pub(crate) fn next(&mut self) -> Option<Bytes> {
         if self.seen == 0 {
             let blank = self.text.len() - self.text.trim_ascii_start().len();

@@ -58,7 +58,8 @@ async fn keys_on_p521_work_on_both_sides() {
 async fn short_keys_are_refused_with_an_explanation() {
     let server = Authority::new();
     let mut settings = server.settings_with(|auth| auth.ca_file = data("ca.pem"));
-    // rustls cannot load the short key, so use another. The certificate is rejected first anyway.
+    // rustls cannot load the 1024-bit key, so the client signs with a different key. The server
+    // rejects the certificate before it checks that signature.
     let client = own(vec![certificate_of("rsa-1024")], server.issuer.key());
     let problem = "has an RSA key of 1024 bits, which is not secure; at least 2048 are needed";
     let reason = format!("the certificate of \"CN=rsa-1024\" {problem}");

@@ -24,7 +24,6 @@ impl Authority {
         params.signed_by(&self.issuer).unwrap()
     }
 
-    /// Writes `list` to a file, and returns server settings that use it as the revocation list.
     fn with_list(&self, list: &[u8]) -> ServerTls {
         std::fs::write(self.file("crl.file"), list).unwrap();
         self.settings_with(|auth| auth.crl_file = Some(self.file("crl.file")))
