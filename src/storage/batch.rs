@@ -16,8 +16,9 @@ pub trait MetaRows {
 /// An ordered list of operations, which [`Engine::write`](super::Engine::write) applies
 /// atomically.
 ///
-/// Keys and values are copied into one buffer, except for shared values. RocksDB's own
-/// batch would need a column handle, and so a borrow of the engine, for every call.
+/// Keys and values are copied into one buffer, except for values passed to `put_shared`. We do not
+/// use RocksDB's `WriteBatch` directly, because each of its calls needs a column handle, which
+/// borrows the engine.
 #[derive(Default)]
 pub struct Batch {
     buffer: Vec<u8>,
@@ -38,10 +39,10 @@ struct Operation {
 #[derive(Clone, Copy)]
 enum OperationKind {
     Put,
-    /// The value is the next one in `shared`.
+    /// A put whose value is the next element of `Batch::shared`.
     PutShared,
     Delete,
-    /// The "value" is the end of the range, exclusive.
+    /// The operation's value holds the exclusive end of the range.
     DeleteRange,
 }
 
@@ -134,7 +135,7 @@ impl Batch {
         &self,
         handle: impl Fn(Column) -> &'e rocksdb::ColumnFamily,
     ) -> rocksdb::WriteBatch {
-        // Room for the record headers RocksDB adds, so that it allocates once.
+        // Reserve room for RocksDB's record headers, so that the batch is allocated only once.
         const HEADER_BYTES: usize = 16;
         let mut batch = rocksdb::WriteBatch::with_capacity_bytes(
             self.byte_size() + HEADER_BYTES * (self.operations.len() + 1),

@@ -29,7 +29,7 @@ const MAX_UNFINISHED_FILES: usize = 8;
 /// Compared with LZ4's default, this saves 20% of the work and makes files 1% larger.
 const LZ4_ACCELERATION: i32 = 4;
 
-/// zlib's default. The API requires a value.
+/// This is zlib's default. LZ4 ignores it, but RocksDB's API requires a value.
 const WINDOW_BITS: i32 = -14;
 
 /// A bulk load of all columns.
@@ -83,7 +83,7 @@ impl RowBuffer {
     /// Adds a row; `fill` writes its value.
     fn push(&mut self, key: &[u8], fill: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes.is_empty() {
-            // Reserve it all at once. Repeated growth would copy the rows and fragment memory.
+            // Reserve the whole buffer at once. Growing it would copy the rows and fragment memory.
             self.bytes.reserve(FILE_BYTES + FILE_BYTES / 8);
         }
         let start = self.bytes.len();
@@ -128,8 +128,8 @@ impl<'e> Bulk<'e> {
         }
     }
 
-    /// Adds a row whose value is the concatenation of `parts`. It can be read
-    /// after [`Bulk::finish`].
+    /// Adds a row whose value is the concatenation of `parts`. The row becomes readable after
+    /// [`Bulk::finish`].
     pub(crate) fn put(
         &mut self,
         column: Column,
@@ -256,7 +256,7 @@ impl<'e> Bulk<'e> {
         Ok(())
     }
 
-    /// Joins the oldest builders until their number is at most `left`.
+    /// Joins builder threads, oldest first. `left` is the number that may keep running.
     fn wait_for_builders(&mut self, left: usize) -> Result<(), StorageError> {
         while self.builders.len() > left {
             let outcome = self.builders.pop_front().expect("not empty").join();
@@ -277,7 +277,7 @@ impl Drop for Bulk<'_> {
     /// Joins the builders, so that the caller can safely remove the directory after a failure.
     fn drop(&mut self) {
         for builder in self.builders.drain(..) {
-            // Builders remain only if the load has already failed, so ignore their errors.
+            // Ignore the error. If any builders are left here, the load has already failed.
             let _ = builder.join();
         }
     }

@@ -15,7 +15,8 @@ impl Engine {
     /// Writes a consistent copy of all columns to the new directory `dir`, whose parent must exist.
     /// The files are hard links where possible, so the copy costs one flush and little space.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StorageError> {
-        // RocksDB would flush anyway, but only our own flush blocks further writes if it fails.
+        // Flush explicitly, so that a failure blocks further writes. A failure of RocksDB's
+        // implicit flush would not.
         self.flush()?;
         let generation = self.generation();
         if generation.has_hard_links() {
@@ -28,7 +29,7 @@ impl Engine {
         })
     }
 
-    /// Opens a copy read-only.
+    /// Opens the checkpoint in `dir` read-only.
     pub(crate) fn open_checkpoint(&self, dir: &Path) -> Result<Generation, StorageError> {
         Generation::open_read_only(dir, &self.memory)
     }
@@ -45,8 +46,8 @@ impl Engine {
 }
 
 impl Generation {
-    /// Whether the volume supports hard links. RocksDB falls back to copying only on EXDEV and
-    /// ENOTSUP, but volumes without hard links usually return EPERM.
+    /// Whether the volume supports hard links. We cannot rely on RocksDB to fall back to copying:
+    /// it does so on EXDEV and ENOTSUP, but volumes without hard links usually return EPERM.
     pub(super) fn has_hard_links(&self) -> bool {
         let dir = self.db.path();
         let link = |path: &Path| fs::hard_link(dir.join(CURRENT), path);

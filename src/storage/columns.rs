@@ -20,7 +20,7 @@ pub enum Column {
 }
 
 impl Column {
-    /// In the order of their discriminants.
+    /// All columns, in the order of their discriminants.
     pub const ALL: [Column; 5] = [
         Column::Current,
         Column::Log,

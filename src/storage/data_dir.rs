@@ -50,7 +50,7 @@ const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it
 /// A non-empty bbolt file has at least four pages of 1 KiB.
 const MIN_BOLT_BYTES: u64 = 4096;
 
-/// No member is created in a directory that contains one of these names. Each has its error text.
+/// File names that prevent creating a member in a directory, each with its error message.
 const FOREIGN: &[(&str, &str)] = &[
     (
         restoring::RESTORING,
@@ -77,7 +77,8 @@ impl DirContent {
     /// Detects the content of a directory, which need not exist. Changes nothing.
     ///
     /// # Errors
-    /// If it holds another program's data, a later format, or a mixture.
+    /// Fails if the directory holds another program's data, a newer format, or a mixture of
+    /// layouts.
     pub fn of(path: &Path) -> Result<DirContent, OpenError> {
         let member = path.join(MEMBER);
         if upgrade::is_due(path)? || replacement::is_half_switched(path)? {
@@ -140,8 +141,8 @@ impl LockedDir {
         self.content
     }
 
-    /// Opens the directory for a server with this `--wal-dir`. Creates the layout, or
-    /// completes an upgrade or an import.
+    /// Opens the directory for a server. `wal_dir` is the value of `--wal-dir`. Creates the layout,
+    /// or completes an upgrade or an import.
     pub fn open(self, wal_dir: Option<&Path>) -> Result<DataDir, OpenError> {
         upgrade::check_log(&self.path, wal_dir)?;
         let dir = self.open_state()?;
@@ -187,7 +188,8 @@ impl DataDir {
         self.path().join(MEMBER)
     }
 
-    /// Files that a running server never reopens. If one is opened, a copy may be in progress.
+    /// Files that a running server never reopens. If one of them is opened, another program may be
+    /// copying the directory.
     pub fn marker_files(&self) -> [PathBuf; 2] {
         [FORMAT, DATABASE].map(|name| self.member_dir().join(name))
     }
@@ -228,7 +230,8 @@ pub fn open_data_dir(path: &Path) -> Result<DataDir, OpenError> {
     LockedDir::new(path)?.open_state()
 }
 
-/// Opens an existing data directory of any format for reading, and locks it against servers.
+/// Opens an existing data directory of any format for reading, and locks it so that no server can
+/// start on it.
 pub fn look_into(path: &Path) -> Result<DataDir, OpenError> {
     fs::metadata(path).map_err(at(path))?;
     let root = LockedDir::new(path)?;

@@ -34,8 +34,8 @@ pub struct Engine {
     pub(super) log_holds: AtomicU64,
 }
 
-/// An open state that [`Engine::switch`] can make current. If it is dropped instead, the current
-/// state is unaffected, and the next install or start removes the unused files.
+/// An open state that [`Engine::switch`] can make current. If it is dropped without a switch, the
+/// current state is unaffected, and the next install or start removes the unused files.
 pub(crate) struct NextState {
     generation: Arc<Generation>,
 }
@@ -142,8 +142,8 @@ impl Engine {
         self.sizes.total_bytes(|| self.generation())
     }
 
-    /// Estimates [`Engine::total_bytes`] minus garbage. `Log` rows before the revision
-    /// `readable_from` count as garbage.
+    /// Estimates how much of [`Engine::total_bytes`] is not garbage. `Log` rows with a revision
+    /// below `readable_from` count as garbage.
     pub fn live_bytes(&self, readable_from: i64) -> u64 {
         let garbage = self.sizes.garbage(readable_from, &self.present());
         self.total_bytes().saturating_sub(garbage)
@@ -170,7 +170,7 @@ impl Engine {
         })
     }
 
-    /// Writes to the next state and flushes it.
+    /// Writes a batch to `next`, the state that is being installed, and flushes that state.
     pub(crate) fn write_next(&self, next: &NextState, batch: Batch) -> Result<(), StorageError> {
         self.check_not_failed()?;
         self.write_to(&next.generation, &batch)?;
@@ -183,7 +183,8 @@ impl Engine {
     /// for readers. Running reads finish on the old state. There must be no concurrent writes,
     /// and unflushed writes are discarded.
     ///
-    /// After a failure a restart may find either state, so all further writes are refused.
+    /// If the switch fails, it is unknown whether the member would restart with the old state or
+    /// the new one. The engine therefore refuses all further writes.
     pub(crate) fn switch(&self, next: NextState) -> Result<(), StorageError> {
         self.check_not_failed()?;
         let replaced_dir = {
@@ -249,12 +250,12 @@ fn retire(generation: Arc<Generation>, dir: PathBuf) {
     /// Polling is enough: readers hold a generation for one request, and late cleanup is harmless.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let close = move || {
-        // New readers cannot get this generation, so only existing ones are waited for.
+        // New readers cannot get this generation, so the loop ends when the existing ones are done.
         while Arc::strong_count(&generation) > 1 {
             thread::sleep(POLL_INTERVAL);
         }
         drop(generation);
-        // After a failure, the next start removes the files.
+        // If the removal fails, the files are removed when the member next starts.
         let _ = state_dirs::remove_dir(&dir);
     };
     // If the thread cannot be spawned, the next start removes the files.

@@ -18,7 +18,8 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) read_options: ReadOptions,
     droppable: Mutex<Droppable>,
-    /// Ranges whose fully covered files were dropped. Other files may still hold rows in them.
+    /// Ranges for which files have been dropped. A file that is only partly inside such a range was
+    /// kept, so some rows of the range may still exist.
     dropped: Mutex<Vec<RowRange>>,
 }
 
@@ -31,7 +32,7 @@ struct Droppable {
     pins: usize,
 }
 
-/// Prevents whole files from being dropped while it exists.
+/// While a `LogPin` exists, the dropping of obsolete `Log` files is postponed.
 pub(super) struct LogPin {
     generation: Arc<Generation>,
 }
@@ -57,7 +58,7 @@ impl Generation {
         Ok(Generation::new(db))
     }
 
-    /// Opens an inactive copy without modifying it.
+    /// Opens the database in `dir` without modifying it. Nothing else may be writing to it.
     pub(super) fn open_read_only(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let mut database = Options::default();
         // Open files on demand, because little will be read.
@@ -123,8 +124,8 @@ impl Generation {
     /// compaction that reads all of those rows.
     ///
     /// The caller must already have written the change that makes these rows obsolete. The flush
-    /// makes that change durable first. Otherwise a crash could leave a state that still needs
-    /// them.
+    /// makes that change durable first. Otherwise a crash could leave a state that still needs the
+    /// dropped rows.
     pub(crate) fn drop_files_after_flush(&self, column: Column, first: &[u8], last: &[u8]) {
         self.droppable.lock().ranges.push(RowRange {
             column,

@@ -25,7 +25,7 @@ pub enum HeldFiles {
     State,
 }
 
-/// Keeps obsolete files on the disk. Dropping it may block while they are deleted.
+/// Keeps obsolete files on disk. Dropping the `Hold` may block while those files are deleted.
 pub struct Hold {
     engine: Arc<Engine>,
     /// Set for [`HeldFiles::State`].
@@ -43,8 +43,8 @@ impl Engine {
         Ok(Hold { engine, generation })
     }
 
-    /// Whether trimmed raft log files must stay on disk, because a copy in progress may contain an
-    /// older state and need the entries from before the last flush.
+    /// Whether trimmed raft log files must stay on disk. A backup in progress may have copied the
+    /// state before the last flush, and would then need the trimmed entries to catch up.
     pub fn is_log_held(&self) -> bool {
         self.log_holds.load(Ordering::Relaxed) > 0
     }
@@ -97,8 +97,9 @@ impl IncompleteState {
         }
     }
 
-    /// Opens the earlier state read-only and passes it to `is_enough`. If that returns true, rolls
-    /// the state back. Otherwise fails and changes nothing.
+    /// Rolls the state back to the last point for which all files are present. First, `is_enough`
+    /// inspects a read-only engine at that point. If it returns false, this call fails and changes
+    /// nothing.
     pub fn roll_back(
         &self,
         is_enough: impl FnOnce(&Engine) -> Result<bool, StorageError>,
@@ -132,7 +133,8 @@ impl IncompleteState {
         refused(&self.dir, format!("{problem}; {way_out}"))
     }
 
-    /// Fills the folder `to` with links to the state's files, but substitutes the given manifest.
+    /// Links the state's files into the folder `to`, and writes `manifest` there in place of the
+    /// original manifest.
     fn link_files(&self, to: &Path, manifest: &[u8]) -> io::Result<()> {
         remove_dir(to)?;
         create_dir_durably(to)?;

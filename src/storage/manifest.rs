@@ -1,9 +1,9 @@
 //! Compares RocksDB's manifest with the files that are present.
 //!
-//! The manifest is a log of edits that add and remove files. Each prefix that ends
-//! outside an atomic group describes a state that a crash could have left. RocksDB's own
-//! `best_efforts_recovery` cannot replace this: it rolls each column back separately,
-//! and silently empties one whose files are missing.
+//! The manifest is a log of edits that add and remove files. Each prefix that ends outside an
+//! atomic group describes a state that a crash could have left. RocksDB's own
+//! `best_efforts_recovery` is no substitute for this module: it rolls each column back separately,
+//! and silently empties any column whose files are missing.
 //!
 //! The formats are described in RocksDB's `db/log_format.h` and `db/version_edit.h`.
 
@@ -14,7 +14,7 @@ use prost::encoding::decode_varint;
 const BLOCK_BYTES: usize = 32 << 10;
 /// A fragment's header: checksum (4 bytes), length (2) and kind (1).
 const HEADER_BYTES: usize = 7;
-/// The header and the footer of a blob file.
+/// The combined size of a blob file's header and footer.
 const BLOB_FRAME_BYTES: u64 = 30 + 32;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -28,8 +28,8 @@ pub(super) enum Verdict {
     },
 }
 
-/// `sizes` has the length of each file in the directory. Returns `None` if the manifest
-/// contains an unknown field.
+/// Checks the manifest against `sizes`, which holds the length of each file in the directory.
+/// Returns `None` if the manifest contains an unknown field.
 pub(super) fn check(manifest: &[u8], sizes: &HashMap<String, u64>) -> Option<Verdict> {
     let mut files = LackingFiles::default();
     let (mut usable_bytes, mut lacking) = (None, None);
@@ -151,7 +151,8 @@ impl LackingFiles {
             return Some(table_name(*table));
         }
         let blob = self.lacking_blobs.keys().max()?;
-        // RocksDB drops blob files older than the oldest referenced one, and logs no edit for it.
+        // RocksDB drops, without logging an edit, every blob file that is older than all referenced
+        // blob files.
         let is_needed = self.oldest_blobs.values().any(|oldest| oldest <= blob);
         is_needed.then(|| blob_name(*blob))
     }

@@ -3,11 +3,10 @@
 //! This module owns the columns, the layout of their keys and the engine's settings. It
 //! does not interpret values.
 //!
-//! The raft log is the only write-ahead log; RocksDB runs without its own. A [`Batch`] is
-//! *visible* when [`Engine::write`] returns and *durable* after the next [`Engine::flush`].
-//! Flushes are atomic across columns, so a crash loses only whole batches from the end.
-//! Replaying the raft log restores them, because it is trimmed only below a completed
-//! flush.
+//! The raft log is the only write-ahead log; RocksDB runs without its own. A [`Batch`] is *visible*
+//! when [`Engine::write`] returns and *durable* after the next [`Engine::flush`]. Flushes are
+//! atomic across columns, so a crash loses only whole batches from the end. Replaying the raft log
+//! restores those batches, because an entry is not trimmed until its changes have been flushed.
 
 mod batch;
 mod bulk;

@@ -8,11 +8,11 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 use std::thread;
 
-/// RocksDB compactions move live values out of this fraction of the blob files, oldest first.
+/// The fraction of the blob files, oldest first, that RocksDB's compactions garbage-collect.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
-/// The engine's resources. It uses `block_cache_bytes` of memory, another 50% of that for the key
-/// cache, and some tens of MB for table readers and compaction buffers.
+/// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
+/// the key cache, and some tens of MB for table readers and compaction buffers.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The budget for blocks, indexes, filters and memtables.
@@ -57,12 +57,12 @@ impl Settings {
     }
 }
 
-/// The caches and settings that all generations share, so that an install needs no extra
+/// The caches and settings that all generations share, so that installing a snapshot needs no extra
 /// memory.
 pub(super) struct Memory {
     pub(super) settings: Settings,
-    /// File descriptors for the store: a quarter of the process's limit. The listeners
-    /// leave that many free.
+    /// The number of file descriptors that the store may use: a quarter of the process's limit. The
+    /// network listeners leave that many unused.
     pub(super) descriptors: u64,
     cache: Cache,
     write_buffers: WriteBufferManager,
@@ -73,8 +73,8 @@ impl Memory {
         let cache = Cache::new_lru_cache(settings.block_cache_bytes);
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             settings.memtable_limit_bytes(),
-            // Do not stall writes at the limit: that would block the apply thread, and a flush
-            // frees the memory soon enough.
+            // Do not stall writes when the memtables reach their limit. That would block the apply
+            // thread, and a flush frees the memory soon enough.
             false,
             cache.clone(),
         );
@@ -101,12 +101,12 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // RocksDB's WAL is off, so only atomic flushes keep the data, the indexes and the applied index
-    // consistent after a crash.
+    // RocksDB's WAL is off, so the columns must be flushed atomically. Otherwise the data, the
+    // indexes and the applied index could disagree after a crash.
     options.set_atomic_flush(true);
     options.set_write_buffer_manager(&memory.write_buffers);
     options.set_max_background_jobs(i32::try_from(settings.background_jobs).unwrap_or(4));
-    // Only one thread writes batches, and concurrent inserts are slower.
+    // Concurrent memtable inserts are slower, and not needed: only one thread writes batches.
     options.set_allow_concurrent_memtable_write(false);
     // Sync files incrementally. Syncing a whole file at once would delay the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
@@ -125,16 +125,16 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
 /// Limits how many table and blob files RocksDB keeps open. RocksDB's minimum is 20.
 pub(super) fn limit_open_files(options: &mut Options, files: u64) {
     options.set_max_open_files(i32::try_from(files).unwrap_or(i32::MAX));
-    // Each shard of the file cache rounds its share up, so the default of 64 shards
-    // would exceed a small limit several times.
+    // The limit is divided among the shards of the file cache, and each share is rounded up. With
+    // the default of 64 shards, the total would be several times a small limit.
     options.set_table_cache_num_shard_bits(if files < 512 { 0 } else { 3 });
 }
 
 /// Options of one column.
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
-    // Overwritten rows in the memtable make listing frequently changed keys up to twenty times
-    // slower. The options below flush the memtable when one iterator step skips 256 such rows, or
-    // steps skip four on average. The crate has no setters for these options.
+    // Overwritten rows stay in the memtable, and can make a list of frequently changed keys twenty
+    // times slower. The options below flush the memtable when an iterator skips 256 such rows in
+    // one step, or four per step on average. The crate has no setters for these options.
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
@@ -161,8 +161,8 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
             // Level 0 is not compressed, because it is rewritten within seconds.
             options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::Lz4]);
-            // Creating a key looks up an absent row in both columns. A Bloom filter lets such reads
-            // skip the memtable.
+            // A put of a new key looks it up in `Current` and `Deleted`, and finds nothing. A Bloom
+            // filter lets such look-ups skip the memtable.
             options.set_memtable_prefix_bloom_ratio(0.02);
             options.set_memtable_whole_key_filtering(true);
             // Compact files with many tombstones, or every list would have to step over them.
@@ -177,13 +177,13 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         Column::Values => {
             table.set_block_size(8 << 10);
             keep_in_blob_files(&mut options);
-            // Deleted values are freed only when their tombstones are compacted.
+            // Compact files with many tombstones, because deleted values take space until then.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Meta => {
             table.set_block_size(4 << 10);
-            // Every flush overlaps the whole column. Small upper levels keep compactions from
-            // rewriting the segments of the history index again and again.
+            // Each flushed file spans the column's whole key range. Small upper levels keep
+            // compactions from rewriting the segments of the history index again and again.
             options.set_max_bytes_for_level_base(8 << 20);
             options.set_target_file_size_base(4 << 20);
         }
@@ -214,7 +214,7 @@ fn keep_in_blob_files(options: &mut Options) {
 fn table_options(cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    // Indexes and filters count against the one budget too.
+    // Keep indexes and filters in the block cache, so that they count against its memory budget.
     table.set_cache_index_and_filter_blocks(true);
     table.set_cache_index_and_filter_blocks_with_high_priority(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);

@@ -25,7 +25,8 @@ impl Deref for Value<'_> {
 pub(crate) struct Bounds {
     /// The exclusive end, if any. Without one, RocksDB may scan deleted rows past the range.
     pub(crate) end: Option<Vec<u8>>,
-    /// True for a scan of a whole column, which must not evict the blocks that clients read.
+    /// True for a scan of a whole column. Such a scan does not fill the block cache, because that
+    /// would evict the blocks that clients need.
     pub(crate) is_bulk: bool,
 }
 
@@ -88,8 +89,8 @@ impl Rows<'_> {
 
 /// A consistent view of all columns. It keeps its generation open, even after an install.
 ///
-/// `Log` files that [`Generation::drop_files_after_flush`] drops disappear from the snapshot too,
-/// unless the snapshot was made by [`Generation::snapshot_with_log`].
+/// A snapshot does not protect `Log` rows from [`Generation::drop_files_after_flush`], unless it
+/// was made by [`Generation::snapshot_with_log`].
 pub(crate) struct Snapshot {
     // Must be declared before `generation`: fields are dropped in order, and releasing the snapshot
     // needs the database.
@@ -161,7 +162,8 @@ impl<'a> Columns<'a> {
             .map(Value))
     }
 
-    /// The keys must ascend. Cheaper than single look-ups if the rows are close together.
+    /// Looks up several keys, which must be in ascending order. This is cheaper than separate
+    /// look-ups if the rows are close together.
     pub(crate) fn get_many(
         self,
         column: Column,
@@ -241,7 +243,8 @@ impl Generation {
 
     /// A snapshot that also pins all `Log` files, for long reads that cannot start over.
     pub(crate) fn snapshot_with_log(self: &Arc<Self>) -> Snapshot {
-        // Pin first. Then files can be dropped only by compactions that the snapshot already sees.
+        // Pin the files before taking the snapshot. Otherwise a compaction that commits after the
+        // snapshot could drop files that the snapshot needs.
         let pin = self.pin_files();
         Snapshot::new(self, Some(pin))
     }

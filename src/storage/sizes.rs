@@ -53,8 +53,9 @@ impl Generation {
         }
     }
 
-    /// Returns a closure that tells whether any reader still holds a snapshot from before the
-    /// latest write at the time of this call. Such a reader keeps deleted rows on the disk.
+    /// Returns a closure that tells whether any earlier reader is still running. A reader is
+    /// *earlier* if its snapshot lacks a write made before this call. Such a reader keeps deleted
+    /// rows on disk.
     pub(crate) fn earlier_readers(self: Arc<Self>) -> impl Fn() -> bool {
         let latest = self.db.latest_sequence_number();
         // 0 means that there is no snapshot.
@@ -104,14 +105,15 @@ fn main(key: Option<&[u8]>) -> i64 {
     revision.map_or(0, |(main, _)| main)
 }
 
-/// Cached sizes, plus the bytes written since. RocksDB walks its file lists to report a size, which
-/// is too slow for every put, so we ask at most once per [`Sizes::MAX_AGE`].
+/// Caches the measured sizes, and counts the bytes written since the last measurement. RocksDB
+/// walks its file lists to report a size, which is too slow for every put, so we ask at most once
+/// per [`Sizes::MAX_AGE`].
 pub(super) struct Sizes {
     opened_at: Instant,
     total: AtomicU64,
-    /// Written since `total` was measured.
+    /// Bytes written since `total` was measured.
     written_bytes: AtomicU64,
-    /// Written since the last flush that has completed.
+    /// Bytes written since the last completed flush.
     buffered_bytes: AtomicU64,
     /// When the next measurement is due, in milliseconds after `opened_at`.
     due_ms: AtomicU64,
@@ -139,7 +141,8 @@ impl Sizes {
         }
     }
 
-    /// Calls `generation` only if a measurement is due.
+    /// Returns the size of the state. The `generation` closure is called only if the size must be
+    /// measured again.
     pub(super) fn total_bytes(&self, generation: impl FnOnce() -> Arc<Generation>) -> u64 {
         if self.claim_measurement() {
             let generation = generation();
@@ -161,7 +164,8 @@ impl Sizes {
         self.buffered_bytes.load(Ordering::Relaxed)
     }
 
-    /// The subtraction saturates, because concurrent flushes may report the same bytes.
+    /// Subtracts flushed bytes from the buffered bytes. The subtraction saturates, because
+    /// concurrent flushes may report the same bytes.
     pub(super) fn flushed(&self, bytes: u64) {
         let buffered = &self.buffered_bytes;
         let less = |buffered: u64| Some(buffered.saturating_sub(bytes));

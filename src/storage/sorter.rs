@@ -5,8 +5,9 @@
 //! values, so a reader that needs only the heads skips most of the file.
 //!
 //! A backup must also work on a volume that is nearly full or read-only. In that case the sorter
-//! keeps only the lowest revisions that fit in memory. Once they are read, the caller supplies all
-//! rows again for the next pass. That takes one pass per full buffer, but no disk space.
+//! keeps only the lowest revisions that fit in memory. Once those rows have been read, the caller
+//! supplies all rows again for the next pass. That takes one pass per full buffer, but no disk
+//! space.
 
 use super::StorageError;
 use bytes::Buf as _;
@@ -175,7 +176,8 @@ impl Sorter {
         Ok(())
     }
 
-    /// Discards the quarter of the rows with the highest revisions. A later pass handles them.
+    /// Discards a quarter of the buffered rows, those with the highest revisions. A later pass
+    /// sorts them.
     fn drop_highest(&mut self) {
         self.sort();
         let kept = self.rows.len() * 3 / 4;
@@ -194,8 +196,9 @@ impl Sorter {
 }
 
 impl Sorted {
-    /// Visits every row in order. If `needs_values` is false, the visited values are empty.
-    /// `refill` must push the same rows again; it is called only if they did not all fit.
+    /// Visits every row in order. If `needs_values` is false, the visited values are empty. If the
+    /// rows did not fit in one pass, `refill` is called for each further pass, and must push all of
+    /// the original rows again.
     pub(crate) fn visit<E: From<StorageError>>(
         &self,
         needs_values: bool,
@@ -212,7 +215,7 @@ impl Sorted {
         Ok(())
     }
 
-    /// Returns where the next pass starts, if one is needed.
+    /// Visits one pass's rows in order. Returns the revision where the next pass starts, if any.
     fn merge<E: From<StorageError>>(
         &self,
         needs_values: bool,

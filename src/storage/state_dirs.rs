@@ -41,7 +41,8 @@ impl StateDirs {
         Ok(dirs)
     }
 
-    /// Finds the current directory, which may be missing if it is the first. Changes nothing.
+    /// Finds the current directory without changing anything on disk. If that is the first
+    /// directory, it need not exist yet.
     pub(super) fn find(first: &Path) -> Result<StateDirs, OpenError> {
         let mut dirs = StateDirs {
             first: first.to_path_buf(),
@@ -67,7 +68,7 @@ impl StateDirs {
         self.path(self.current)
     }
 
-    /// Where the next state must be before [`StateDirs::switch`].
+    /// The directory that must hold the next state before [`StateDirs::switch`] is called.
     pub(super) fn next(&self) -> PathBuf {
         self.path(self.current + 1)
     }
@@ -104,8 +105,8 @@ impl StateDirs {
         Ok(())
     }
 
-    /// Removes every state but the current one. That can fail while a reader in this process is
-    /// closing a replaced state; the next start then removes it.
+    /// Removes every state directory except the current one. A removal can fail while a reader in
+    /// this process is closing that state. The directory is then removed at the next startup.
     fn remove_others(&self) -> io::Result<()> {
         for entry in fs::read_dir(parent_of(&self.first))? {
             let entry = entry?;

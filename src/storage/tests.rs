@@ -161,7 +161,8 @@ fn try_copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// An engine with rows in each column, and another engine's checkpoint in `incoming`.
+/// Returns an engine with rows in each column. Also writes a checkpoint of another engine to the
+/// directory `incoming`.
 fn with_incoming(root: &Path) -> Arc<Engine> {
     let other = TempEngine::new();
     let engine = open(&root.join("state"));
@@ -269,7 +270,7 @@ fn a_crash_at_any_step_of_an_install_leaves_one_of_the_two_states() {
     own.put(Column::Meta, b"identity", b"mine");
     engine.write_next(&next, own).unwrap();
     crash(false);
-    // The marker has no effect while it has its temporary name.
+    // The marker file has no effect until it is renamed to `state.current`.
     fs::write(state.join("state.current.new"), "state-2\n").unwrap();
     let copy = copies.join("aside");
     copy_dir(&state, &copy);
@@ -331,7 +332,7 @@ fn sizes_follow_what_is_written_and_removed() {
     assert!(engine.live_bytes(0) <= engine.total_bytes());
     engine.compact_all();
 
-    // The only file has one row outside the range, so it is kept.
+    // The log has a single file. One of its rows is outside the range, so the file is kept.
     let generation = engine.generation();
     generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(6, u32::MAX));
     engine.flush().unwrap();

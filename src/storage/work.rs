@@ -11,7 +11,7 @@ const COUNTERS: [&str; 4] = [
     "internal_delete_skipped_count",
 ];
 
-/// The rows that `work` touches on this thread. A look-up is counted only if the
+/// Runs `work` and counts the rows that it touches on this thread. A look-up is counted only if the
 /// column has unflushed rows.
 pub(crate) fn rows_touched(work: impl FnOnce()) -> u64 {
     set_perf_stats(PerfStatsLevel::EnableCount);

@@ -12,11 +12,11 @@ const WAITING: usize = 1;
 /// Writes batches in order. Dropping it without [`WriteBehind::finish`] still writes them all.
 pub(crate) struct WriteBehind {
     engine: Arc<Engine>,
-    /// Started with the first batch.
+    /// The thread is started when the first batch is queued.
     thread: Option<Writing>,
 }
 
-/// The thread, which ends at the first error.
+/// The background thread and its queue. The thread exits when a write fails.
 struct Writing {
     batches: SyncSender<Batch>,
     end: JoinHandle<Result<(), StorageError>>,

@@ -109,11 +109,12 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses to move a symlink or a mount point, because the data would leave the volume that the
-/// operator chose for it.
+/// Fails if `dir` is a symlink or a mount point. Moving such a directory would take the data off
+/// the volume that the operator chose for it.
 pub(super) fn check_movable(data_dir: &Path, dir: &Path) -> Result<(), OpenError> {
     let volume = |path| {
-        // Only the mount id reveals a bind mount. Linux has it since 5.8.
+        // A bind mount can have the same device number as its parent, so also compare mount ids.
+        // Linux reports them since 5.8.
         let mount =
             statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
         fs::metadata(path)
@@ -172,7 +173,7 @@ pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The parent of a bare name is "", which means the working directory.
+/// The directory that contains `path`. For a bare file name, that is the working directory.
 pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -34,7 +34,7 @@ const SWITCH: &str = "SWITCH";
 /// The content of [`SWITCH`].
 #[derive(Serialize, Deserialize)]
 struct Switch {
-    /// The name of the folder for etcd's files.
+    /// The name of the folder to which etcd's files are moved.
     kept: String,
     keeps_files: bool,
     has_separate_log: bool,
@@ -43,7 +43,7 @@ struct Switch {
 /// An import under way. Dropping it before [`Replacement::commit`] removes the new files.
 pub struct Replacement<'d> {
     dir: &'d mut LockedDir,
-    /// etcd's database file, on which we hold the lock that etcd would take.
+    /// etcd's database file. We lock it in the same way as etcd does.
     database: File,
     old_wal_dir: PathBuf,
     new_wal_dir: PathBuf,
@@ -147,7 +147,7 @@ impl Drop for Replacement<'_> {
     }
 }
 
-/// Whether an import has stopped between steps 2 and 3.
+/// Whether an import was interrupted between steps 2 and 3 of the module's list.
 pub(super) fn is_half_switched(path: &Path) -> Result<bool, OpenError> {
     let Some(switch) = read_switch(&path.join(IMPORTING))? else {
         return Ok(false);

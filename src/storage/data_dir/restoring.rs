@@ -14,7 +14,8 @@ use crate::storage::OpenError;
 
 pub(super) const RESTORING: &str = "restoring";
 
-/// Dropping it before [`NewDataDir::finish`] removes everything that was written.
+/// A restore in progress. Dropping it before [`NewDataDir::finish`] removes everything that was
+/// written.
 #[derive(Debug)]
 pub struct NewDataDir {
     path: PathBuf,
@@ -24,8 +25,8 @@ pub struct NewDataDir {
 }
 
 impl NewDataDir {
-    /// Whether the directory is missing or empty, apart from an interrupted restore and the
-    /// files that an import has kept.
+    /// Whether the directory is missing or empty. Leftovers of an interrupted restore are ignored,
+    /// and so are etcd's old files that an import has kept.
     pub fn is_free(path: &Path) -> Result<bool, OpenError> {
         Ok(names_in(path)?
             .iter()
@@ -51,7 +52,8 @@ impl NewDataDir {
         Ok(dir)
     }
 
-    /// Where to build the state. Close the engine before calling [`NewDataDir::finish`].
+    /// The directory in which to build the state. Close the engine before calling
+    /// [`NewDataDir::finish`].
     pub fn state_dir(&self) -> PathBuf {
         self.path.join(RESTORING).join(STATE)
     }

@@ -35,7 +35,7 @@ pub(super) fn is_half_moved(path: &Path) -> Result<bool, OpenError> {
     Ok(is_due(path)? && names_in(path)?.iter().any(|name| is_state(name)))
 }
 
-/// Refuses an upgrade that could not move the log, or would leave it behind.
+/// Fails if an upgrade would be unable to move the raft log, or would leave it in the old place.
 pub(super) fn check_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenError> {
     let old = path.join("raft");
     if !is_due(path)? || !has_entries(&old)? {
@@ -51,7 +51,8 @@ pub(super) fn check_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenE
     }
 }
 
-/// The first half of an upgrade. Tools stop here, because they do not know `--wal-dir`.
+/// The first half of an upgrade: moves the state into `member/`. Offline tools do only this half,
+/// because they do not know the server's `--wal-dir`.
 pub(super) fn move_state(path: &Path) -> Result<(), OpenError> {
     let Some(from) = read_format(path)? else {
         return Ok(());
@@ -78,7 +79,7 @@ pub(super) fn move_state(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The second half of an upgrade. A log in `--wal-dir` stays there.
+/// The second half of an upgrade: moves the raft log into `member/`, unless it is in `--wal-dir`.
 pub(super) fn move_log(path: &Path, wal_dir: Option<&Path>) -> Result<(), OpenError> {
     if !is_due(path)? {
         return Ok(());
