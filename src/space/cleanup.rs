@@ -19,7 +19,7 @@ use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::space::Usage;
 use crate::storage::{Engine, StorageError};
 
-/// How often to poll while waiting for a compaction to finish, or for readers of the old rows.
+/// The polling interval while a cleanup waits for a compaction or for running reads to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The bytes that a stored record needs for its revisions, lease and framing.
@@ -83,8 +83,9 @@ impl Cleanup {
         Ok(revision)
     }
 
-    /// The size of the history up to a revision is known only after compacting to it. Each step
-    /// therefore compacts half of the remaining revisions, until half of the bytes are gone.
+    /// Compacts until half of the history's bytes are gone. We cannot tell in advance how many
+    /// bytes a compaction will free, so this repeatedly compacts half of the remaining revisions
+    /// and measures again.
     async fn halve_history(&self) -> Result<(), CleanupError> {
         let store = &self.limit.store;
         let (goal_bytes, last) = (self.usage().await?.history_bytes / 2, store.revision());
@@ -112,8 +113,9 @@ impl Cleanup {
     }
 
     async fn rewrite_files(&self) -> Result<(), CleanupError> {
-        // Wait for readers of the old rows. While they run, the rewrite would free nothing, and the
-        // next cleanup would discard more history.
+        // Wait for reads that began before the compacted rows were deleted. Their snapshots keep
+        // those rows on disk, so the rewrite would free nothing, and the next cleanup would discard
+        // even more history.
         let has_earlier_readers = self.engine.generation().earlier_readers();
         while has_earlier_readers() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -135,8 +137,8 @@ impl Cleanup {
         Ok(finished.await?)
     }
 
-    /// Columns are rewritten one at a time, so the disk needs room for one copy of the records.
-    /// Another 25 % is added for concurrent writes.
+    /// Fails if the disk has no room for the rewrite. Columns are rewritten one at a time, so room
+    /// for one copy of the records is enough. Another 25 % is added for concurrent writes.
     async fn check_room(&self, records: i64, bytes: i64) -> Result<(), CleanupError> {
         let copy_bytes = (bytes + records * RECORD_OVERHEAD_BYTES) as u64;
         let needed = copy_bytes.min(self.engine.total_bytes()) / 4 * 5;

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Space reserved for the raft log, which retains up to three flushes' worth of entries (32 MiB
-/// each). The rest is for the next flush, and for writes that arrive before an alarm takes effect.
+/// each). The rest of the reserve is for the next flush, and for writes that arrive before an alarm
+/// takes effect.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Writes are refused below this much free space. It leaves room for one flush and for deletions.
@@ -40,7 +41,7 @@ pub struct Disks {
 pub(super) struct DiskSpace {
     pub(super) size_bytes: u64,
     pub(super) free_bytes: u64,
-    /// The largest store that leaves the reserve unused.
+    /// The maximum size that the store can reach without using the reserve.
     pub(super) limit_bytes: u64,
     /// True if the store's disk or the raft log's disk has almost no free space.
     pub(super) is_low: bool,
@@ -81,8 +82,8 @@ impl Disks {
 }
 
 impl DiskReserve {
-    /// Computes the limit. The fixed reserves are scaled down on a tiny volume, so that it can
-    /// still hold a small store.
+    /// Computes the limit. The fixed reserves are scaled down on a tiny volume, so that the volume
+    /// can still hold a small store.
     fn apply(self, size_bytes: u64, free_bytes: u64, own_bytes: u64) -> DiskSpace {
         let room = free_bytes.saturating_add(own_bytes);
         let limit_bytes = match self {

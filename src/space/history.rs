@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent, share};
 
-/// Deletions up to this long before an alarm also count as attempts to make room, because a
-/// deletion writes to the store and can itself raise the alarm.
+/// A deletion counts as an attempt to make room even if it precedes the alarm by up to this long.
+/// The reason is that a deletion writes to the store and can itself raise the alarm.
 const DELETION_WINDOW: Duration = Duration::from_secs(10);
 
 /// `--stele-compact-when-full`.
@@ -29,7 +29,8 @@ pub(super) struct Fill {
     pub(super) used_bytes: u64,
     /// The uncompressed size of the current keys and values.
     pub(super) live_bytes: u64,
-    /// `live_bytes` when the alarm was raised, or 0 if none was raised since the last measurement.
+    /// The value of `live_bytes` when the alarm was raised. It is 0 if no alarm has been raised
+    /// since the last measurement.
     pub(super) live_bytes_at_alarm: u64,
     /// The uncompressed size of the deleted and overwritten versions.
     pub(super) history_bytes: u64,
@@ -43,7 +44,7 @@ impl Fill {
         self.has_own_alarm || self.used_bytes >= percent(self.limit_bytes, CLEANUP_PERCENT)
     }
 
-    /// Estimates the room below the limit after all history is compacted.
+    /// Estimates how many bytes would be free below the limit if all history were compacted.
     pub(super) fn room_without_history(&self) -> u64 {
         self.limit_bytes
             .saturating_sub(self.on_disk(self.live_bytes))
@@ -70,8 +71,8 @@ pub(super) struct HistoryPolicy {
     peak_live_bytes: u64,
     peak_at: Instant,
     /// False if the store has been nearly full ever since startup, as can happen after an upgrade
-    /// or an import. A small disk is then no reason to compact, so the operator has time to enlarge
-    /// it.
+    /// or an import. In that case the member does not compact for lack of disk space, which gives
+    /// the operator time to enlarge the disk.
     has_had_room: bool,
 }
 
@@ -125,7 +126,8 @@ mod tests {
         }
     }
 
-    /// Feeds the policy one measurement per minute. Returns whether it compacts after the last one.
+    /// Feeds the policy one measurement per minute. Returns whether the policy permits a compaction
+    /// after the last measurement.
     fn compacts(mode: CompactWhenFull, fills: &[Fill]) -> bool {
         let mut now = Instant::now();
         let mut policy = HistoryPolicy::new(mode, now);

@@ -25,8 +25,9 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
-/// The space of a file that was just deleted may briefly count as neither ours nor free. To hide
-/// such dips, the disk's limit is the maximum over this many measurements.
+/// The space of a file that was just deleted may briefly be missing from both the member's file
+/// sizes and the free space. To hide such dips, we use the highest disk limit among this many
+/// recent measurements.
 const DISK_SAMPLES: usize = 5;
 
 /// The pause after a failed cleanup.
@@ -46,7 +47,8 @@ pub struct SpaceKeeper {
     cleanups: JoinSet<Result<i64, CleanupError>>,
     last_cleanup: LastCleanup,
     /// True if the store was too large for the automatic reserve at startup, as can happen after an
-    /// upgrade. Until the store shrinks, it may also use the space reserved for its second copy.
+    /// upgrade. Until the store shrinks, it may also use the space that is normally reserved for a
+    /// second copy of the store.
     is_oversized: bool,
     /// How far the store may exceed its limit while a cleanup makes room.
     overdraft_bytes: u64,
@@ -56,12 +58,13 @@ struct LastCleanup {
     failed_at: Option<Instant>,
     /// The compacted revision as of the last successful cleanup.
     revision: i64,
-    /// The store's smallest size since that cleanup.
+    /// The store's smallest size since the last successful cleanup.
     used_bytes: u64,
-    /// The size of the events at the compacted revision itself, or 0 if they are small. They can be
-    /// large because a deletion's events contain the deleted values, except those stored
-    /// separately. Only a compaction to a later revision frees them, but an alarm blocks the writes
-    /// that would create one. These bytes therefore do not count as used.
+    /// The size of the events at the compacted revision itself, or 0 if they are small. These bytes
+    /// do not count as used, because they cannot be freed during an alarm: that would take a
+    /// compaction to a later revision, and the alarm blocks the writes that would create one. The
+    /// events can be large because a deletion's events contain the deleted values, except for
+    /// values that are stored separately.
     event_bytes: u64,
 }
 
@@ -162,7 +165,7 @@ impl SpaceKeeper {
             .total_bytes()
             .saturating_sub(self.last_cleanup.event_bytes);
         let (mut live_bytes, mut history_bytes) = (store.key_value_bytes(), 0);
-        // Measuring the history reads from the store, and matters only near the limit.
+        // Measuring the history requires reads, so skip it while the store is far from its limit.
         if (has_own_alarm || used_bytes > limit_bytes / 4)
             && let Some(usage) = self.measure(move || store.usage(b"")).await
         {
@@ -190,8 +193,8 @@ impl SpaceKeeper {
             return;
         }
         self.last_cleanup.used_bytes = self.last_cleanup.used_bytes.min(fill.used_bytes);
-        // Allow an overdraft of half the room that compacting all history would leave. The store
-        // and its rewritten copy then still fit into twice the limit.
+        // Let the store exceed its limit by half of the space that would be free without any
+        // history. The store and its rewritten copy then still fit into twice the limit.
         self.overdraft_bytes = match permission {
             Some(_) if !self.is_oversized => fill.room_without_history() / 2,
             _ => 0,
@@ -235,7 +238,8 @@ impl SpaceKeeper {
             _ if fill.has_own_alarm || !self.has_room(fill, CLEAR_PERCENT) => {
                 has_garbage.then_some(Discard::Nothing)
             }
-            // A client that compacts often must not cause a rewrite each time.
+            // Rewrite the files only if the store has grown since the last cleanup. Otherwise a
+            // client that compacts often would cause a rewrite each time.
             _ => {
                 let growth_bytes = fill.used_bytes - last.used_bytes;
                 let has_grown = growth_bytes > percent(fill.limit_bytes, WORTHWHILE_PERCENT);
@@ -274,8 +278,8 @@ impl SpaceKeeper {
         self.limit.ceiling_bytes.store(ceiling_bytes, Relaxed);
         metrics::STELE_SPACE_LIMIT_BYTES.set(fill.limit_bytes as f64);
 
-        // This loop raises the alarm only for disk space. As in etcd, exceeding the quota raises
-        // the alarm only on a client's request (MNT-13).
+        // This loop raises the alarm when the disk is full, but not when the quota is exceeded. As
+        // in etcd, the quota raises the alarm when a client tries to write (MNT-13).
         if disk.is_low || (fill.used_bytes >= disk.limit_bytes && !self.limit.fits(0)) {
             self.limit.raise(0).await;
         } else if fill.has_own_alarm && self.has_room(fill, CLEAR_PERCENT) {
@@ -283,7 +287,8 @@ impl SpaceKeeper {
         }
     }
 
-    /// Whether usage is below the given percentage of the limit, and the refused write would fit.
+    /// Whether usage is below the given percentage of the limit. If a write has raised the alarm,
+    /// there must also be room for that write.
     fn has_room(&self, fill: &Fill, below_percent: u64) -> bool {
         fill.used_bytes < percent(fill.limit_bytes, below_percent)
             && fill.used_bytes + self.limit.refused_bytes.load(Relaxed) < fill.limit_bytes

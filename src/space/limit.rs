@@ -19,8 +19,9 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
-/// After a member may have compacted to free space, a client's compaction to an already compacted
-/// revision succeeds for this long. That gives an operator time to finish the recovery steps.
+/// A member may compact on its own to free space. For this long afterwards, a client's request to
+/// compact an already compacted revision succeeds instead of failing. That gives an operator time
+/// to finish the usual steps for recovering from NOSPACE.
 const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// A write does not fit into the store.
@@ -42,14 +43,14 @@ pub struct StoreLimit {
     /// The live bytes when the alarm was raised. They are recorded here because a client may delete
     /// keys before the keeper's next measurement.
     pub(super) live_bytes_at_alarm: AtomicU64,
-    /// The last time that this member or a peer seemed about to compact history to free space.
+    /// When we last saw a sign that this member or a peer might compact history to free space.
     pub(super) compacting_at: Mutex<Option<Instant>>,
     alarm: AlarmMember,
     /// This mutex is held during a proposal to raise or clear the alarm.
     claim: tokio::sync::Mutex<AlarmClaim>,
 }
 
-/// Whether this member has raised its alarm itself.
+/// Records whether this member's NOSPACE alarm was raised by the member itself, not by a client.
 struct AlarmClaim {
     is_own: bool,
     file: PathBuf,
@@ -92,7 +93,8 @@ impl StoreLimit {
         }
         if !self.has_alarm() {
             let limit = self.clone();
-            // A spawned task continues even if the client disconnects. It fails only at shutdown.
+            // Spawn a task, so that the alarm is raised even if the client disconnects. Awaiting
+            // the task can fail only at shutdown.
             let _ = tokio::spawn(async move { limit.raise(cost_bytes).await }).await;
         }
         Err(NoSpace)
@@ -130,11 +132,12 @@ impl StoreLimit {
     }
 
     /// Whether the alarm is active and this member has raised it. If a client has disarmed the
-    /// alarm, drops this member's claim to it.
+    /// alarm, this call also resets the `AlarmClaim`.
     pub(super) async fn has_own_alarm(&self) -> bool {
         let mut claim = self.claim.lock().await;
-        // After a restart or a timeout, the alarm may be in the log and not applied yet. Proposing
-        // `Get` waits until all earlier entries have been applied.
+        // If this member has restarted or its proposal has timed out, the alarm may be in the raft
+        // log but not applied yet. Proposing `Get` waits until all earlier entries have been
+        // applied.
         if claim.is_own && !self.has_alarm() && self.propose(AlarmAction::Get).await.is_ok() {
             claim.set(self.has_alarm());
         }
@@ -199,7 +202,8 @@ impl StoreLimit {
 }
 
 impl AlarmClaim {
-    /// The file is not synced. If a power failure loses it, an operator must disarm the alarm.
+    /// Creates or removes the marker file, without syncing. If a power failure loses it, an
+    /// operator must disarm the alarm.
     fn set(&mut self, is_own: bool) {
         self.is_own = is_own;
         let recorded = match is_own {

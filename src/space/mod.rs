@@ -34,10 +34,11 @@ pub use limit::{NoSpace, StoreLimit};
 /// Cleanups start at this percentage of the limit, so they can finish before writes are refused.
 const CLEANUP_PERCENT: u64 = 80;
 
-/// The alarm clears below this percentage. The margin keeps the next write from raising it again.
+/// The alarm is cleared when usage falls below this percentage of the limit. The margin keeps the
+/// next write from raising the alarm again.
 const CLEAR_PERCENT: u64 = 90;
 
-/// Freeing less than this percentage is not worth losing history or rewriting the store.
+/// A cleanup that frees less than this percentage is not worth the lost history or the rewrite.
 const WORTHWHILE_PERCENT: u64 = 5;
 
 /// `bytes * part / whole`, without overflow.
