@@ -16,7 +16,7 @@ use crate::proto::etcdserverpb::CompactionRequest;
 /// How often the revision mode checks whether to compact (CMP-11).
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Longest time between two periodic compactions, even with a longer period (CMP-12).
+/// The maximum time between two periodic compactions, however long the retention is (CMP-12).
 const MAX_PERIODIC_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Samples taken within one compaction interval (CMP-12).
@@ -113,12 +113,12 @@ impl Schedule for ByRevision {
     }
 }
 
-/// Keeps one period of history. It samples the revision regularly, and compacts to the oldest
-/// sample once that is a period old.
+/// Keeps the history of the last `period`. The schedule samples the store's revision regularly, and
+/// compacts to the oldest sample once that sample is a full period old.
 #[derive(Debug)]
 struct ByAge {
     period: Duration,
-    /// The last samples, oldest first; they span the period.
+    /// The most recently sampled revisions, oldest first. They cover one retention period.
     samples: VecDeque<i64>,
     /// Time to wait after `last_success`: the period at first, then the compaction interval.
     wait: Duration,
@@ -183,8 +183,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Runs a schedule for `total` of simulated time. Returns the minute and the target revision of
-    /// each compaction.
+    /// Runs a schedule in simulated time, for the duration `total`. Returns the minute and the
+    /// target revision of each compaction.
     fn drive(
         schedule: &mut dyn Schedule,
         start: Instant,

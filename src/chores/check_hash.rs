@@ -88,7 +88,8 @@ pub async fn run(consensus: Consensus, subject: Subject, interval: Duration) {
     }
 }
 
-/// Compares this member's hash with those of the peers that can be reached within `limit`.
+/// Compares this member's hash with its peers' hashes. Peers that cannot be reached within the time
+/// `limit` are skipped.
 ///
 /// # Errors
 /// Fails if a peer has a different hash at the same revision. This member must then not serve
@@ -126,8 +127,8 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     let own = own_answer(&subject.store).await;
     let (at, own) = own.map_err(|error| error.to_string())?;
     let answers = ask_others(subject, at).await;
-    // The barrier brings this member up to date. A peer that has reported a later revision than we
-    // have afterwards must be corrupt.
+    // The barrier brings this member up to date. After it, our revision is at least as high as any
+    // that a healthy peer has reported, so a peer with a higher one must be corrupt.
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = Answer {

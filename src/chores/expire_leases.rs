@@ -28,7 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Limits revocations to 1,000 a second, so that a mass expiry does not crowd out client writes.
 const REVOCATIONS_PER_ROUND: usize = 500;
 
-/// Proposals in flight. They share one group commit; a higher number gains nothing.
+/// The maximum number of proposals in flight. They share one group commit, and a higher limit gains
+/// nothing.
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until consensus stops.
