@@ -107,8 +107,8 @@ impl Machine {
         }
     }
 
-    /// Updates the alarm's metric, but only if the id belongs to a member. A request can contain
-    /// any id, and each new label would stay in memory.
+    /// Updates the alarm's metric, unless the alarm's member id is unknown. A client can send any
+    /// id, and each new metric label would stay in memory.
     fn show(&self, alarm: (u64, i32)) {
         let Ok(kind) = AlarmType::try_from(alarm.1) else {
             return;

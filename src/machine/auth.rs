@@ -80,7 +80,8 @@ impl Machine {
         self.effects.tokens.push(TokenChange::UserLost { user });
     }
 
-    /// Called after the commit, so that stored rows are never older than the published permissions.
+    /// Publishes the permissions to other threads. This is called after the commit, so that the
+    /// published permissions are never ahead of the stored rows.
     pub(super) fn publish_permissions(&mut self) {
         let permissions = self.auth.permissions();
         if !Arc::ptr_eq(permissions, &self.published.permissions()) {

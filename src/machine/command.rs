@@ -114,7 +114,8 @@ pub enum CommandError {
     LastVoter,
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The command was proposed by the leader of another term; see `LeaseExpiry`.
+    /// The command was proposed in one term, but entered the log in another; see `LeaseExpiry`.
+    /// Also returned for a membership change that predates `--force-new-cluster`.
     #[error("the leader has changed")]
     LeaderChanged,
     /// A change to users or roles was invalid.
@@ -171,8 +172,8 @@ impl From<AuthError> for ApplyError {
 }
 
 impl Command {
-    /// Whether the command concerns only keys and leases and is complete once
-    /// applied: it changes no member and leaves no work for the background.
+    /// Whether the command concerns only keys and leases and is complete once applied: it does not
+    /// change the membership or start background work.
     pub fn changes_data_only(&self) -> bool {
         matches!(
             self.body,

@@ -10,7 +10,7 @@ use crate::proto::etcdserverpb::{AlarmMember, Member};
 use crate::proto::space::Quota;
 use crate::storage::StorageError;
 
-/// All fields are from the same point in time as the [`Changes`] that they were read from.
+/// The data other than keys. It is read from a [`Changes`], so it is consistent with the keys.
 #[derive(Debug, Clone)]
 pub struct Contents {
     /// Index and term of the last entry applied.

@@ -10,7 +10,7 @@ use crate::storage::{Batch, Column, Engine, StorageError};
 /// The state of an etcd cluster after it has applied a given raft entry.
 #[derive(Debug, Clone, Default)]
 pub struct ImportedCluster {
-    /// Index and term of that entry.
+    /// Index and term of the last entry that etcd applied.
     pub applied: (u64, u64),
     pub members: Vec<Member>,
     pub removed: Vec<u64>,
@@ -35,7 +35,7 @@ impl ImportedCluster {
         for id in &self.removed {
             put(&members::removed_key(*id), b"");
         }
-        // Without a cluster version, no user could log in until the last member had started.
+        // Store a cluster version. Otherwise no user could log in until all members had started.
         put(version::CLUSTER, &Version::OWN.required().encode_to_vec());
         if let Some(target) = self.downgrade {
             put(version::DOWNGRADE, &target.encode_to_vec());

@@ -18,7 +18,7 @@ use crate::storage::{Batch, Column, Engine, StorageError};
 pub struct Description {
     /// Index and term of the last entry that the snapshot includes.
     pub applied: (u64, u64),
-    /// The members as of that entry.
+    /// The voters and learners in the snapshot.
     pub conf: Conf,
 }
 
@@ -38,8 +38,8 @@ impl Machine {
     ///
     /// # Errors
     /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer
-    /// than the state. After any other failure the machine must not be used again. A restart then
-    /// finds either the old state or the new one.
+    /// than the current state. After any other failure the machine must not be used again. When the
+    /// member restarts, it finds either the old state or the new one.
     pub fn install(&mut self, dir: &Path, applied: (u64, u64)) -> Result<(), StorageError> {
         assert!(
             self.effects.events.is_empty(),
@@ -57,8 +57,8 @@ impl Machine {
             );
             return Err(StorageError::corrupt(Column::Meta, b"applied", problem));
         }
-        // Check versions first: an unsupported one could cause misleading errors in the steps
-        // below.
+        // Check the cluster version first. If it is unsupported, loading the other tables could
+        // fail with a misleading error.
         let versions = Versions::open(state)?;
         let leases = LeaseTable::open(state)?;
         let auth = AuthTable::open(state)?;

@@ -22,7 +22,8 @@ pub(super) struct KvCommand<'a> {
 }
 
 /// If a command deletes more pairs than this, their large values are read later, and only on the
-/// member that responds. Reading them during apply would delay other commands on every member.
+/// member that responds to the client. Reading them during apply would delay other commands on
+/// every member.
 const MAX_READ_PAIRS: usize = if cfg!(test) { 2 } else { 128 };
 
 impl Machine {
@@ -67,7 +68,8 @@ impl KvCommand<'_> {
         Ok(self.attachments)
     }
 
-    /// The lease must exist. With `ignore_value` or `ignore_lease`, so must the key (PUT-3, PUT-4).
+    /// Checks that the put's lease exists. If `ignore_value` or `ignore_lease` is set, the key must
+    /// exist too (PUT-3, PUT-4).
     pub(super) fn check_put(&self, request: &PutRequest) -> Result<(), ApplyError> {
         if request.lease != 0 && !self.leases.contains(request.lease) {
             return Err(CommandError::LeaseNotFound.into());

@@ -50,7 +50,8 @@ pub struct Conf {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     /// A founding member. The initial state is the same on all founders and counts as applied at
-    /// index 1, term 1. It is not in the log, so later members get it as a snapshot.
+    /// index 1, term 1. That state is not in the raft log, so members that join later get it as a
+    /// snapshot.
     NewCluster,
     /// A member that joins an existing cluster. It stores only enough to receive a snapshot.
     Joining,
@@ -150,8 +151,8 @@ impl Members {
         }
     }
 
-    /// Validates a change and returns the updated member, or `None` for a removal. The checks run
-    /// in etcd's order (`membership/cluster.go`).
+    /// Validates a change and returns the updated member, or `None` if the change removes the
+    /// member. The checks run in etcd's order (`membership/cluster.go`).
     fn changed(&self, change: &MemberChange) -> Result<Option<Member>, CommandError> {
         let mut member = change.member.clone().unwrap_or_default();
         match (change.kind(), self.by_id.get(&member.id).cloned()) {
@@ -222,7 +223,7 @@ impl Machine {
         self.members_changed();
     }
 
-    /// Returns the member list after the change.
+    /// Applies a membership change and returns the new member list.
     pub(super) fn change_members(
         &mut self,
         term: u64,

@@ -66,7 +66,7 @@ pub struct Effects {
     pub permissions_changed: bool,
     /// Whether the member list or any member's attributes changed.
     pub members_changed: bool,
-    /// Set if a snapshot was installed. That happened before the other changes listed here.
+    /// Set if a snapshot was installed. The install happened before the other changes listed here.
     pub reloaded: Option<Reloaded>,
     /// The store's revision after these changes.
     pub revision: i64,
@@ -169,7 +169,7 @@ impl Machine {
         self.writer.staged_bytes()
     }
 
-    /// Advances the applied index without running a command, as for a new leader's first entry.
+    /// Advances the applied index past an entry without a command, such as a new leader's first.
     pub fn skip(&mut self, index: u64, term: u64) {
         assert!(
             index > self.applied.0 && term >= self.applied.1,
@@ -258,7 +258,7 @@ impl Machine {
     }
 
     /// Writes the staged changes and keeps their effects for [`Machine::commit`]. Compactions and
-    /// reads at old revisions call this first, because they see only committed data.
+    /// reads at old revisions call this first, because they cannot see staged changes.
     fn commit_staged(&mut self) -> Result<(), StorageError> {
         let (index, term) = self.applied;
         let events = self.writer.commit(index, term)?;
@@ -294,8 +294,9 @@ impl Machine {
         })
     }
 
-    /// Revokes an expired lease, but only if it was found expired in the entry's own term. A new
-    /// leader extends all leases, so an earlier expiry is stale (etcd issue 15247).
+    /// Revokes an expired lease. The command is refused if its entry's term differs from the term
+    /// in which the lease was found expired, because a new leader extends all leases (etcd issue
+    /// 15247).
     fn expire(&mut self, term: u64, expiry: &LeaseExpiry) -> Result<(), ApplyError> {
         if expiry.term != term {
             return Err(CommandError::LeaderChanged.into());
@@ -303,7 +304,8 @@ impl Machine {
         self.revoke(expiry.id).map(drop)
     }
 
-    /// Stores lease checkpoints. As in [`Machine::expire`], they must be from the entry's own term.
+    /// Stores lease checkpoints. As in [`Machine::expire`], the command is refused if its entry's
+    /// term differs from the term in which it was proposed.
     fn checkpoint(&mut self, term: u64, request: &LeaseCheckpoints) -> Result<(), ApplyError> {
         if request.term != term {
             return Err(CommandError::LeaderChanged.into());

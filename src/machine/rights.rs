@@ -15,7 +15,7 @@ impl Machine {
         header: Option<&Header>,
         body: &Body,
     ) -> Result<(), CommandError> {
-        // Use the table's permissions. The published ones do not include staged changes.
+        // Read the permissions from the auth table, because `Published` lacks the staged changes.
         let permissions = self.auth.permissions();
         if !permissions.is_enabled() || header.is_some_and(|header| header.is_member) {
             return Ok(());

@@ -53,7 +53,7 @@ impl Fixture {
         }
     }
 
-    /// Flushes first: there is no raft log here to replay from.
+    /// Reopens the machine. Flushes first, because the fixture has no raft log to replay.
     fn reopen(self) -> Fixture {
         self.engine.flush().unwrap();
         // RocksDB releases its directory lock when the last handle is dropped.
@@ -422,7 +422,7 @@ fn a_forced_cluster_ignores_old_membership_changes() {
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.conf().voters, [1]);
     assert_eq!(fixture.count("kept"), 1);
-    // A change that the old cluster left in the log.
+    // Simulate a membership change that was logged before `--force-new-cluster` was used.
     let add = change(MemberChangeKind::Add, member(3, "http://c:1"));
     fixture.term = 5;
     assert_eq!(fixture.run(add.clone()), Err(CommandError::LeaderChanged));
@@ -470,7 +470,7 @@ fn the_cluster_works_at_its_oldest_members_version() {
     let published = fixture.machine.published();
     assert_eq!(published.cluster_version(), Some(Version::FIRST));
     assert_eq!(published.version_of(1), Some(later));
-    // The cluster version rises when the last old member leaves, and never falls.
+    // The cluster version rises when the last member of the older release leaves. It never falls.
     let remove = change(MemberChangeKind::Remove, member(2, ""));
     fixture.run(remove).unwrap();
     assert_eq!(published.cluster_version(), Some(later));
@@ -520,7 +520,7 @@ fn only_the_terms_own_leader_ends_a_lease() {
         sequence,
     };
     let remaining = |fixture: &Fixture| fixture.machine.leases().next().unwrap().remaining_seconds;
-    // The fixture applies in term 1.
+    // The fixture applies every command in term 1, so expiries from terms 0 and 2 are refused.
     for term in [0, 2] {
         let outcome = fixture.run(LeaseExpiry { id: 7, term });
         assert_eq!(outcome.unwrap_err(), CommandError::LeaderChanged);
@@ -536,7 +536,7 @@ fn only_the_terms_own_leader_ends_a_lease() {
     assert_eq!(effects.leases, [LeaseChange::Revoked { id: 7 }]);
 }
 
-/// The pairs must still be readable after a compaction.
+/// The deleted pairs must still be readable after a compaction.
 #[test]
 fn the_pairs_of_a_large_deletion_are_read_after_it() {
     let mut fixture = Fixture::new();

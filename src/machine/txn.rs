@@ -30,7 +30,8 @@ impl Machine {
     pub(super) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
         let is_historical = |op: &Op| matches!(op, Op::RequestRange(range) if range.revision > 0);
         if any_op(request, &is_historical) {
-            // Reads at an old revision see only committed data.
+            // Commit the earlier commands first, because a read at an old revision does not see
+            // staged changes.
             self.commit_staged()?;
         }
         let mut response = self.change_keys(|command| {

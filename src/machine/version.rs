@@ -54,7 +54,8 @@ impl Version {
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
     /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 is required only
-    /// once a quota is created. Until then, a member with command set 2 can stay in the cluster.
+    /// once a quota is created. As long as no quota has been created, a member with command set 2
+    /// can stay in the cluster.
     pub(super) fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {
@@ -154,7 +155,7 @@ pub(super) struct Versions {
 
 impl Versions {
     /// # Errors
-    /// Also fails if the cluster version is newer than this release supports.
+    /// Fails on a storage error, or if the cluster version is newer than this release supports.
     pub(super) fn open(state: &impl Lookup) -> Result<Versions, StorageError> {
         let mut by_member = BTreeMap::new();
         for (key, value) in state.scan_prefix(Column::Meta, PREFIX)? {
@@ -210,8 +211,8 @@ impl Versions {
         }
     }
 
-    /// Recomputes the cluster version after a member has changed. It does not rise while any
-    /// member's version is unknown. Until all versions are known, a new cluster uses
+    /// Recomputes the cluster version after a member has changed. The cluster version does not rise
+    /// while any member's version is unknown. Until all versions are known, a new cluster uses
     /// `Version::FIRST`.
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
         let required = |id| self.of_member(id).map(Version::required);
@@ -232,7 +233,8 @@ impl Versions {
         }
     }
 
-    /// Sets the gauge of the current cluster version to 1, and that of `before` to 0.
+    /// Sets the gauge of the current cluster version to 1, and the gauge of the previous version
+    /// (`before`) to 0.
     pub(super) fn show(&self, before: Option<Version>) {
         let gauge = |version: Version| {
             let label = format!("{}.{}", version.major, version.minor);
