@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Hands out copies that share a few allocations. The first allocation fits exactly, because there
-/// is often only one copy. Later allocations grow from 4 KiB to 1 MiB.
+/// Hands out copies that share a few allocations. The first allocation is exactly as large as the
+/// first copy, because often no other copy follows. Later allocations grow from 4 KiB to 1 MiB.
 #[derive(Default)]
 pub(super) struct Buffer {
     chunk: BytesMut,

@@ -86,8 +86,8 @@ impl<'a> FoundChange<'a> {
         })
     }
 
-    /// Whether this change can follow `earlier` on the same key. It cannot if it creates a key that
-    /// already exists.
+    /// Whether this change is a valid successor of `earlier`, the previous change of the same key.
+    /// A change is invalid if it creates a key that already exists.
     pub fn can_follow(&self, earlier: &Change<'_>) -> bool {
         let is_created = self.create_revision == self.change.main;
         let existed = !earlier.is_tombstone && earlier.main < self.change.main;

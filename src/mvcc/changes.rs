@@ -1,12 +1,13 @@
 //! The changes that etcd's database would hold, in the order of their revisions.
 //!
-//! After a compaction to C, etcd keeps the last put at or before C of each key that is live at C,
-//! the deletions made at C itself (CMP-4), and every change after C. Our log holds the changes
-//! after C. The retained puts are called *survivors*. A survivor is in `Current` if its key has not
-//! changed since, and otherwise in the log row that replaced it. One scan of each column finds all
-//! survivors, and a [`Sorter`] orders them.
+//! After a compaction to revision C, etcd keeps every change after C and the deletions made at C
+//! itself (CMP-4). Our log holds those changes. For each key that is live at C, etcd also keeps the
+//! last put at or before C. These puts are called *survivors*. A survivor is in `Current` if its
+//! key has not changed since, and otherwise in the log row that replaced it. One scan of each
+//! column finds all survivors, and a [`Sorter`] orders them.
 //!
-//! HashKV and snapshot files share these scans, so matching hashes also verify the file's data.
+//! HashKV and the export to a snapshot file both use these scans. A hash that matches etcd's
+//! therefore also verifies the exported data.
 
 use super::change::{Change, ChangeKey};
 use super::log_row::{LogRow, Predecessor};
@@ -23,7 +24,7 @@ use std::sync::OnceLock;
 /// Marks a tombstone in a sorted row's `summary`. The other bits hold the record's length.
 const IS_TOMBSTONE: u64 = 1 << 63;
 
-/// All changes of a store at one moment. Later writes and compactions do not affect it, but
+/// All changes of a store at one moment. Later writes and compactions do not affect this value, but
 /// compactions cannot free disk space until this value is dropped.
 pub struct Changes {
     snapshot: Snapshot,
@@ -147,8 +148,8 @@ impl Changes {
         })
     }
 
-    /// Visits the record or stub of each survivor that is still its key's last change at
-    /// `revision`, in arbitrary order. Returns whether any key is live at `revision`.
+    /// Visits the survivors that have not been overwritten or deleted by `revision`, in arbitrary
+    /// order. Each is passed as a record or stub. Returns whether any key is live at `revision`.
     pub(super) fn read_survivors<E: From<StorageError>>(
         &self,
         revision: i64,
@@ -181,7 +182,7 @@ impl Changes {
         Ok(is_any_live)
     }
 
-    /// Visits the changes after the compacted revision, up to `last`.
+    /// Visits the changes after the compacted revision, up to the revision `last`.
     pub(super) fn visit_log<E: From<StorageError>>(
         &self,
         last: i64,

@@ -11,14 +11,14 @@ use crate::storage::{Bounds, Column, Generation, Lookup as _, StorageError, keys
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The most problems that are reported. A longer list would not help the operator.
+/// The maximum number of problems to report. A longer list would not help the operator.
 const MAX_PROBLEMS: usize = 100;
 
 /// The result of [`Store::check`].
 #[derive(Debug, Default)]
 pub struct Checked {
     pub rows: u64,
-    /// Limited to the first 100.
+    /// The first 100 problems that were found.
     pub problems: Vec<StorageError>,
     /// The number of live keys for each lease id.
     pub keys_of_leases: HashMap<i64, usize>,

@@ -20,7 +20,7 @@ use super::shared::Shared;
 use crate::metrics;
 use crate::storage::{Batch, Bounds, Column, Generation, StorageError, keys};
 
-/// The progress of the removal.
+/// Tracks how far the removal of compacted rows has progressed.
 pub(super) struct Compaction {
     /// The target revision. If it is raised, a running removal continues to the new target.
     pub(super) scheduled_revision: i64,
@@ -30,7 +30,8 @@ pub(super) struct Compaction {
     next_deletion: Vec<u8>,
     /// Like `next_deletion`, but for the rows of superseded values.
     next_value: Vec<u8>,
-    /// The first row before `next_value` that has to wait for the next compaction.
+    /// The key of the first row that the `next_value` cursor has passed without removing it. The
+    /// next compaction starts from that row.
     first_kept_value: Option<Vec<u8>>,
 }
 
@@ -49,7 +50,8 @@ impl Compaction {
                 problem,
             ));
         }
-        // The process may have stopped before the last removal had dropped its files.
+        // Drop the last compaction's log files again, in case the process stopped before they were
+        // deleted.
         drop_files(generation, finished_revision);
         Ok(Compaction {
             scheduled_revision,

@@ -1,4 +1,4 @@
-//! Caches the key counts of ranges at old revisions that had to be counted key by key.
+//! Caches the number of keys in a range at an old revision, if the keys were counted one by one.
 //!
 //! Every page of a list reports how many keys are left. The count index does not help when the
 //! revision is very old, or when most keys have been deleted since. In that case the first page

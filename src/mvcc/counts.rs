@@ -1,9 +1,9 @@
 //! The count index: exact counts and sizes of key ranges without reading the keys.
 //!
-//! The live keys are divided into blocks of about 64. The index holds each block's lowest
-//! possible key (its *fence*), its number of keys and their bytes. To measure a range, a reader
-//! sums the blocks inside it and reads the two partial blocks at its edges. An overwrite that
-//! keeps the value's length changes nothing.
+//! The live keys are divided into blocks of about 64. The index holds each block's lowest possible
+//! key (its *fence*), its number of keys and their bytes. To measure a range, a reader sums the
+//! blocks inside it and reads the two partial blocks at its edges. An overwrite that keeps the
+//! value's length does not change the index.
 //!
 //! The apply thread owns the [`CountIndex`], and every commit publishes an immutable [`Counts`].
 //! The two share memory: a commit copies only the groups of blocks that it changes, and the list of
@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A block above the maximum is split. A block below the minimum is merged with a neighbour if the
-/// result is within the target size. Smaller blocks make the edges of a range cheaper to read, but
-/// enlarge the index. With 64 keys per block, the index takes 1.5 MB per million keys, and reading
-/// an edge takes about 10 us.
+/// merged block is within the target size. Smaller blocks make the edges of a range cheaper to
+/// read, but enlarge the index. With 64 keys per block, the index takes 1.5 MB per million keys,
+/// and reading an edge takes about 10 us.
 const TARGET_BLOCK_KEYS: i64 = if cfg!(test) { 4 } else { 64 };
 const MAX_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS * 3 / 2;
 const MIN_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS / 4;
@@ -51,7 +51,7 @@ type Block = (Bytes, Size);
 /// A run of adjacent blocks. Fences are strictly ascending, both within and across groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
-    /// Shared by all versions of the group until a block is split or merged.
+    /// All copies of the group share this list, until a block is split or merged.
     fences: Arc<Vec<Bytes>>,
     sizes: Vec<Size>,
     /// The sum of `sizes`.
@@ -196,7 +196,7 @@ impl Counts {
         Position { group, block }
     }
 
-    /// `None` after the last block.
+    /// The fence of the block at this position, or `None` past the last block.
     fn fence(&self, at: Position) -> Option<&Bytes> {
         Some(&self.groups.get(at.group)?.fences[at.block])
     }
@@ -261,7 +261,7 @@ impl Counts {
         Ok(Some(counts))
     }
 
-    /// Returns the block's new number of keys.
+    /// Adds `growth` to a block's size, and returns the block's new number of keys.
     fn adjust(&mut self, at: Position, growth: Size) -> i64 {
         let group = Arc::make_mut(&mut Arc::make_mut(&mut self.groups)[at.group]);
         group.total += growth;

@@ -78,7 +78,7 @@ impl<'a> Source<'a> for CurrentSource<'a> {
         if self.is_on_row {
             self.step();
         }
-        // Safe even past the end, because callers do not call `next` again after `None`.
+        // Setting this flag is safe even past the end, because callers stop at the first `None`.
         self.is_on_row = true;
         Ok(self.peek()?)
     }

@@ -71,8 +71,8 @@ impl RevisionEvents {
 #[derive(Clone, Copy)]
 pub struct EventsRequest<'a> {
     pub from_revision: i64,
-    /// The page ends after the revision that reaches `max_revisions` or `max_bytes`. Events that
-    /// are filtered out also count towards these limits.
+    /// The page ends once it has reached `max_revisions` or `max_bytes`, but never in the middle of
+    /// a revision. Events that are filtered out also count towards these limits.
     pub max_revisions: usize,
     pub max_bytes: usize,
     /// Whether the events include previous values.
@@ -101,7 +101,7 @@ pub struct EventsPage {
     pub revisions: Vec<RevisionEvents>,
     /// Where the next page begins.
     pub next_revision: i64,
-    /// The store's revision. This is the last page if `next_revision` is greater.
+    /// The store's revision. If `next_revision` is greater than it, there are no more pages.
     pub store_revision: i64,
 }
 
@@ -207,8 +207,9 @@ impl<'a> PageBuilder<'a> {
             .map_or(self.first_revision, |last| last.revision + 1)
     }
 
-    /// If the next expected revision is the compacted revision, adds it without events. Its rows
-    /// may be missing, because a restored store has only the changes that the compaction kept.
+    /// If the page expects the compacted revision next, adds that revision without events. Its log
+    /// rows may be missing, because a store restored from a snapshot file has only the changes that
+    /// the compaction kept.
     fn push_lost(&mut self) {
         if self.next_revision() == self.committed.compacted_revision {
             self.begin_revision();

@@ -63,8 +63,8 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
     })
 }
 
-/// Appends the puts of [`Changes::read_survivors`]. Returns whether any key is live at
-/// `revision`.
+/// Extends `hash` with the puts that [`Changes::read_survivors`] visits. Returns whether any key is
+/// live at `revision`.
 fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<bool, ReadError> {
     let fill = |sorter: &mut Sorter| -> Result<bool, ReadError> {
         changes.read_survivors(revision, &|| Ok(()), |at, stored| push(sorter, at, stored))

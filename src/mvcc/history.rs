@@ -1,9 +1,8 @@
 //! An old revision as a [`Source`].
 //!
-//! A key that was live at revision R is either still in `Current` or in `Deleted`. Both are
-//! read in key order. If a key has changed after R, its predecessors in the log lead back
-//! to its last change at or before R. [`Shortcuts`] keep that walk short for keys with many
-//! versions.
+//! A key that was live at revision R is either still in `Current` or in `Deleted`. Both columns are
+//! read in key order. If a key has changed after R, its predecessors in the log lead back to its
+//! last change at or before R. [`Shortcuts`] keep that walk short for keys with many versions.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
@@ -17,8 +16,8 @@ use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use crate::storage::{Column, Rows, Snapshot, StorageError, keys};
 
-/// A count is cached for the next page if computing it read more keys than this. A count that uses
-/// the index reads only two blocks, and stays below this threshold.
+/// If counting a range reads more keys than this, the count is cached for the list's next page.
+/// Counting with the index reads only two blocks, which stays below this threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
 /// Reads an older revision from a snapshot. That revision must not be compacted in the snapshot.
@@ -150,7 +149,8 @@ impl<'a> Source<'a> for HistorySource<'a> {
         };
         let distance = nearest.revision().abs_diff(self.walk.target);
         if distance > whole.size.keys.unsigned_abs() {
-            // Reading the keys is cheaper than reading the log.
+            // Adjusting the counts would read more log rows than the blocks have keys. It is
+            // cheaper to count the keys directly.
             return Ok(None);
         }
         let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
@@ -221,8 +221,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Returns the error for a missing log row. A compaction publishes its revision before it drops
-    /// files, so if the target revision is not compacted, the store is corrupt.
+    /// Returns the error for a missing log row: `Compacted` if the target revision has been
+    /// compacted, and corruption otherwise. The test is reliable because a compaction publishes its
+    /// revision before it drops files.
     fn missing(&self, at: Revision) -> ReadError {
         if self.shared.load().compacted_revision > self.target {
             ReadError::Compacted

@@ -1,7 +1,8 @@
 //! The history index: the exact size of the old versions in any key range.
 //!
-//! An overwrite adds one old version to the history. A deletion adds two: the deleted pair and
-//! the tombstone. A compaction to the revision of that change, or beyond, removes them.
+//! An overwrite adds one old version to the history. A deletion adds two: the deleted pair and the
+//! tombstone. Those versions are removed when a compaction reaches the revision of the overwrite or
+//! deletion.
 //!
 //! ```text
 //!           compacted revision
@@ -153,7 +154,7 @@ impl HistoryIndex {
         Ok(())
     }
 
-    /// The segment's rows must already be written.
+    /// Adds a segment to the index. The segment's rows must already be written.
     pub(super) fn add_segment(&mut self, segment: HistorySegment) {
         Arc::make_mut(&mut self.segments).push(segment);
     }

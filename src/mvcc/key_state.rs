@@ -9,8 +9,8 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
     latest: Latest,
-    /// The key's record or stub just before the revision of its latest change. If that revision
-    /// changes the key again, this is still the `prev_kv` (WAT-19).
+    /// The key's record or stub just before the revision of its latest change. If a transaction
+    /// changes the key twice, both events use this record as their `prev_kv` (WAT-19).
     before: Option<Bytes>,
     /// Whether the engine has the key in `Current`.
     was_live: bool,
@@ -86,7 +86,7 @@ impl KeyState {
         record::is_stub(stored).then_some(at)
     }
 
-    /// Reads a key that an uncommitted [sweep](super::sweep) has deleted. Its row in
+    /// Reads a key that an uncommitted [sweep](super::sweep) has deleted. The key's row in
     /// `Current` still exists.
     pub(super) fn swept(generation: &Generation, key: &[u8]) -> Result<KeyState, StorageError> {
         let state = KeyState::load(generation, key)?;
@@ -105,7 +105,7 @@ impl KeyState {
         })
     }
 
-    /// The predecessor for the key's next log row, in revision `main`.
+    /// The predecessor to store in the log row if the key is next changed in revision `main`.
     pub(super) fn predecessor(&self, main: i64) -> Predecessor<'_> {
         match &self.latest {
             Latest::Live { at, .. } if at.main == main => Predecessor::Put(*at),

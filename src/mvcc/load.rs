@@ -41,8 +41,8 @@ impl<'e> Loader<'e> {
         }
     }
 
-    /// Creates a loader that requires [`Loader::last`] to be called in key order. In return, it
-    /// does not have to write values to a temporary file.
+    /// Creates a loader that requires [`Loader::last`] to be called in key order. Such a loader
+    /// does not have to sort the values in a temporary file.
     pub fn for_sorted_keys(engine: &'e Engine, compacted_revision: i64) -> Loader<'e> {
         Loader {
             engine,

@@ -42,7 +42,7 @@ pub(super) enum Predecessor<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogRow<'a> {
     pub(super) predecessor: Predecessor<'a>,
-    /// May contain stubs; see [`LogRow::is_whole`].
+    /// The encoded event. It may contain stubs; see [`LogRow::is_whole`].
     pub(super) event: &'a [u8],
     pub(super) without_prev_len: usize,
     /// The event's `kv`: a record or stub.

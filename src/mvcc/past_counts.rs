@@ -16,11 +16,13 @@ pub(super) struct PastCounts {
 
 impl PastCounts {
     /// Cached counts share most of their memory with the current index. Each entry needs a few
-    /// kilobytes of its own, or as much as a whole index if all blocks have changed since.
+    /// kilobytes of its own, or as much as a whole index if all blocks have changed since it was
+    /// cached.
     const MAX_KEPT: usize = 8;
 
-    /// Returns the counts closest to `revision`, either from the cache or `current`. Evicts the
-    /// counts of compacted revisions, because the log rows needed to adjust them are gone.
+    /// Returns the counts whose revision is closest to `revision`. The candidates are the cached
+    /// counts and the argument `current`. Evicts the counts of compacted revisions, because the log
+    /// rows needed to adjust them are gone.
     pub(super) fn nearest(
         &self,
         revision: i64,
@@ -62,7 +64,7 @@ mod tests {
         for revision in [10, 20, 30, 40, 50, 60, 70, 80, 30, 90] {
             past.keep(Counts::empty(revision));
         }
-        // The second 30 replaced the first, and 90 evicted 10.
+        // Revision 30 was cached twice but takes one slot. Caching revision 90 evicted revision 10.
         assert_eq!(nearest(10, -1), 20);
         assert_eq!(nearest(33, -1), 30);
         assert_eq!(nearest(96, -1), 100);

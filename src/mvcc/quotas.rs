@@ -48,7 +48,8 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    /// `counts` must be up to date, including its byte sizes.
+    /// Loads the quotas and measures their usage. `counts` must be up to date, including its byte
+    /// sizes.
     pub(super) fn open(generation: &Generation, counts: &Counts) -> Result<Quotas, StorageError> {
         let quotas = quotas_in(generation)?;
         let used = quotas.iter().map(|it| measure(it, generation, counts));
@@ -70,7 +71,7 @@ impl Quotas {
         self.quotas.iter().zip(&*self.used).map(status).collect()
     }
 
-    /// `None` if the prefix has no quota.
+    /// The usage of the quota on `prefix`, or `None` if the prefix has no quota.
     pub(super) fn used(&self, prefix: &[u8]) -> Option<Size> {
         self.search(prefix).ok().map(|at| self.used[at])
     }
@@ -121,7 +122,8 @@ impl Quotas {
         }
     }
 
-    /// Checks a limit only if its usage grows, so a prefix above its limit can always shrink.
+    /// Fails if the growth would exceed a quota. Usage that does not grow is not checked, so a
+    /// prefix that is already above its limit can still shrink.
     pub(super) fn check(&self, sums: &QuotaGrowth) -> Result<(), QuotaError> {
         for (&at, &growth) in sums {
             let (quota, size) = (&self.quotas[at], self.used[at] + growth);

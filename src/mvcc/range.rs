@@ -17,7 +17,7 @@ pub struct KeyRange<'a> {
 pub enum RangeEnd<'a> {
     /// Just the start key.
     Single,
-    /// Keys below this one.
+    /// The range ends just before this key.
     Before(&'a [u8]),
     /// No end.
     Open,

@@ -35,9 +35,9 @@ pub struct RangeResult {
 #[derive(Clone, Copy, Debug)]
 pub struct RangeProgress {
     pub records: usize,
-    /// Their total size, including large values.
+    /// The records' total size, including large values.
     pub bytes: usize,
-    /// Their size in memory, where a large value is only a stub.
+    /// The memory that the records use. A record with a large value is held as a stub.
     pub held_bytes: usize,
 }
 
@@ -141,8 +141,8 @@ impl<'a> Plan<'a> {
                 is_descending: order == SortOrder::Descend,
             }),
         };
-        // RNG-15: with a sort target but no order and no filter, the limit applies before
-        // the sort.
+        // RNG-15: if a request has a sort target but neither a sort order nor a filter, the limit
+        // is applied before sorting.
         let limit_first = order == SortOrder::None && !has_filters;
         let content = match (request.keys_only, target) {
             (false, _) => Content::Whole,
@@ -258,7 +258,7 @@ impl<'a> Plan<'a> {
 }
 
 impl Sort {
-    /// Ties stay in key order (RNG-16).
+    /// Sorts the records. Ties stay in key order (RNG-16).
     fn apply(self, kvs: Vec<Bytes>) -> Result<Vec<Bytes>, ReadError> {
         let mut keyed = Vec::with_capacity(kvs.len());
         for kv in kvs {
@@ -284,14 +284,14 @@ impl Sort {
     }
 }
 
-/// All keys within one sort have the same variant.
+/// The field by which a record is sorted. All records of one request use the same variant.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey {
     Number(i64),
     Bytes(Bytes),
 }
 
-/// `key` is only used in the error. It is empty where the row is not known.
+/// Parses a record. `key` is used only in the error message, and may be empty if it is unknown.
 fn fields<'r>(key: &[u8], record: &'r [u8]) -> Result<Fields<'r>, ReadError> {
     Ok(record::parse_in(Column::Current, key, record)?)
 }

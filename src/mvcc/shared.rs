@@ -20,8 +20,8 @@ pub(super) struct Shared {
     committed: ArcSwap<Committed>,
     pub(super) past_counts: PastCounts,
     pub(super) counted_ranges: CountedRanges,
-    /// Write-locked while a sweep is committed. Queries for sizes wait for the updated indexes,
-    /// because they would otherwise read the whole deletion from the log.
+    /// Write-locked while a sweep is committed. Size queries wait on this lock until the indexes
+    /// are updated. Otherwise a query would have to read the whole deletion from the log.
     pub(super) sweep_commit: RwLock<()>,
     finished_revision: AtomicI64,
     /// The highest revision that a view has seen in the engine before the writer published it.
@@ -35,7 +35,8 @@ pub(super) struct Shared {
 /// snapshot is being installed.
 #[derive(Clone)]
 pub(super) struct Committed {
-    /// May be ahead of `revision`, because a commit writes before it publishes.
+    /// The data in RocksDB may be newer than `revision`, because a commit writes its batch before
+    /// it publishes the new revision.
     pub(super) generation: Arc<Generation>,
     pub(super) revision: i64,
     pub(super) compacted_revision: i64,
@@ -64,7 +65,7 @@ impl Shared {
         self.committed.load()
     }
 
-    /// The state must already be written to the engine.
+    /// Makes `committed` visible to readers. Its changes must already be written to the engine.
     pub(super) fn publish(&self, committed: Committed) {
         self.committed.store(Arc::new(committed));
     }
@@ -86,7 +87,7 @@ impl Shared {
         self.previous_wanted.load(Ordering::Relaxed) > 0
     }
 
-    /// The last compaction whose rows have been removed.
+    /// The revision of the last compaction whose rows have been removed.
     pub(super) fn finished_revision(&self) -> i64 {
         self.finished_revision.load(Ordering::Acquire)
     }

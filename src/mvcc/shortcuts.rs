@@ -27,15 +27,15 @@ use std::collections::HashMap;
 /// A walk starts scanning only after this many steps, because most keys have few versions.
 const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };
 
-/// Scanning this many rows is cheaper than one look-up.
+/// The scan reads this many rows per step of the walk, which costs less than the step's look-up.
 const SCAN_ROWS_PER_STEP: usize = 4;
 
 /// A walk starts probing only after this many steps, because a bisection takes about 20 seeks. The
 /// bisection is repeated with longer probes each time the number of steps doubles.
 const PROBE_FROM_STEP: usize = if cfg!(test) { 2 } else { 32 };
 
-/// A probe reads one row per this many steps walked. That makes a bisection about as expensive as
-/// the walk so far.
+/// A probe's length in rows is the walk's number of steps divided by this constant. That makes a
+/// bisection about as expensive as the walk so far.
 const STEPS_PER_PROBE_ROW: usize = 2;
 
 /// The memory limit for remembering scanned keys. It is enough for about 30,000 keys.

@@ -11,11 +11,12 @@ use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub};
 
 /// The indexes publish their sizes after at most this many changes. Publishing after every
-/// overwrite would copy too much. Readers get the unpublished changes from the log, in about 0.1
-/// ms.
+/// overwrite would copy too much memory. Readers get the unpublished changes from the log, which
+/// takes about 0.1 ms.
 pub(super) const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 256 };
 
-/// A count of keys or old versions, and their total bytes. Both can be negative in a difference.
+/// A count of keys or old versions, and their total bytes. Both numbers can be negative if the
+/// value is the difference between two sizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) keys: i64,
@@ -30,7 +31,7 @@ impl Size {
         Size { keys: 1, bytes }
     }
 
-    /// Zero for a tombstone.
+    /// The size of one record's key and value, or zero for a tombstone.
     pub(super) fn of(fields: &Fields<'_>) -> Size {
         match fields.is_tombstone() {
             true => Size::ZERO,
@@ -74,7 +75,7 @@ impl Sum for Size {
     }
 }
 
-/// The size of a pair before and after a change. It is zero while the key does not exist.
+/// The size of a pair before and after a change. A key that does not exist has size zero.
 #[derive(Clone, Copy)]
 pub(super) struct SizeChange<'a> {
     pub(super) at: Revision,
@@ -90,7 +91,8 @@ impl SizeChange<'_> {
         self.after - self.before
     }
 
-    /// The versions that the change adds to the history: the replaced one, and a tombstone.
+    /// The old versions that this change adds to the history: the version that it replaces, if any,
+    /// and a tombstone if the change is a deletion.
     pub(super) fn old_versions(&self) -> impl Iterator<Item = Size> {
         let replaced = (self.before != Size::ZERO).then_some(self.before);
         let tombstone = (self.after == Size::ZERO).then(|| Size::one(self.key.len()));

@@ -1,6 +1,6 @@
-//! A source yields the live keys of one state in key order. There are three: the current
-//! revision ([`super::current`]), an old one ([`super::history`]), and the current one with
-//! staged changes ([`super::staged`]).
+//! A source yields the live keys of one state in key order. There are three sources: the current
+//! revision ([`super::current`]), an old revision ([`super::history`]), and the current revision
+//! with staged changes ([`super::staged`]).
 
 use super::ReadError;
 use super::counts::WholeBlocks;
@@ -12,7 +12,7 @@ pub(super) struct LiveKey<'a> {
     pub(super) key: &'a [u8],
     /// The sub-revision of the key's last change.
     pub(super) sub: u32,
-    /// Its record or stub.
+    /// The key's record or stub.
     pub(super) stored: &'a [u8],
 }
 
@@ -36,8 +36,8 @@ pub(super) trait Source<'a>: Sized {
     }
 }
 
-/// Counts whole blocks with the index and reads the edges. `range` must end where the
-/// source ends.
+/// Counts the keys in `range`. The count index covers the whole blocks, and the keys at both edges
+/// are read from `source`. `range` must have the same end as the source's own range.
 pub(super) fn count<'a>(
     source: &mut impl Source<'a>,
     range: &KeyRange<'_>,

@@ -41,7 +41,7 @@ pub struct Staged<'a> {
     /// The revision of the next change.
     next: Revision,
     compacted_revision: i64,
-    /// `None` after a sweep has begun: watchers then read the revision from the log.
+    /// The command's events. `None` once a sweep has begun; watchers then read them from the log.
     events: Option<Vec<Event>>,
     /// Remembers the key last read from the engine, because a transaction usually changes the key
     /// that it has just compared. The key cache does not help if the key does not exist yet.
@@ -100,7 +100,7 @@ impl<'a> Staged<'a> {
         self.values().resolve_all(stored.collect())
     }
 
-    /// Like [`Staged::all_encoded`], but another thread can read the large values later.
+    /// Like [`Staged::all_encoded`], but leaves the large values for another thread to read later.
     pub fn unread(&self, previous: Vec<Previous>) -> Result<Unread, StorageError> {
         let stored = previous.into_iter();
         let stored = stored.map(|previous| self.values().resolve_staged(previous.stored));
@@ -300,7 +300,7 @@ impl Drop for Staged<'_> {
 
 impl Reads for Staged<'_> {
     /// A request with a revision does not see this command's changes (TXN-15). Such a request is
-    /// answered from the engine, so earlier commands must be committed.
+    /// answered from the engine, so the caller must first commit all earlier commands.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
         let revision = self.revision();
         if request.revision > 0 {

@@ -25,7 +25,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the key space in an engine. If the engine is empty, starts at revision 1 (REV-1).
+    /// Opens the key space in an engine. If the engine is empty, creates one at revision 1 (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
         let write = |batch| engine.write(batch);
@@ -135,9 +135,9 @@ impl Store {
         self.view()?.range_while(request, on_progress)
     }
 
-    /// The fast path for the latest version of one key: no snapshot and no iterator.
-    /// Returns `None` if a concurrent commit may have changed the key, or if a view has
-    /// already reported that commit.
+    /// The fast path for the latest version of one key: no snapshot and no iterator. Returns `None`
+    /// if a concurrent commit may have changed the key, or if a view has already reported a
+    /// revision that is not published yet.
     fn get(&self, request: &RangeRequest) -> Result<Option<RangeResult>, ReadError> {
         let committed = self.shared.load();
         let (key, revision) = (&request.key[..], committed.revision);
@@ -180,7 +180,7 @@ impl Store {
     }
 
     /// The number of watchers that want previous values. The watch hub maintains this counter,
-    /// which affects only speed; see [`Event::lacks_prev`](super::Event).
+    /// which affects performance but not correctness; see [`Event::lacks_prev`](super::Event).
     pub fn previous_wanted(&self) -> Arc<AtomicUsize> {
         self.shared.previous_wanted()
     }
@@ -203,7 +203,7 @@ impl Store {
     }
 }
 
-/// A new store is at revision 1 (REV-1).
+/// Initialises an empty engine. A new store is at revision 1 (REV-1).
 fn create_if_empty(engine: &Engine) -> Result<(), StorageError> {
     let generation = engine.generation();
     let revision = generation.get_pinned(Column::Current, keys::REVISION)?;

@@ -1,16 +1,17 @@
 //! Deletes very many keys in bounded memory.
 //!
 //! A command is committed as one batch, and several copies of that batch are in memory at once. To
-//! limit this, deletions after the first [`SWEEP_AFTER`] changes form a *sweep*. The sweep's `Log`
-//! and `Deleted` rows are written in slices before the commit. The commit then deletes the rows of
-//! `Current`, with one range deletion if possible. Watchers read the revision from the log.
+//! limit memory use, a command's deletions after the first [`SWEEP_AFTER`] changes form a *sweep*.
+//! The sweep's `Log` and `Deleted` rows are written in slices before the commit. The commit then
+//! deletes the rows of `Current`, with one range deletion if possible. Watchers read the revision
+//! from the log.
 //!
 //! Rows above the store's revision are uncommitted and ignored. A key in both `Current` and
 //! `Deleted` is live. Uncommitted rows are erased if the command fails, or at the next start after
 //! a crash.
 //!
-//! Invariant: every committed key in a [`Sweep`] is deleted, unless
-//! [`Pending`](super::pending::Pending) has a state for it.
+//! Invariant: every committed key in a [`Sweep`] counts as deleted. The exception is a key that has
+//! a staged state in [`Pending`](super::pending::Pending); that state takes precedence.
 
 use super::counts::{BlockGrowth, Counts};
 use super::history_sizes::segment::{self, HistorySegment, SegmentBuilder};
@@ -48,7 +49,7 @@ pub(super) enum SweptKeys {
     Set(BTreeSet<Bytes>),
 }
 
-/// The keys that a revision with sweeps has changed.
+/// The keys that a command has changed, recorded if the command used a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedKeys {
     parts: Vec<Arc<SweptKeys>>,
@@ -87,7 +88,7 @@ impl Sweep {
         }
     }
 
-    /// Returns the key at which a scan should resume after it reaches `key`, which is swept.
+    /// Given a `key` that this sweep deletes, returns the key at which a scan should resume.
     pub(super) fn end_after(&self, key: &[u8]) -> Vec<u8> {
         match &*self.swept {
             SweptKeys::Range { last, .. } => keys::successor(last),
@@ -119,7 +120,8 @@ pub(super) struct SweepBuilder {
     by_key: Batch,
     superseded: Batch,
     scratch: Vec<u8>,
-    /// The sweep's history segment, whose pages go to `by_key`. `None` before the first deletion.
+    /// Builds the sweep's segment of the history index, and adds its pages to the `by_key` batch.
+    /// `None` before the first deletion.
     history: Option<SegmentBuilder>,
     growth: BlockGrowth,
     log_bytes: usize,

@@ -1,7 +1,7 @@
 //! The records of a result whose large values have not been read yet.
 //!
-//! A stub gives the length of its record, so a long response can start before its values
-//! are in memory.
+//! A stub gives the length of its record, so the server can start sending a long response before it
+//! has read the values.
 
 use super::ReadError;
 use super::record;

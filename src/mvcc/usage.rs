@@ -20,7 +20,7 @@ const DEFAULT_CHILDREN: i64 = 100;
 /// Keeps a page of long keys below the 4 MB that gRPC clients accept by default.
 const MAX_PAGE_KEY_BYTES: usize = 512 << 10;
 
-/// A snapshot, and the indexes as they were just before it was taken.
+/// A RocksDB snapshot, and the size indexes as they were just before the snapshot was taken.
 pub(super) struct UsageReader<'a> {
     committed: &'a Committed,
     columns: Columns<'a>,
@@ -81,7 +81,7 @@ impl UsageReader<'_> {
         Ok(page)
     }
 
-    /// Reads only the first key of each child.
+    /// Lists one page of children without measuring them. Reads only the first key of each child.
     fn find_children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
         let limit = match request.limit {
             ..=0 => DEFAULT_CHILDREN,
@@ -123,7 +123,8 @@ impl UsageReader<'_> {
         Ok(page)
     }
 
-    /// Each range is a `key` and a `range_end`. The ranges must ascend and not overlap.
+    /// Measures each range, given as a `key` and a `range_end`. The ranges must ascend and not
+    /// overlap.
     fn measure(&self, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Usage>, StorageError> {
         let (counts, history) = (&self.committed.counts, &self.committed.history);
         let compacted = self.committed.compacted_revision;
@@ -139,7 +140,8 @@ impl UsageReader<'_> {
             let Some(range) = ranges.position(change.key) else {
                 return Ok(());
             };
-            // Only the whole blocks need correcting. Other keys were read from the snapshot.
+            // The sizes of whole blocks come from the index, which may lack this change. Keys
+            // outside those blocks were read from the snapshot, and need no correction.
             if let (size, Some(blocks)) = &mut live[range]
                 && change.at.main > counts.bytes_revision()
                 && blocks.contains(change.key)
@@ -173,7 +175,7 @@ impl UsageReader<'_> {
 }
 
 /// Returns the first row key `>= start`. Does not seek if the iterator is already at that row,
-/// because a seek would step over the same removed rows again.
+/// because a seek would step over RocksDB's tombstones before that row a second time.
 fn advance<'r>(
     rows: &'r mut Rows<'_>,
     start: &[u8],

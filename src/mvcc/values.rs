@@ -2,7 +2,8 @@
 //!
 //! A record with a large value is stored only in `Values`, under the revision of its put. Other
 //! rows hold its [stub](super::record), so overwrites never copy the value. The record is removed
-//! when a [compaction](super::compaction) passes the change that replaced it.
+//! when a [compaction](super::compaction) reaches the revision in which the value was overwritten
+//! or deleted.
 
 use super::buffer::Buffer;
 use super::record::{self, Fields};
@@ -71,7 +72,7 @@ impl<'a> Values<'a> {
         Ok(stored)
     }
 
-    /// Resolves a stub only if its record is not in the engine yet.
+    /// Resolves a stub whose record is still staged. Returns any other input unchanged.
     pub(super) fn resolve_staged(self, stored: Bytes) -> Result<Bytes, StorageError> {
         if self.staged.is_empty() || !record::is_stub(&stored) {
             return Ok(stored);

@@ -54,7 +54,7 @@ pub struct View {
     snapshot: Snapshot,
     revision: i64,
     compacted_revision: i64,
-    /// Loaded before the snapshot, so its counts may be slightly older.
+    /// This is loaded before the snapshot is taken, so its counts may lag behind the snapshot.
     committed: Arc<Committed>,
 }
 
@@ -62,8 +62,8 @@ impl View {
     pub(super) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
         let committed = Arc::clone(&shared.load());
         let snapshot = committed.generation.snapshot();
-        // Loaded after the snapshot. A compaction publishes its revision before it removes
-        // anything, so the snapshot has all rows from this revision on.
+        // Load the compacted revision after taking the snapshot. A compaction publishes its
+        // revision before it removes anything, so the snapshot has all rows from this revision on.
         let compacted_revision = shared.load().compacted_revision;
         let revision = current_row::read_revision(snapshot.columns())?;
         if revision > committed.revision {
@@ -101,7 +101,7 @@ impl View {
         Ok((result, Unread::new(self.snapshot, stored)))
     }
 
-    /// The result may contain stubs.
+    /// Answers a range request. The result may contain stubs in place of large records.
     fn range_stored(
         &self,
         request: &RangeRequest,

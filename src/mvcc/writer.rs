@@ -27,13 +27,14 @@ pub struct Writer {
     /// The quotas and their usage, including the effects of staged commands.
     quotas: Quotas,
     compaction: Compaction,
-    /// Includes a compaction that is only staged.
+    /// The compacted revision, including a compaction that is staged but not yet committed.
     compacted_revision: i64,
     pending: Pending,
 }
 
 impl Writer {
-    /// If `write` is `None`, the state is not repaired and must only be read.
+    /// Loads the key space, and uses `write` to erase uncommitted sweeps and update the history
+    /// index. If `write` is `None`, both repairs are skipped, and the store must not be written to.
     pub(super) fn open(
         generation: Arc<Generation>,
         engine: Arc<Engine>,
@@ -74,8 +75,8 @@ impl Writer {
         })
     }
 
-    /// Loads the key space of the new state. If that succeeds, switches the engine and the readers
-    /// to the new state. There must be no staged changes.
+    /// Loads the key space of `next`, the state that is being installed. If that succeeds, switches
+    /// the engine and the readers to the new state. There must be no staged changes.
     ///
     /// Running reads finish on the old state. The two states agree on every revision
     /// that both have.
@@ -148,7 +149,7 @@ impl Writer {
     }
 
     /// Raises the compacted revision. After the next commit, reads below it are refused and
-    /// [`Writer::compaction_step`] has work. There must be no staged changes.
+    /// [`Writer::compaction_step`] has rows to remove. There must be no staged changes.
     pub fn compact(&mut self, revision: i64) -> Result<(), ReadError> {
         assert!(self.is_clean(), "a compaction must follow a commit");
         if revision <= self.compacted_revision {
@@ -210,8 +211,8 @@ impl Writer {
         self.committed.compacted_revision = compacted;
         self.committed.quotas = self.quotas.clone();
         if pending.changes_counts() {
-            // Publish early, because updating the counts takes a while. Meanwhile, readers use the
-            // log to correct the old counts.
+            // Publish the new revision before updating the counts, which takes a while. Meanwhile,
+            // readers use the log to correct the old counts.
             self.shared.publish(self.committed.clone());
         }
         let write = |batch| self.shared.engine.write(batch);

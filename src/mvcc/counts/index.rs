@@ -16,7 +16,7 @@ pub(in crate::mvcc) struct CountIndex {
     counts: Counts,
     /// Fences of blocks that may have become too large or too small.
     unbalanced: BTreeSet<Bytes>,
-    /// Growth from overwrites that is not in `counts` yet.
+    /// Size changes caused by overwrites. They have not been added to `counts` yet.
     deferred: BlockGrowth,
     /// The number of changes since the byte sizes in `counts` were last exact.
     unpublished_changes: usize,
@@ -83,8 +83,8 @@ impl CountIndex {
         Ok(is_whole && is_sound)
     }
 
-    /// Counts a change, which the engine must contain by the next [`CountIndex::advance`].
-    /// Returns false if a count has become negative.
+    /// Adds a change to the counts. The change must be written to the engine before the next call
+    /// to [`CountIndex::advance`]. Returns false if a count has become negative.
     #[must_use]
     pub(in crate::mvcc) fn add(&mut self, change: SizeChange<'_>) -> bool {
         self.log_bytes_since_save += change.row_bytes;
@@ -108,7 +108,8 @@ impl CountIndex {
     }
 
     fn adjust(&mut self, at: Position, growth: Size) -> bool {
-        // Byte sizes may lag only by overwrites, so force the next `advance` to update them.
+        // Force the next `advance` to update the byte sizes. They may lag behind overwrites, but
+        // not behind a creation or a deletion.
         self.unpublished_changes = MAX_UNPUBLISHED_CHANGES;
         let keys = self.counts.adjust(at, growth);
         if !(MIN_BLOCK_KEYS..=MAX_BLOCK_KEYS).contains(&keys) {

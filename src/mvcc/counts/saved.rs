@@ -17,7 +17,7 @@ const HEAD_ROW: &[u8] = b"sizes";
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
 /// Earlier releases saved counts without byte sizes under this prefix. Our rows use different keys,
 /// because a member running such a release may receive this state in a snapshot. That member then
-/// finds none of its own rows, and recounts.
+/// finds no rows under the old prefix, and counts the keys again.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.
@@ -27,14 +27,15 @@ const NEVER_SAVED: i64 = -1;
 #[derive(Clone, Debug)]
 pub(super) struct SavedCounts {
     revision: i64,
-    /// Holding these `Arc`s forces copy-on-write, so an unchanged group is pointer-equal.
+    /// The groups as last saved. Holding these `Arc`s makes the index copy a group before changing
+    /// it, so a pointer comparison shows whether a group has changed.
     groups: Vec<Arc<Group>>,
     /// Keys of rows that could not be decoded. The next save deletes them.
     unusable_rows: Vec<Vec<u8>>,
 }
 
 impl SavedCounts {
-    /// The result has no groups if nothing usable was saved.
+    /// Loads the saved rows. The result has no groups if the rows are missing or unusable.
     pub(super) fn load(generation: &Generation) -> Result<SavedCounts, StorageError> {
         let head = generation.get(Column::Meta, HEAD_ROW)?;
         let rows = generation.scan_prefix(Column::Meta, GROUP_ROW_PREFIX)?;

@@ -1,4 +1,5 @@
-//! A segment covers a span of revisions, and holds the sizes of their old versions, sorted by key.
+//! A segment covers a span of revisions. It holds the sizes of the versions that became history in
+//! that span, sorted by key.
 //!
 //! A segment's rows are in `Meta` and never change. Its id is the (main, sub) pair of a change in
 //! its last revision.
@@ -116,7 +117,7 @@ pub(super) fn any_after(columns: Columns<'_>, revision: i64) -> Result<bool, Sto
     Ok(rows.row()?.is_some())
 }
 
-/// Deletes the segments that end in these revisions.
+/// Deletes the segments whose last revision is within `revisions`.
 pub(in crate::mvcc) fn delete(batch: &mut Batch, revisions: Range<i64>) {
     for prefix in [PAGES, VERSIONS] {
         let key = |main| [prefix, &keys::log(main, 0)].concat();
@@ -213,8 +214,9 @@ impl SegmentBuilder {
         let mut segment = builder.finish(&mut rows);
         let mut row = Vec::with_capacity(versions.len() * VERSION_BYTES);
         for version in versions {
-            // The distance fits in a u32: every revision in between has either added a version to
-            // this segment or created a key.
+            // The distance from the segment's last revision fits in a u32. Each revision in between
+            // has either added a version to this segment or created a key, and there are far fewer
+            // than 2^32 of those.
             row.put_u32(u32::try_from(id.main - version.revision).expect("fewer than 2^32 keys"));
             row.put_u32(version.bytes);
             segment.first_revision = segment.first_revision.min(version.revision);
@@ -223,7 +225,7 @@ impl SegmentBuilder {
         (segment, rows)
     }
 
-    /// Keys must ascend strictly. Full pages go to `rows`.
+    /// Adds a key. Keys must ascend strictly. Each full page is written to the batch `rows`.
     pub(in crate::mvcc) fn add(&mut self, key: &[u8], size: Size, rows: &mut Batch) {
         if self.page.is_empty() {
             self.segment.lowest_key = Bytes::copy_from_slice(cut(key));
@@ -245,7 +247,7 @@ impl SegmentBuilder {
         self.segment.bytes += size.bytes;
     }
 
-    /// At least one key must have been added.
+    /// Writes the last page and returns the segment. At least one key must have been added.
     pub(in crate::mvcc) fn finish(mut self, rows: &mut Batch) -> HistorySegment {
         self.write_page(rows);
         self.segment.highest_key = Bytes::copy_from_slice(cut(&self.last_key));

@@ -50,7 +50,7 @@ impl Staged<'_> {
         Ok(i64::from(self.next.sub - first_sub))
     }
 
-    /// Deletes the live keys among `doomed`, in key order and in one revision.
+    /// Deletes each key in the set `doomed` that is live, in key order and in one revision.
     pub fn delete_keys(&mut self, mut doomed: BTreeSet<Bytes>) -> Result<(), StorageError> {
         while !self.must_sweep()
             && let Some(key) = doomed.pop_first()
@@ -116,7 +116,8 @@ impl Staged<'_> {
         Ok(Some(chunk))
     }
 
-    /// Deletes a key if it is live. A key with staged changes is never swept.
+    /// Deletes a key if it is live. A key with staged changes is deleted in memory, even during a
+    /// sweep.
     fn delete(
         &mut self,
         key: Bytes,

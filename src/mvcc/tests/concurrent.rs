@@ -45,7 +45,7 @@ fn ring(limit: i64) -> RangeRequest {
     list("key/", "key0", 0, limit)
 }
 
-/// Checks that a list of the ring's keys matches the invariant at `revision`.
+/// Checks a list of the keys under `key/` against the writer's invariant at `revision`.
 fn check_ring(result: &crate::mvcc::RangeResult, limit: usize, revision: i64) {
     assert_eq!(result.count, keys_at(revision), "count at {revision}");
     assert_eq!(result.kvs.len(), limit.min(result.count as usize));
@@ -118,7 +118,7 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
     assert!(round > 0);
 }
 
-/// The two could disagree, because a view reads the engine while a get reads the cache.
+/// A get and a view could disagree, because a view reads the engine and a get reads the key cache.
 #[test]
 fn a_get_is_never_older_than_an_earlier_view() {
     let mut fixture = Fixture::new();
@@ -142,7 +142,7 @@ fn a_get_is_never_older_than_an_earlier_view() {
     for round in (0_u64..).take_while(|_| !writing.is_finished()) {
         let seen = match round % 2 {
             0 => store.view().unwrap().revision(),
-            // HashKV and snapshots read this way.
+            // HashKV and snapshot exports read through `changes`.
             _ => store.changes().unwrap().revision(),
         };
         assert!(store.revision() >= seen);
@@ -200,7 +200,8 @@ fn read_while_writing(mut fixture: Fixture, kept_revisions: i64) {
     );
 }
 
-/// Repeatedly installs a state that is some revisions ahead, and continues writing to it.
+/// Repeatedly installs a snapshot that is a few revisions ahead of the store, and then writes more
+/// revisions.
 #[test]
 fn readers_see_one_state_or_the_other_while_one_is_installed() {
     // The two stores have different thresholds for large values.

@@ -1,4 +1,4 @@
-//! Corrupt rows cause errors that name them.
+//! Tests that reading a corrupt row fails with an error that identifies the row.
 
 use super::{Fixture, all_at, get};
 use crate::mvcc::{EventsRequest, ReadError, Store};
@@ -77,7 +77,7 @@ fn a_store_without_its_revision() {
     assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
 }
 
-/// Removes each referenced row in turn.
+/// Removes, one at a time, each row that another row refers to.
 #[test]
 fn a_check_finds_each_missing_row() {
     let mut fixture = Fixture::with(4);

@@ -1,4 +1,4 @@
-//! Checks that an operation's cost depends on the size of its result, not of the history.
+//! Checks that an operation's cost depends on the size of its result, not on the history's size.
 
 use super::{Fixture, bytes, get, list, temp_dir};
 use crate::mvcc::{EventsRequest, ReadError, Reads as _};
@@ -6,7 +6,7 @@ use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, Lookup as _, Settings, rows_touched};
 use prost::Message as _;
 
-/// A store that never flushes, so that the counts are the same in every run.
+/// A store that never flushes, so that every run touches the same number of rows.
 fn fixture() -> Fixture {
     let settings = Settings {
         is_stepped: true,
@@ -173,7 +173,8 @@ fn a_compaction_starts_where_the_last_one_ended() {
         fixture.put(&format!("a/{key}"), &"large".repeat(500));
     }
     fixture.delete("a/", "a0");
-    // A value that is put and deleted in the compacted revision stays for watchers.
+    // A value that is put and deleted within the compacted revision must be kept, because a watch
+    // from that revision needs it.
     let mut staged = fixture.writer.begin();
     staged.put(bytes("b"), vec![0; 2000].into(), 0).unwrap();
     staged.delete_range(b"b", b"", |_| ()).unwrap();

@@ -87,7 +87,7 @@ impl Model {
             .collect()
     }
 
-    /// The usage of the chosen keys.
+    /// The usage of the keys for which `is_chosen` returns true.
     pub(super) fn usage(&self, is_chosen: impl Fn(&[u8]) -> bool) -> Usage {
         let mut usage = Usage::default();
         for (key, history) in self.histories.iter().filter(|(key, _)| is_chosen(key)) {
@@ -207,8 +207,8 @@ impl Model {
         })
     }
 
-    /// The events of each revision from `from` on, as a watcher with
-    /// `prev_kv` gets them.
+    /// The events of revision `from` and all later revisions, as sent to a watcher that has
+    /// requested `prev_kv`.
     pub(super) fn events(&self, from: i64) -> BTreeMap<i64, Vec<(EventKind, Event)>> {
         let mut revisions = BTreeMap::<i64, Vec<_>>::new();
         for (main, _, key, kv) in &self.log {

@@ -27,8 +27,8 @@ enum Step {
         read: RangeRequest,
     },
     Commit,
-    /// Compacts to a point between the compacted and the current revision, then runs some
-    /// removal steps.
+    /// Compacts to a point between the compacted and the current revision, then runs
+    /// `compaction_step` a few times.
     Compact {
         share: f64,
         steps: usize,
@@ -38,7 +38,7 @@ enum Step {
     },
     Flush,
     Reopen,
-    /// Continues from the files that a kill would leave.
+    /// Reopens the store from the files that would be left if the process were killed.
     Crash,
     PinView,
     SetQuota(Bytes),
@@ -60,7 +60,8 @@ enum Change {
     DeleteKeys(BTreeSet<Bytes>),
 }
 
-/// Generates keys with shared prefixes and extreme byte values, from a set small enough to repeat.
+/// Generates keys with shared prefixes and extreme byte values, from a set so small that keys often
+/// repeat.
 fn any_key() -> impl Strategy<Value = Bytes> {
     let byte = prop::sample::select(vec![0u8, 1, b'a', b'b', 0xff]);
     let any = prop::collection::vec(byte, 1..4).prop_map(Bytes::from);
@@ -237,7 +238,7 @@ impl Pair {
                 Change::Put { key, value, lease } => {
                     let expected = model.get(key, main).cloned();
                     if *lease == 1 {
-                        // Like a transaction that compares first.
+                        // Read the key before changing it, as a transaction's compare does.
                         assert_eq!(staged.get(key).unwrap(), expected);
                     }
                     let previous = staged.put(key.clone(), value.clone(), *lease).unwrap();

@@ -2,7 +2,8 @@
 //!
 //! There are two methods. The first checks each key's last change in `Current` and `Deleted`. It is
 //! cheap if the range is small or many of its keys have changed. The second reads the log, and is
-//! cheap if the two revisions are close. It is tried when the first has used up its budget.
+//! cheap if the two revisions are close. The second method is tried when the first has used up its
+//! budget.
 
 use std::collections::BTreeSet;
 
@@ -41,8 +42,9 @@ impl ChangeCandidates {
 }
 
 impl View {
-    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`. All
-    /// other keys before the page's `next` are the same at both revisions.
+    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`. If a
+    /// key sorts before the page's `next` field and is not returned, it is the same at both
+    /// revisions.
     pub fn change_candidates(
         &self,
         range: &KeyRange<'_>,
@@ -64,7 +66,8 @@ impl View {
         if page.next.is_some() && (page.keys.len() < limit || to < self.revision) {
             page = self.scan_log(range, from, to, limit)?.unwrap_or(page);
         }
-        // Checked last, because a compaction may drop files of the log during the read.
+        // Check the compacted revision last, because a compaction may drop log files during the
+        // read.
         if from < self.shared.load().compacted_revision {
             return Err(ReadError::Compacted);
         }
@@ -116,7 +119,7 @@ impl View {
         Ok(())
     }
 
-    /// Returns `None` if the log between the revisions exceeds the budget.
+    /// Finds the changed keys in the log. Returns `None` if reading it would exceed the budget.
     fn scan_log(
         &self,
         range: &KeyRange<'_>,
