@@ -1,4 +1,4 @@
-//! Finds the cause of a storage failure: a full disk, or files of another user.
+//! Finds the cause of a storage failure: a full disk, or files owned by another user.
 //!
 //! RocksDB and the raft log each have their own messages for these failures, and sometimes omit the
 //! OS error. So this module examines the directory instead of the error.
@@ -47,7 +47,7 @@ pub(super) fn diagnose(dir: &Path) -> Option<String> {
     ))
 }
 
-/// The first path that another user owns and this user cannot access, with its owner.
+/// Finds a path that we cannot access and that another user owns. Returns it with the owner's uid.
 fn find_foreign(path: &Path, depth: usize) -> Option<(PathBuf, u32)> {
     let owner = path.metadata().ok()?.uid();
     let is_denied = access(path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS);

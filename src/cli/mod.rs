@@ -2,7 +2,7 @@
 //!
 //! The default is to [`serve`], with etcd's options ([`crate::config`]). The subcommands
 //! ([`tools`]) work on snapshots, on data directories and on running members. When invoked as
-//! `etcdutl`, the program offers only the subcommands, so scripts for etcdutl run unchanged.
+//! `etcdutl`, the program never serves and acts like etcdutl, so existing scripts run unchanged.
 
 mod client;
 mod diagnosis;

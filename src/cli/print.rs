@@ -61,7 +61,7 @@ impl Form {
         }
     }
 
-    /// Formats pairs of header and value as a table with one row, or as a list of the values.
+    /// Formats (header, value) pairs as a table with one row, or as a plain list of the values.
     fn row<const N: usize>(self, columns: [(&str, String); N]) -> String {
         if self == Form::Simple {
             return columns.map(|(_, value)| value).join(", ") + "\n";

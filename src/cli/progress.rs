@@ -19,7 +19,7 @@ impl ProgressBar {
         }
     }
 
-    /// `part` ranges from 0 to 1. `label` is printed after the bar.
+    /// Draws the bar, followed by `label`. `part` is the completed fraction, from 0 to 1.
     pub(super) fn show(&mut self, part: f64, label: impl FnOnce() -> String) {
         let Some(drawn_at) = &mut self.drawn_at else {
             return;

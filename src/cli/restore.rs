@@ -1,6 +1,6 @@
 //! `snapshot restore`: creates the data directory for a member of a new cluster.
 //!
-//! With Bitnami's variables, a server can do this itself ([`before_first_start`]).
+//! Bitnami's variables can also make a server restore at startup ([`before_first_start`]).
 
 use std::path::PathBuf;
 
@@ -82,8 +82,9 @@ impl RestoreOptions {
         let FirstStart::New(bootstrap) = config.initial.start(&config.name)? else {
             unreachable!("a new cluster is the default");
         };
-        // Default to NAME.stele, which scripts for the first release expect, unless NAME.etcd
-        // already has stele data. A server prefers NAME.stele and would ignore that data.
+        // Default to NAME.stele, which scripts written for stele's first release expect. But do not
+        // create NAME.stele if NAME.etcd already has stele data: a server would then choose
+        // NAME.stele and ignore the data in NAME.etcd.
         if self.data_dir.is_none()
             && !is_called_etcdutl()
             && DirContent::of(&config.data_dir)? != DirContent::Stele

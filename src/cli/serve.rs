@@ -35,7 +35,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
             ExitCode::from(2)
         }
         Err(error) => {
-            // The log options may be the invalid ones, so use the default settings.
+            // Log the error with default settings, because the log options may be invalid.
             if logging::init(&logging::LogSettings::default()).is_err() {
                 eprintln!("{error}");
             }
@@ -156,7 +156,7 @@ fn measure_options(config: &Config) {
 
 /// Runs a node until a signal or until it fails.
 async fn run_node(config: Config) -> ExitCode {
-    // Listen before the node starts, so that no signal is missed.
+    // Install the signal handlers before the node starts, so that no signal is missed.
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
         Err(error) => {
@@ -207,7 +207,7 @@ async fn run_node(config: Config) -> ExitCode {
     loop {
         tokio::select! {
             () = &mut stopping => break info!("stopped"),
-            // Some supervisors repeat the signal. Ignore it, because shutdown has its own timeout.
+            // Some supervisors send a second signal. Ignore it: shutdown has its own timeout.
             signal = signals.next() => info!(signal, "stopping already"),
         }
     }

@@ -1,7 +1,7 @@
 //! Notifications for units of `Type=notify` (LIM-12). Without systemd they do nothing.
 //!
-//! A notification is one datagram to `NOTIFY_SOCKET`. The crate sd-notify cannot send to
-//! abstract sockets, which some supervisors and container runtimes use.
+//! A notification is one datagram to `NOTIFY_SOCKET`. We avoid the crate sd-notify because it
+//! cannot send to abstract sockets, which some supervisors and container runtimes use.
 
 use std::ffi::OsStr;
 use std::io;

@@ -82,7 +82,7 @@ pub(super) fn auth(values: &FlagValues, notices: &mut Vec<String>) -> Result<Aut
             0 => DEFAULT_TOKEN_TTL,
             seconds => Duration::from_secs(seconds),
         },
-        // There is no flag for this, because the process list would expose it.
+        // The password has no flag, because flags are visible in the process list.
         root_password: None,
     })
 }

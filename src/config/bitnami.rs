@@ -5,8 +5,9 @@
 //! `ETCD_CFG_...`, and `..._FILE` for secrets. Bitnami's image handles them in shell scripts.
 //! stele reads them itself, so it never serves clients before the password is set.
 //!
-//! These variables take effect only if [`SWITCH`] is set, as it is in stele's image. Outside the
-//! image, the same names may belong to a backup script, and etcd ignores them.
+//! These variables take effect only if [`SWITCH`] is set, as it is in stele's image. Elsewhere
+//! stele ignores them as etcd does, because they may be meant for another program, such as a backup
+//! script.
 //!
 //! The names, defaults and error texts are from that image's `libetcd.sh` and `etcd-env.sh`.
 
@@ -67,7 +68,7 @@ const FROM_FILES: &[&str] = &[
 
 const DATA_DIR: &str = "/bitnami/etcd/data";
 
-/// Bitnami's defaults, by flag.
+/// Bitnami's defaults, as pairs of flag name and value.
 const DEFAULTS: &[(&str, &str)] = &[
     ("data-dir", DATA_DIR),
     ("listen-client-urls", "http://0.0.0.0:2379"),
@@ -90,7 +91,7 @@ pub(super) struct BitnamiSettings {
 }
 
 /// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a flag is on
-/// the command line. No default is added for such a flag, because the two would conflict.
+/// the command line. Such a flag gets no default, because a flag conflicts with its own variable.
 ///
 /// # Errors
 /// If a required password or snapshot is missing, or if ignoring the variables would
@@ -165,7 +166,7 @@ fn is_yes(variables: &Variables, name: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "1" | "yes" | "true")
 }
 
-/// `X_FILE` names the file that holds the value of `X`.
+/// For each variable `X_FILE`, reads the file that it points to and sets `X` to the content.
 fn read_files(variables: &mut Variables, notices: &mut Vec<String>) {
     for name in OWN.iter().chain(FROM_FILES) {
         let from_file = format!("{name}_FILE");
@@ -239,12 +240,12 @@ fn flag_of(name: &str) -> Option<&'static Flag> {
 /// Replaces each `ETCD_CFG_` variable with etcd's variable for its flag.
 fn take_any_flags(variables: &mut Variables) {
     let mut taken = Vec::from_iter(variables.extract_if(.., |name, _| flag_of(name).is_some()));
-    // If two variables set one flag, the shorter name wins. That way, a certificate and its key
-    // come from the same pair of variables.
+    // If two variables set one flag, the one with the shorter name wins. This fixed rule avoids
+    // taking the certificate from `ETCD_CFG_CERT_FILE` but its key from `ETCD_CFG_CLIENT_KEY_FILE`.
     taken.sort_by_key(|(name, _)| Reverse(name.len()));
     for (name, mut value) in taken {
         let flag = flag_of(&name).expect("only variables with a flag were taken");
-        // In a configuration file a duration is a number of nanoseconds.
+        // These variables follow the configuration file's syntax: a bare number means nanoseconds.
         if flag.kind == FlagKind::Duration && value.bytes().all(|b| b.is_ascii_digit()) {
             value.push_str("ns");
         }

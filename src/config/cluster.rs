@@ -28,7 +28,7 @@ pub struct Cluster {
     pub checks_corruption_first: bool,
     /// How often the leader compares the members' hashes. `None` means never.
     pub corruption_check_interval: Option<Duration>,
-    /// Whether the leader replicates the remaining time of long leases.
+    /// Whether the leader replicates the remaining time of leases that have a long TTL.
     pub has_lease_checkpoints: bool,
     /// Whether the leader automatically promotes learners that have caught up.
     pub promotes_learners: bool,

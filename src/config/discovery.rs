@@ -27,19 +27,19 @@ pub struct DnsDiscovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceDiscovery {
     pub endpoints: Vec<String>,
-    /// Identifies the new cluster in that etcd, and becomes the cluster token.
+    /// Identifies the new cluster in the discovery service. It is also used as the cluster token.
     pub token: String,
     pub dial_timeout: Duration,
     pub request_timeout: Duration,
     pub ping_interval: Duration,
     pub ping_timeout: Duration,
-    /// `None` means plain text.
+    /// `None` means that the connection does not use TLS.
     pub tls: Option<ClientTls>,
-    /// Name and password.
+    /// The user name and password for the discovery service.
     pub user: Option<(String, String)>,
 }
 
-/// Rejects a configuration with more than one source of initial members.
+/// Reads the discovery options. Fails if more than one source of initial members is configured.
 pub(super) fn discovery(values: &FlagValues) -> Result<Option<Discovery>, ConfigError> {
     let domain = values.get(flags::DISCOVERY_SRV);
     let endpoints = values.get(flags::DISCOVERY_ENDPOINTS);

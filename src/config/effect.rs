@@ -5,7 +5,7 @@ use super::flags::{FLAGS, Flag, Support};
 use super::source::FlagValues;
 use super::{ConfigError, flags, invalid, note_list};
 
-/// Options that etcd has deprecated, with its exact warnings, because scripts search for them.
+/// Options that etcd has deprecated. The warnings match etcd's, because scripts grep for them.
 const DEPRECATED: &[(&str, &str)] = &[
     (
         "max-snapshots",

@@ -53,7 +53,7 @@ const fn beta(name: &'static str) -> Feature {
 
 /// All gates with their defaults.
 const GATES: &[Feature] = &[
-    // These two set all gates of their stage that are not named explicitly.
+    // These two set all alpha gates and all beta gates, except those that are set explicitly.
     alpha("AllAlpha").built(),
     beta("AllBeta").built(),
     alpha("StopGRPCServiceOnDefrag"),
@@ -65,7 +65,7 @@ const GATES: &[Feature] = &[
     alpha("SetMemberLocalAddr").built(),
     beta("FastLeaseKeepAlive").on(),
     alpha("PriorityRequest"),
-    // From etcd 3.8. Defragmentation never blocks here.
+    // This gate is from etcd 3.8. It has no effect, because stele's defragmentation never blocks.
     alpha("NonBlockingDefrag"),
     // Only in stele.
     alpha("AutoPromoteLearners").built(),

@@ -20,7 +20,8 @@ pub(super) struct Flag {
     pub(super) default: &'static str,
     pub(super) group: Group,
     pub(super) support: Support,
-    /// The path of keys in a configuration file, such as `a/b`. Empty if a file cannot set it.
+    /// The option's key in a configuration file, with `/` between nested keys. Empty if the option
+    /// cannot be set in a file.
     pub(super) file_key: &'static str,
     pub(super) help: &'static str,
 }
@@ -52,12 +53,12 @@ pub(super) enum Group {
     Features,
     Unsafe,
     Stele,
-    /// Names that releases of etcd have dropped. Not in the help text.
+    /// Flags that etcd has removed. The help text does not show them.
     Old,
 }
 
 impl Group {
-    /// In the order of the help text.
+    /// The groups and their headings, in the order in which the help text shows them.
     pub(super) const SHOWN: [(Group, &str); 10] = [
         (Member, "Member"),
         (Clustering, "Clustering"),
@@ -90,7 +91,8 @@ pub(super) enum Support {
     Dropped,
 }
 
-/// A supported flag that has the same name in a configuration file. `flags!` sets its kind.
+/// Declares a supported flag. Its name is also its key in a configuration file. The `flags!` macro
+/// fills in `kind` later.
 const fn flag(name: &'static str, default: &'static str, group: Group, help: &'static str) -> Flag {
     Flag {
         name,
@@ -148,7 +150,7 @@ impl Flag {
         self
     }
 
-    /// Sets the kind, unless the row has already chosen one.
+    /// Sets the flag's kind, unless its row in the table has already set one.
     const fn of(mut self, kind: FlagKind) -> Flag {
         if matches!(self.kind, FlagKind::Text) {
             self.kind = kind;
@@ -156,7 +158,7 @@ impl Flag {
         self
     }
 
-    /// Whether its value must not be shown.
+    /// Whether the flag's value must be hidden when options are printed.
     pub(super) fn is_secret(&self) -> bool {
         matches!(self.name, "discovery-user" | "discovery-password")
     }
@@ -424,8 +426,9 @@ mod tests {
         }
     }
 
-    /// Converts a cell of flags.tsv, which writes nested keys as `a: {b: {c}}` and remarks in
-    /// parentheses. An empty cell means that the key is the flag's name.
+    /// Converts a cell of flags.tsv to the format of `Flag::file_key`. The cell has nested keys as
+    /// `a: {b: {c}}` and remarks in parentheses. An empty cell means that the key is the flag's
+    /// name.
     fn file_key(name: &str, cell: &str) -> String {
         match cell.split(" (").next().unwrap() {
             "(not in file)" => String::new(),

@@ -2,7 +2,8 @@
 
 use super::flags::{FLAGS, Group};
 
-/// The column where descriptions start. After a longer flag they start on the next line.
+/// The column where descriptions start. If a flag is too wide, its description goes on the next
+/// line.
 const HELP_COLUMN: usize = 42;
 
 /// The column at which descriptions wrap.

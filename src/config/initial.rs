@@ -29,14 +29,14 @@ pub struct Initial {
     joins_existing: bool,
 }
 
-/// Whether an empty member founds a new cluster or joins an existing one.
+/// Whether a member without data founds a new cluster or joins an existing one.
 #[derive(Debug)]
 pub enum FirstStart {
     New(Bootstrap),
     Existing(Joining),
 }
 
-/// A new cluster. Each member computes it from its own options.
+/// The ids and members of a new cluster. Each founder computes them from its own options.
 #[derive(Debug)]
 pub struct Bootstrap {
     pub identity: Identity,
@@ -68,7 +68,8 @@ impl Initial {
         ids::member_id(&self.peer_urls, cluster_token)
     }
 
-    /// Sets the members, as `name=url,...`. A discovery service's token becomes the cluster token.
+    /// Sets the discovered members, given as `name=url,...`. If they came from a discovery service,
+    /// the discovery token becomes the cluster token.
     pub fn set_discovered(&mut self, cluster: String) {
         self.cluster = Some(cluster);
         if let Some(Discovery::Service(service)) = &self.discovery {
@@ -76,8 +77,8 @@ impl Initial {
         }
     }
 
-    /// Validates the options for the first start of the member `name`. May block on DNS, to find
-    /// out whether two URLs have the same address.
+    /// Validates the options for a first start. `name` is this member's name. May block on DNS, to
+    /// find out whether two URLs have the same address.
     pub fn start(&self, name: &str) -> Result<FirstStart, ConfigError> {
         let members = self.members(name)?;
         let Some(own_urls) = members.get(name) else {
@@ -94,7 +95,8 @@ impl Initial {
             let name = name.to_owned();
             return Ok(FirstStart::Existing(Joining { name, members }));
         }
-        // The peers will dial the listed URLs, so these must match the advertised ones.
+        // The peers will dial our URLs from `--initial-cluster`, so these must match the URLs that
+        // we advertise.
         if !have_same_addresses(own_urls, &self.peer_urls) {
             let pairs = own_urls.iter().map(|url| format!("{name}={url}"));
             return invalid(format!(
@@ -112,7 +114,7 @@ impl Initial {
         let members: Vec<Member> = members.iter().map(member).collect();
         let identity = Identity {
             cluster_id: ids::cluster_id(members.iter().map(|member| member.id)),
-            // Use the listed URLs, because the peers compute this id from them too.
+            // Compute the id from the URLs in `--initial-cluster`, as the peers do.
             member_id: ids::member_id(own_urls, &self.cluster_token),
         };
         Ok(FirstStart::New(Bootstrap { identity, members }))
@@ -163,8 +165,9 @@ impl Joining {
         others.flat_map(|(_, urls)| texts(urls)).collect()
     }
 
-    /// Finds this member's id among the cluster's members, whose URLs must match the options.
-    /// Fails if this member has started before. etcd fails later, at the leader's first message.
+    /// Finds this member's id in the running cluster's member list, which must have the same URLs
+    /// as `--initial-cluster`. Fails if this member has started before. etcd detects that case
+    /// later, when the leader's first message arrives.
     pub fn find_id(&self, existing: &[Member]) -> Result<u64, ConfigError> {
         let refuse = |reason: String| {
             let urls = existing.iter().map(|member| member.peer_ur_ls.join(","));

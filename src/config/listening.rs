@@ -11,7 +11,7 @@ pub struct Listen {
     /// These serve gRPC. They also serve plain HTTP if `client_http` is empty.
     pub client: Vec<Url>,
     pub client_http: Vec<Url>,
-    /// Metrics and probes only.
+    /// These serve only metrics and health checks.
     pub metrics: Vec<Url>,
     /// These serve the other members.
     pub peer: Vec<Url>,

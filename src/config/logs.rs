@@ -53,7 +53,7 @@ pub(super) fn logs(
     })
 }
 
-/// Settings of the audit log, if it is enabled. It is always rotated.
+/// Returns the audit log's settings if it is enabled. The audit log is always rotated.
 pub(super) fn audit(
     values: &FlagValues,
     notices: &mut Vec<String>,

@@ -29,7 +29,8 @@ pub struct MemoryShares {
     pub cache_bytes: usize,
     /// The budget for large responses that clients have not finished reading.
     pub max_inflight_bytes: usize,
-    /// The memory limit for one response. A response above `max_inflight_bytes` is served alone.
+    /// The memory limit for one response. A response larger than `max_inflight_bytes` takes that
+    /// whole budget.
     pub max_response_bytes: usize,
 }
 

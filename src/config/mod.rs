@@ -116,7 +116,7 @@ pub struct Config {
     pub watch_progress_interval: Duration,
     /// A command is logged if applying it takes longer than this.
     pub slow_apply: Duration,
-    /// A call is logged, with its steps, if it takes longer than this.
+    /// A call that takes longer than this is logged, with the time spent in each of its phases.
     pub slow_request: Duration,
     /// Whether to record latency histograms of gRPC calls.
     pub has_extensive_metrics: bool,
@@ -124,7 +124,7 @@ pub struct Config {
     pub log: logging::LogSettings,
     pub audit: Option<logging::AuditSettings>,
     pub traces: Option<TraceSettings>,
-    /// The options that were given, as on a command line, without secrets.
+    /// The options that the user set, formatted as a command line with secrets hidden.
     pub given: String,
     /// Warnings about the options. The caller logs them once logging is set up.
     pub notices: Vec<String>,
@@ -133,9 +133,9 @@ pub struct Config {
 /// How much history automatic compaction keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// The revisions that are younger than this.
+    /// Keep the revisions that are younger than this.
     Periodic(Duration),
-    /// This many revisions.
+    /// Keep this many revisions.
     Revision(i64),
 }
 
@@ -322,7 +322,8 @@ fn watch_progress_interval(values: &FlagValues, notices: &mut Vec<String>) -> Du
     interval.max(MIN_PROGRESS_INTERVAL)
 }
 
-/// A retention without a unit counts hours or revisions, depending on the mode.
+/// Reads the auto-compaction options. A retention without a unit means hours in periodic mode, and
+/// revisions in revision mode.
 fn auto_compaction(values: &FlagValues) -> Result<Option<AutoCompaction>, ConfigError> {
     let mode = values.get(flags::AUTO_COMPACTION_MODE);
     let text = values.get(flags::AUTO_COMPACTION_RETENTION);

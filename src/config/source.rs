@@ -123,8 +123,8 @@ impl FlagValues {
         Ok(values)
     }
 
-    /// Moves the value of each renamed flag to its new name, unless that is set too. Returns the
-    /// old flags that have become feature gates, as `Name=bool,` for each.
+    /// Moves the value of each renamed flag to the new flag, unless the new flag is also set. Old
+    /// flags that have become feature gates are returned in the syntax of `--feature-gates`.
     pub(super) fn take_old_names(&mut self, notices: &mut Vec<String>) -> String {
         let mut gates = String::new();
         for flag in FLAGS {
@@ -144,7 +144,7 @@ impl FlagValues {
         gates
     }
 
-    /// The given value of an option, or its default.
+    /// Returns the option's value, or its default if the option was not set.
     pub(super) fn get<T: Typed>(&self, Key { flag, .. }: Key<T>) -> T {
         let default = || flag.kind.parse(flag.default).expect("defaults are valid");
         let value = self.given.get(flag.name).cloned().unwrap_or_else(default);

@@ -187,7 +187,7 @@ fn malformed_command_lines_show_the_usage() {
     ] {
         assert_eq!(parse(args), Err(ConfigError::Usage(text.to_owned())));
     }
-    // A positional argument gives exit code 1 instead.
+    // A positional argument is not a usage error, so it gives exit code 1 instead of 2.
     for args in ["serve", "--unsafe-no-fsync true", "-", "-- x"] {
         let last = args.rsplit(' ').next().unwrap();
         assert_eq!(
@@ -492,7 +492,7 @@ fn a_file_replaces_flags_and_variables() {
     assert_eq!(file("").unwrap().name, "default");
 }
 
-/// etcd's YAML library accepts these too.
+/// etcd's YAML library accepts such files too.
 #[test]
 fn files_may_have_a_byte_order_mark_and_keys_in_any_case() {
     let config = file("\u{feff}Name: a\nMAX-txn-ops: 7\nmax-request-bytes: 9\n").unwrap();

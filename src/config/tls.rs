@@ -1,8 +1,8 @@
 //! Converts the TLS options into settings for listeners and peer connections.
 //!
-//! With `--auto-tls` or `--peer-auto-tls`, the settings name the files that `node` will generate.
-//! As in etcd, such a port does not require client certificates (server/embed/config.go,
-//! `ClientSelfCert`).
+//! With `--auto-tls` or `--peer-auto-tls`, the settings point to certificate files that `node` will
+//! generate. As in etcd, a port with a generated certificate does not require client certificates
+//! (server/embed/config.go, `ClientSelfCert`).
 
 use std::path::Path;
 

@@ -238,7 +238,7 @@ fn part_nanos(number: &str, unit: &str) -> Option<i64> {
     if fraction.contains('.') {
         return None;
     }
-    // Further digits are worth less than a nanosecond, even if the unit is hours.
+    // Digits after the 18th amount to less than a nanosecond, even if the unit is hours.
     let fraction = &fraction[..fraction.len().min(18)];
     let scale = 10_i128.pow(fraction.len() as u32);
     let scaled: i128 = format!("{whole}{fraction}").parse().ok()?;

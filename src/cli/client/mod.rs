@@ -128,13 +128,13 @@ impl ClientOptions {
         });
         let token = HeaderValue::try_from(answer.await?.into_inner().token);
         let token = token.map_err(|error| error.to_string())?;
-        // Reconnect, because a connection's headers are fixed when it is dialed.
+        // Reconnect to send the token, because headers cannot be added to an open connection.
         let headers = HeaderMap::from_iter([(HeaderName::from_static("token"), token)]);
         let dialed = dialer.dial(url, headers).await;
         while_connected(dialed.map_err(|error| error.to_string())?, work).await
     }
 
-    /// Name and password.
+    /// Returns the user name and password, if a user is configured.
     fn credentials(&self) -> Result<Option<(String, String)>, String> {
         let Some(user) = &self.user else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! `quota`: sets, lists and removes the limits of prefixes on a running cluster.
+//! `quota`: sets, lists and removes prefix quotas on a running cluster.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -45,7 +45,7 @@ pub(in crate::cli) enum QuotaTool {
 }
 
 impl QuotaTool {
-    /// Returns the text to print.
+    /// Runs the subcommand and returns the text to print.
     pub(in crate::cli) fn run(self, is_json: bool) -> Result<String, Failure> {
         let ok = if is_json { "{}\n" } else { "OK\n" };
         match self {
@@ -80,7 +80,7 @@ impl QuotaTool {
     }
 }
 
-/// One line for each quota.
+/// Formats the quotas as JSON, or as a table with one line per quota.
 pub(in crate::cli) fn quota_table(quotas: Vec<QuotaStatus>, is_json: bool) -> String {
     let line = |[keys, max_keys, bytes, max_bytes, prefix]: [String; 5]| {
         format!("{keys:>10} {max_keys:>10} {bytes:>10} {max_bytes:>10}  {prefix}\n")

@@ -26,7 +26,7 @@ use crate::undo::{Repair, RepairOutcome, Undo, UndoTarget, UndoTotals};
 /// Keys per page. This is low because a value can exceed a megabyte.
 const PAGE_KEYS: i64 = 200;
 
-/// Below etcd's default limits of 128 operations and 1.5 MB.
+/// Limits for one transaction. They are below etcd's defaults of 128 operations and 1.5 MB.
 const TXN_OPS: usize = 100;
 const TXN_BYTES: usize = 500_000;
 
@@ -69,7 +69,7 @@ impl RestoreRangeOptions {
         let prefix = Bytes::from(self.prefix.clone().into_vec());
         let mut then = Pages::new(prefix.clone(), self.revision);
         then.fill(&mut kv).await?;
-        // Pin the current state to one revision too.
+        // Read the current keys at a fixed revision too, so that all pages are consistent.
         let mut now = Pages::new(prefix, then.store_revision);
         loop {
             then.fill(&mut kv).await?;
@@ -132,7 +132,7 @@ impl UndoTarget for RemoteTarget<'_> {
         Ok(response.map_err(status_text)?.into_inner().ttl >= 0)
     }
 
-    /// Prints each result immediately, because the connection may break before the end.
+    /// Prints each key's outcome immediately, because the connection may break partway through.
     fn report(&mut self, key: &[u8], outcome: RepairOutcome) {
         let (action, reason) = match outcome {
             RepairOutcome::Put => ("put", ""),

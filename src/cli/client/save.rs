@@ -27,7 +27,7 @@ pub(in crate::cli) struct SaveOptions {
 }
 
 impl SaveOptions {
-    /// Returns the text to print.
+    /// Saves the snapshot and returns the text to print.
     pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
         let [path] = self.path.files.as_slice() else {
             let text = "snapshot save expects one argument <filename>";
@@ -90,7 +90,7 @@ async fn fetch(mut client: MaintenanceClient<Link>, file: File) -> Result<String
     let (mut hasher, mut version) = (Sha256::new(), String::new());
     let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
     while let Some(piece) = pieces.message().await.map_err(status_text)? {
-        // Hash one message behind, because the last message is the checksum itself.
+        // Hash each message only when the next arrives, because the last one is the checksum.
         hasher.update(&last);
         file.write_all(&piece.blob).map_err(write_error)?;
         saved_bytes += piece.blob.len() as u64;

@@ -25,7 +25,7 @@ use crate::config::parse_duration;
 use crate::proto::client::space::space_client::SpaceClient;
 use crate::proto::client::space::{ChildrenRequest, Growth, Usage, UsageRequest};
 
-/// These bound the server's work for one refresh, however many keys a level has.
+/// These limits bound the server's work for one refresh, even if a prefix has very many children.
 const PAGE_CHILDREN: i64 = 500;
 const MAX_CHILDREN: usize = 5000;
 const MAX_REQUESTS: usize = 200;
@@ -86,7 +86,7 @@ struct Line {
 }
 
 impl TopOptions {
-    /// Returns the text to print. In a terminal it runs until it is interrupted.
+    /// Returns the table to print. On a terminal, keeps refreshing it until interrupted instead.
     pub(in crate::cli) fn run(&self, is_json: bool) -> Result<String, Failure> {
         let is_live = !self.once && !is_json && std::io::stdout().is_terminal();
         self.client.run(async |link| {
@@ -115,7 +115,8 @@ impl TopOptions {
         };
         let total = client.usage(request).await?.into_inner();
         let mut lines = vec![Line::new(&root, total.usage, total.growth)];
-        // The pages still to read. The prefix with the most unlisted bytes is read first.
+        // The pages still to request. Each page's priority is its prefix's size minus the children
+        // that were already listed, so the largest remainder is read first.
         let mut pages = BinaryHeap::new();
         pages.extend((self.depth > 0).then(|| (lines[0].size(), root, Bytes::new(), self.depth)));
         let mut requests = 0;

@@ -98,8 +98,8 @@ async fn check_tls(
     // the listen address.
     match get_tls(url, ClientTls::new(key_pair.or(own), Trust::Anybody)).await {
         Ok(status) => verdict(url, status),
-        // The member's own certificate may not be valid as a client certificate. The check passes
-        // anyway, because a member handles TLS handshakes only once it serves clients.
+        // The member may reject its own certificate when we present it as a client. That still
+        // counts as healthy, because a member answers TLS handshakes only once it serves clients.
         Err(
             DialError::Http { .. }
             | DialError::Tls {
@@ -123,7 +123,7 @@ async fn get_tls(url: &Url, tls: ClientTls) -> Result<StatusCode, DialError> {
         ping_timeout: TIME_LIMIT,
     });
     let (mut link, connection) = dialer.dial(url, HeaderMap::new()).await?;
-    // If the connection breaks, the request reports it.
+    // Ignore this task's result: a broken connection also fails the request below.
     tokio::spawn(connection);
     let mut request = Request::new(Empty::<Bytes>::new());
     *request.uri_mut() = Uri::from_static("/health");

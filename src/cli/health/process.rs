@@ -29,7 +29,7 @@ impl Process {
     /// The processes in our own cgroup. This excludes any visible processes of other containers.
     pub(super) fn in_container() -> io::Result<Vec<Process>> {
         let own_group = fs::read("/proc/self/cgroup")?;
-        // A process may exit while it is read. It is skipped then.
+        // Skip any process that exits while we read its files.
         let processes = fs::read_dir("/proc")?.filter_map(|entry| {
             let pid = entry.ok()?.file_name().to_str()?.parse().ok()?;
             let group = fs::read(format!("/proc/{pid}/cgroup")).ok()?;
@@ -61,7 +61,8 @@ impl Process {
         let environment = env::set_current_dir(format!("/proc/{pid}/cwd"))
             .and_then(|()| read_list(&format!("/proc/{pid}/environ")))
             .or_else(|error| match error.kind() {
-                // The member runs as another user. Use our own copy of the container's environment.
+                // We cannot read the environment of a member that runs as another user. Use our
+                // own, which comes from the same container.
                 ErrorKind::PermissionDenied => read_list("/proc/self/environ"),
                 _ => Err(error),
             })

@@ -1,7 +1,7 @@
-//! `inspect`: shows the contents of a snapshot file or an unused data directory.
+//! `inspect`: shows the contents of a snapshot file, or of a stopped server's data directory.
 //!
-//! Every view scans the history through [`InspectSource::visit`], so a directory and its snapshot give
-//! the same output. Keys are kept in memory, but values are not. Nothing is written.
+//! Every subcommand scans the history through [`InspectSource::visit`], so a directory and its
+//! snapshot give the same output. Keys are kept in memory, but values are not. Nothing is written.
 
 mod source;
 

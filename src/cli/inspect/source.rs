@@ -71,7 +71,7 @@ impl InspectSource {
         })
     }
 
-    /// Replaces 0 with the current revision.
+    /// Returns `revision`, or the current revision if `revision` is 0.
     pub(super) fn or_last(&self, revision: i64) -> i64 {
         match revision {
             0 => self.revision(),
@@ -89,7 +89,8 @@ impl InspectSource {
         Ok(())
     }
 
-    /// Visits the changes that etcd would still hold, in the order of revisions.
+    /// Visits the changes in revision order, except those that etcd's compaction would have
+    /// removed.
     pub(super) fn visit(&self, mut visit: impl FnMut(&FoundChange<'_>)) -> Result<(), Failure> {
         match self {
             InspectSource::Directory { store, .. } => store.changes()?.visit(|change| {
