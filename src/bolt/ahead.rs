@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 /// The maximum read-ahead in bytes. Larger reads are not faster.
 const MAX_AHEAD: usize = 256 << 10;
 
-/// Doubles the read-ahead with each sequential read, and resets it after a jump.
+/// A file reader whose read-ahead doubles with each sequential read and resets after a seek.
 #[derive(Debug)]
 pub struct ReadAhead<'f> {
     file: &'f File,

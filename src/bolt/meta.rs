@@ -5,21 +5,21 @@ use super::page::{HEAD_LEN, PageKind, head, u32_at, u64_at};
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// Length of a meta's content, and of the part that its checksum covers.
+/// The length of a meta page's content, and the length of the part that the checksum covers.
 const LEN: usize = 64;
 const CHECKED_LEN: usize = 56;
 
-/// The bytes to read at the start of a meta page.
+/// How many bytes of a meta page must be read: the page header and the content.
 pub(super) const SPAN: usize = HEAD_LEN + LEN;
 
 /// The content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_size: u32,
-    /// The root page of the list of buckets.
+    /// The root page of the tree that lists the buckets.
     pub(super) root: u64,
     pub(super) free_list: u64,
-    /// One more than the last page in use.
+    /// The id of the last page in use, plus one.
     pub(super) pages: u64,
     pub(super) transaction: u64,
 }

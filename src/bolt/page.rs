@@ -15,12 +15,12 @@ pub(super) enum PageKind {
 
 /// Length of a page header.
 pub(super) const HEAD_LEN: usize = 16;
-/// Length of an element, in a leaf and in a branch.
+/// The length of an element, which is the same in leaf and branch pages.
 pub(super) const ELEMENT_LEN: usize = 16;
-/// An element of a leaf with this flag is a bucket.
+/// The flag that marks a leaf element as a bucket.
 pub(super) const IS_BUCKET: u32 = 1;
 
-/// Encodes the header of a page that continues over `overflow` more pages.
+/// Encodes a page header. `overflow` is the number of extra pages that the content occupies.
 pub(super) fn head(id: u64, kind: PageKind, count: u16, overflow: u32) -> [u8; HEAD_LEN] {
     let mut head = [0; HEAD_LEN];
     head[..8].copy_from_slice(&id.to_le_bytes());

@@ -1,8 +1,8 @@
 //! Reads an untrusted bbolt file.
 //!
 //! Any input yields either data or an [`enum@Error`]. Lengths are bounds-checked, cycles between
-//! pages are detected, and keys must ascend. Only a snapshot's trailing checksum can detect a
-//! changed value.
+//! pages are detected, and keys must ascend. Damage inside a value is not detected here. The
+//! checksum at the end of a snapshot file detects it.
 
 use super::ahead::ReadAhead;
 use super::meta::{self, Meta};
@@ -130,7 +130,7 @@ pub struct Cursor<'a> {
     path: Vec<(Page, usize)>,
     /// The bucket's root. The first call of `advance` takes it.
     root: Option<Root>,
-    /// One bit for each page of the file.
+    /// One bit for each page of the file, set once this cursor has read the page.
     visited: Vec<u64>,
     last_key: Vec<u8>,
 }
@@ -182,7 +182,7 @@ impl<'a> Cursor<'a> {
         Ok(Some((page.id, entry)))
     }
 
-    /// Moves to a leaf with elements left. False at the end of the bucket.
+    /// Moves to the next leaf that has unread elements. Returns false at the end of the bucket.
     fn descend(&mut self) -> Result<bool, Error> {
         while let Some((page, next)) = self.path.last_mut() {
             let is_leaf = page.is_leaf()?;
@@ -199,7 +199,7 @@ impl<'a> Cursor<'a> {
                 return Err(damaged(child, "the tree is too deep"));
             }
             let page = self.read_page(child)?;
-            // Only the root page of an empty bucket may be empty.
+            // A child page is never empty. Only a bucket's root page can be.
             if page.count() == 0 {
                 return Err(damaged(child, "it is empty"));
             }

@@ -57,7 +57,7 @@ fn read(file: &File) -> Result<BTreeMap<Vec<u8>, Pairs>, Error> {
         .collect()
 }
 
-/// Includes buckets of several pages, and values that need overflow pages.
+/// Generates random buckets. Some span several pages, and some values need overflow pages.
 fn any_buckets() -> impl Strategy<Value = BTreeMap<Vec<u8>, Pairs>> {
     let key = vec(any::<u8>(), 1..300);
     let value = prop_oneof![
@@ -98,7 +98,7 @@ proptest! {
         let file = write(&buckets);
         let len = file.metadata().unwrap().len() as usize;
         for (at, byte) in changes {
-            // Most bytes are values, so also damage the structure at the start of the page.
+            // A random offset usually hits a value, so also damage the start of its page.
             let at = at.index(len);
             for at in [at, at / 4096 * 4096 + at % 64] {
                 file.write_all_at(&[byte], at as u64).unwrap();

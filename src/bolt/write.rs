@@ -1,4 +1,4 @@
-//! Writes a database file from its first byte to its last.
+//! Writes a bbolt file sequentially, without seeking.
 //!
 //! Buckets are written one after another, each in key order, so only one page for each
 //! level of the tree is in memory. The meta pages at the start of the file contain its
@@ -9,7 +9,7 @@ use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, PageKind, head};
 use std::io::{self, Write};
 
-/// bbolt's page size on nearly all machines. bbolt can read the file on the other machines too.
+/// bbolt's page size on nearly all machines. Machines with another page size can read the file too.
 const PAGE_SIZE: usize = 4096;
 
 static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
@@ -51,14 +51,14 @@ impl BoltWriter<io::Sink> {
         BoltWriter::new(io::sink(), Layout::default()).expect("a sink cannot fail")
     }
 
-    /// Like [`BoltWriter::put`], with only the length of the value.
+    /// Like [`BoltWriter::put`], but takes the value's length instead of the value.
     pub fn reserve(&mut self, key: &[u8], value_len: usize) -> io::Result<()> {
         self.put_key(0, key, value_len)
     }
 }
 
 impl<F: Write> BoltWriter<F> {
-    /// Begins a file with the layout from a dry run over the same pairs.
+    /// Begins a file. `layout` must come from a dry run over the pairs that will be written.
     pub fn new(mut file: F, layout: Layout) -> io::Result<BoltWriter<F>> {
         for id in 0..2 {
             let meta = Meta {
@@ -91,7 +91,7 @@ impl<F: Write> BoltWriter<F> {
         Ok(())
     }
 
-    /// Names and ends the current bucket. Further pairs go into a new one.
+    /// Ends the current bucket and gives it its name. Later pairs go into a new bucket.
     pub fn end_bucket(&mut self, name: &[u8]) -> io::Result<()> {
         let root = self.end_tree()?;
         self.buckets.push((name.to_vec(), root));
@@ -145,7 +145,7 @@ impl<F: Write> BoltWriter<F> {
         Ok(root)
     }
 
-    /// Writes the page of a level and adds it to the branch above.
+    /// Writes the open page at `level`, and adds a pointer to it to the parent branch page.
     fn end_page(&mut self, level: usize) -> io::Result<()> {
         let id = self.write_page(level)?;
         if self.levels.len() == level + 1 {
@@ -162,7 +162,7 @@ impl<F: Write> BoltWriter<F> {
         Ok(())
     }
 
-    /// Writes the page of a level with its overflow pages, empties it, and returns its id.
+    /// Writes the open page at `level` with its overflow pages, clears it, and returns its page id.
     fn write_page(&mut self, level: usize) -> io::Result<u64> {
         let kind = match level {
             0 => PageKind::Leaf,
@@ -171,7 +171,7 @@ impl<F: Write> BoltWriter<F> {
         let (file, page) = (&mut self.file, &mut self.levels[level]);
         let (id, len, count) = (self.next_page, page.len(), page.elements.len());
         let pages = len.div_ceil(PAGE_SIZE);
-        // In the file, an element gives the offset of its key relative to itself.
+        // In the file, a key's offset is relative to the start of the key's element.
         for (index, element) in page.elements.iter_mut().enumerate() {
             let offset = &mut element[usize::from(kind == PageKind::Leaf)];
             let to_data = ((count - index) * ELEMENT_LEN) as u32;
@@ -194,7 +194,7 @@ impl<F: Write> BoltWriter<F> {
 /// A page that is being filled.
 #[derive(Default)]
 struct OpenPage {
-    /// Four little-endian words each. Key offsets are relative to the start of `data`.
+    /// Each element is four little-endian words. Key offsets are relative to the start of `data`.
     elements: Vec<[[u8; 4]; 4]>,
     /// Keys and values.
     data: Vec<u8>,

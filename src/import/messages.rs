@@ -83,8 +83,8 @@ pub(super) enum EtcdRequest {
     DowngradeTest(()),
 }
 
-/// `etcdserverpb.Request` of the v2 API, which etcd 3.4 and 3.5 log without an envelope.
-/// A [`RaftRequest`] also decodes as this message, with an empty method.
+/// `etcdserverpb.Request` of the v2 API. etcd 3.4 and 3.5 write it directly to the raft log, with
+/// no wrapper message. Decoding a [`RaftRequest`] as this type succeeds and gives an empty method.
 #[derive(Message)]
 pub(super) struct Outline {
     #[prost(bytes = "bytes", tag = "2")]
@@ -124,7 +124,7 @@ pub(super) struct DowngradeInfo {
     pub(super) version: String,
 }
 
-/// `raftpb.ConfChange`. raft-rs uses the same field numbers, but other numbers for kinds.
+/// `raftpb.ConfChange`. raft-rs has the same field numbers, but different values for the type enum.
 #[derive(Message)]
 pub(super) struct ConfChange {
     #[prost(int32, tag = "2")]

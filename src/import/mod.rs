@@ -14,7 +14,7 @@
 //! The members of a cluster stop at different indexes. The same entry may be applied by etcd on
 //! one member and by stele on another, so [`translate`] must preserve its effect.
 //!
-//! The import only reads etcd's files. [`Replacement`] swaps in the new ones at the end.
+//! The import does not modify etcd's files. At the end, [`Replacement`] swaps in stele's files.
 
 mod messages;
 mod source;
@@ -139,9 +139,9 @@ fn convert(
     Ok(())
 }
 
-/// How many entries the import applies itself: those up to the last committed membership
-/// change. Consensus needs a state that lists this member, and etcd adds even the initial
-/// members through log entries.
+/// How many entries the import applies itself: those up to the last committed membership change.
+/// Consensus can start only if the state lists this member, and the entry that adds it may not be
+/// applied yet. etcd adds even the initial members through log entries.
 fn applied_in_import(tail: &Tail) -> usize {
     let last_change = tail.entries.iter().rposition(|entry| {
         entry.entry_type != EntryType::EntryNormal && entry.index <= tail.hard_state.commit
@@ -164,7 +164,7 @@ fn write_cluster(
         cluster.applied = source.tail.base;
     }
     cluster.write(engine, source.identity)?;
-    // Opening the machine counts all keys, so it is avoided where possible.
+    // Open the machine only if there are entries to apply, because opening it counts all keys.
     if !source.member_changes.is_empty() || !entries.is_empty() {
         let (mut machine, _) = Machine::open(engine.clone())?;
         for entry in source.member_changes.iter().chain(entries) {

@@ -26,17 +26,17 @@ pub(super) struct EtcdData {
     _log: wal::WalReader,
 }
 
-/// The part of the log that is not in the database.
+/// The entries of etcd's log that have not been applied to its database.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// Index and term of the last entry in the database.
+    /// The index and term of the last entry that was applied to the database.
     pub(super) base: (u64, u64),
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
 }
 
 impl EtcdData {
-    /// Returns `None` for the empty database that a failed first start of etcd leaves.
+    /// Reads etcd's files. Returns `None` if the database is empty, as after a failed first start.
     pub(super) fn read(files: &Replacement<'_>) -> Result<Option<EtcdData>, ImportError> {
         let (snap_dir, wal_dir) = (files.old_snap_dir(), files.old_wal_dir());
         let opened = SnapshotFile::of_locked(files.old_database());
@@ -53,8 +53,8 @@ impl EtcdData {
         let log = wal::WalReader::open(wal_dir)?;
         let (mut database, mut rows) = read_database(&snap_dir.join("db"), opened)?;
         let mut contents = log.read(rows.cluster.applied.0)?;
-        // etcd logs a snapshot from the leader before it renames the received database. If etcd
-        // stopped between these steps, read the received file.
+        // When etcd receives a snapshot, it first records it in the log and then renames the
+        // received database into place. If etcd stopped in between, read the received file.
         if let Some(&(index, _)) = contents.snapshots.last() {
             let received = snap_dir.join(format!("{index:016x}.snap.db"));
             if index > rows.cluster.applied.0 && received.exists() {
@@ -66,7 +66,8 @@ impl EtcdData {
             .map_err(|problem| unfit(wal_dir, problem))?;
 
         let (mut cluster, mut member_changes) = (rows.cluster, Vec::new());
-        // Before 3.6 the database may list removed members and miss promotions.
+        // Before etcd 3.6, the database may still list removed members, or show promoted members as
+        // learners. So rebuild the membership from the v2 store and the log.
         if rows.storage_version.is_none() {
             let earlier = v2_store::newest(&snap_dir, tail.base.0)?;
             let range = earlier.applied.0 + 1..=tail.base.0;
@@ -127,7 +128,8 @@ fn read_database(
 }
 
 impl Tail {
-    /// Takes the entries after the database's index. Before etcd 3.5, `stored_term` is 0.
+    /// Collects the entries after the database's applied index. `stored_term` is the database's
+    /// applied term, which is 0 before etcd 3.5.
     pub(super) fn after(
         (index, stored_term): (u64, u64),
         log: wal::LogContents,
@@ -147,8 +149,8 @@ impl Tail {
         let term = match logged_term {
             Some(term) if index <= hard_state.commit || term >= stored_term => term,
             None if stored_term > 0 && !entries.is_empty() => stored_term,
-            // A follower may apply entries before it has saved them. Its log then ends
-            // earlier, or with entries of a deposed leader.
+            // An etcd follower may apply entries before it has persisted them. Its log then ends
+            // before the applied index, or ends with stale entries from a deposed leader.
             _ if stored_term > 0 => {
                 warn!(
                     index,
@@ -181,7 +183,8 @@ impl Tail {
             ));
         }
         hard_state.commit = hard_state.commit.max(index);
-        // This member has not voted in the later term, because etcd saves a vote before sending it.
+        // If the saved term is behind the last entry's term, raise it. This member cannot have
+        // voted in that newer term, because etcd persists a vote before sending it.
         if hard_state.term < last.1 {
             (hard_state.term, hard_state.vote) = (last.1, 0);
         }

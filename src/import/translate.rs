@@ -20,7 +20,8 @@ use crate::wal::{Entry, EntryType};
 
 type Translated<T> = Result<T, Box<dyn Error>>;
 
-/// Options that etcd uses when it applies an entry, but stele uses before it proposes one.
+/// The options needed for translation. etcd uses them at apply time, but stele uses them at
+/// proposal time, so their effect must be part of the translated entry.
 #[derive(Debug, Clone)]
 pub struct Translator {
     pub min_ttl_seconds: i64,
@@ -63,8 +64,8 @@ impl Translator {
             problem: problem.to_string(),
         })?;
         Ok(body.map(|body| {
-            // etcd checks permissions for these requests when it applies them. It has checked all
-            // other requests before proposing them.
+            // etcd checks the permissions for these requests at apply time, so stele must too. All
+            // other requests were checked before they were proposed.
             let is_checked = matches!(
                 body,
                 Body::Put(_)
@@ -122,7 +123,8 @@ impl Translator {
                 Body::LeaseGrant(request)
             }
             EtcdRequest::LeaseRevoke(request) => Body::LeaseRevoke(request),
-            // etcd accepts every checkpoint, in the order of the log.
+            // etcd applies every lease checkpoint. Use the entry's own term and index, so that
+            // stele never ignores one as stale.
             EtcdRequest::LeaseCheckpoint(request) => Body::LeaseCheckpoint(LeaseCheckpoints {
                 term: entry.term,
                 sequence: entry.index,
@@ -214,7 +216,7 @@ pub(super) fn is_about_members(entry: &Entry) -> bool {
         || Outline::decode(entry.data.clone()).is_ok_and(is_publish)
 }
 
-/// The only v2 request with an effect sets a member's name and client URLs.
+/// Translates a v2 request. The only kind that has an effect sets a member's name and client URLs.
 fn v2_request(request: &Outline) -> Translated<Option<Body>> {
     let id = request.v2_path.strip_prefix(b"/0/members/");
     let Some(id) = id.and_then(|rest| rest.strip_suffix(b"/attributes")) else {

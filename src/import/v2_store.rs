@@ -54,7 +54,7 @@ fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Err
         ..ImportedCluster::default()
     };
     for (id, node) in root.below(&["0", "members"]) {
-        // `raftAttributes` and `attributes` each hold a part of the member.
+        // A member's fields are split between the nodes `raftAttributes` and `attributes`.
         let mut fields = Map::new();
         for (_, part) in node.below(&[]) {
             fields.append(&mut serde_json::from_str(&part.value)?);
@@ -62,7 +62,8 @@ fn read(path: &Path, applied: (u64, u64)) -> Result<ImportedCluster, Box<dyn Err
         let id = u64::from_str_radix(id, 16)?;
         cluster.members.push(Member {
             id,
-            // Use raft's list of learners. etcd clears the JSON flag when a learner's URLs change.
+            // Use raft's list of learners. The JSON flag is unreliable, because etcd clears it when
+            // a learner's URLs change.
             is_learner: snapshot.metadata.conf_state.learners.contains(&id),
             ..JsonMember::deserialize(Value::Object(fields))?.into()
         });

@@ -7,7 +7,7 @@ use crate::machine::version::Version;
 
 #[derive(Debug, Default)]
 pub struct ClusterRows {
-    /// Its applied term is 0 if the database is older than etcd 3.5.
+    /// The membership and the applied index and term. The term is 0 before etcd 3.5.
     pub cluster: ImportedCluster,
     /// Missing before etcd 3.6.
     pub storage_version: Option<Version>,

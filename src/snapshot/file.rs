@@ -42,10 +42,12 @@ pub enum FileError {
 /// The result of parsing one row. [`visit_rows`] adds the bucket and the key to an error.
 pub(super) type RowResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-/// The highest revision accepted. No real store reaches it, and it leaves a margin for additions.
+/// The highest revision accepted. No real store reaches it, and it leaves a margin against
+/// overflow.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// Larger than any request, and small enough that two records fit into one row of our log column.
+/// The largest record accepted. It exceeds any request, yet two such records still fit into one row
+/// of the store's log column.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 
 /// The length of the SHA-256 checksum at the end of a saved snapshot.
@@ -78,12 +80,12 @@ impl SnapshotFile {
     /// Opens a file and reads all of it. A checksum, if present, must match.
     pub fn open(path: &Path, needs_checksum: bool) -> Result<SnapshotFile, FileError> {
         let file = File::open(path)?;
-        // A database's size is a multiple of 512, so a remainder of this length is the checksum.
+        // A database's size is a multiple of 512, so 32 extra bytes must be the checksum.
         let has_checksum = file.metadata()?.len() % 512 == CHECKSUM_LEN as u64;
         if needs_checksum && !has_checksum {
             return Err(FileError::NoChecksum);
         }
-        // Take the same lock as bbolt. A file system without locks is accepted.
+        // Take the same lock as bbolt. Continue without it if the file system has no locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
             return Err(FileError::InUse);
         }
@@ -111,12 +113,12 @@ impl SnapshotFile {
         })
     }
 
-    /// Reads the history once more, to count the keys.
+    /// Returns the file's status. This reads the whole history again to count the keys.
     pub fn status(&self) -> Result<SnapshotStatus, FileError> {
         Ok(SnapshotStatus {
             hash: self.survey.hash,
             revision: self.survey.revision,
-            // The row of `--bump-revision` counts as a key, as in etcdutl.
+            // As in etcdutl, the empty row that `--bump-revision` writes counts as a key.
             keys: self.newest_puts(i64::MAX)?.count(),
             bytes: self.reader.byte_size(),
             version: self.survey.version.clone(),
@@ -128,17 +130,18 @@ impl SnapshotFile {
         self.survey.changes
     }
 
-    /// The store's revision. It can be higher than that of the last change, if a compaction has
-    /// removed everything or a restore has raised it.
+    /// The store's revision. It can be higher than the revision of the last change, after a
+    /// compaction that removed all changes or a restore with `--bump-revision`.
     pub fn revision(&self) -> i64 {
         self.survey.revision.max(self.compacted_revision()).max(1)
     }
 
-    /// The compacted revision, or -1 if there is none. As in etcd, an unfinished compaction counts.
-    /// If the history has a gap after that revision, returns the last missing revision instead.
+    /// The compacted revision, or -1 if there is none. As in etcd, this includes a compaction that
+    /// has not finished. If later revisions are missing from the file, returns the highest missing
+    /// one.
     pub fn compacted_revision(&self) -> i64 {
         let compacted = self.survey.compacted.unwrap_or(-1);
-        // Revision 1 is the empty store, which has no row.
+        // Revision 1 is the empty store and never has a row, so it does not count as missing.
         match self.survey.last_missing {
             missing if missing > compacted.max(1) => missing,
             _ => compacted,
@@ -217,7 +220,7 @@ struct Survey {
     revision: i64,
     /// The position of the last change within its revision.
     sub: u32,
-    /// The last revision of the newest gap in the history.
+    /// The highest revision that is missing from the history.
     last_missing: i64,
     /// The revision of the last compaction, finished or not.
     compacted: Option<i64>,
@@ -273,7 +276,8 @@ impl Survey {
         self.changes += 1;
         if main > self.revision + 1 {
             self.last_missing = main - 1;
-            // A gap means that the history so far is compacted, and has one change per key.
+            // A gap in the revisions means that the rows before it were compacted, so each of them
+            // belongs to a different key.
             self.keys_estimate = self.changes as usize;
         } else if is_tombstone {
             self.keys_estimate = self.keys_estimate.saturating_sub(1);

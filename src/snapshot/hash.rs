@@ -15,8 +15,8 @@ pub enum HashError {
     Revision(#[from] ReadError),
 }
 
-/// The hash at `revision`, or at the latest for 0. Reads the file twice and uses about 60 bytes of
-/// memory per key.
+/// Computes the hash up to `revision`; 0 means the latest revision. Reads the file twice and uses
+/// about 60 bytes of memory per key.
 pub fn hash_kv(file: &SnapshotFile, revision: i64) -> Result<HashKv, HashError> {
     let (last, compacted) = (file.revision(), file.compacted_revision());
     if revision > 0 && revision < compacted {

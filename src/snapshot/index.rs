@@ -11,15 +11,17 @@ use std::hash::{BuildHasher, RandomState};
 /// Maps each key to its last change, while the file is read in order. To save memory it stores only
 /// a hash of each key, and reads the key from the file to detect a collision.
 pub(super) struct LastChanges<'r> {
-    /// Reads previous changes. These are often adjacent, because clients update keys in cycles.
+    /// Reads each key's previous change from the file. Read-ahead helps, because clients often
+    /// update their keys in the same order each time.
     file: ReadAhead<'r>,
     hasher: RandomState,
     by_hash: FxHashMap<u64, ChangeLocation>,
-    /// The keys whose hash is taken by another key. Usually empty.
+    /// The keys whose hash collides with that of a key in `by_hash`. Usually empty.
     collisions: HashMap<Vec<u8>, ChangeLocation>,
     /// The revision that is being read.
     main: i64,
-    /// For each change in that revision: its offset, and the key's last put before the revision.
+    /// For each change in the revision being read: its file offset, and the last put of its key in
+    /// an earlier revision.
     in_revision: Vec<(u64, Option<ChangeLocation>)>,
     /// Buffers for the two fields of the [`Earlier`] that [`LastChanges::add`] returns.
     earlier: Vec<u8>,
@@ -59,7 +61,7 @@ impl ChangeLocation {
         Change::parse_again(key, record).map_err(|problem| row_error(schema::KEY, key, problem))
     }
 
-    /// Reads and fully parses the change. This is fast if the calls are in file order.
+    /// Reads and fully parses the change. This is fastest if changes are read in file order.
     pub(super) fn find<'b>(
         self,
         file: &'b mut ReadAhead<'_>,
@@ -106,7 +108,7 @@ impl<'r> LastChanges<'r> {
         };
         let earlier = previous.change(&self.earlier)?;
         let before = if earlier.main == self.main {
-            // This search is rare, because few transactions change a key twice (TXN-23).
+            // This linear search is rare, because few transactions change a key twice (TXN-23).
             let mut changes = self.in_revision.iter();
             let found = changes.find(|(offset, _)| *offset == previous.offset);
             found.and_then(|(_, before)| *before)
@@ -124,7 +126,8 @@ impl<'r> LastChanges<'r> {
         }))
     }
 
-    /// Records a key's last change. Returns the previous one, and reads it into `self.earlier`.
+    /// Records a key's latest change. Returns the location of the change that it replaces, and
+    /// reads that older change into `self.earlier`.
     fn replace(
         &mut self,
         key: &[u8],

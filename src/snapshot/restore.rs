@@ -42,8 +42,8 @@ pub struct Founding {
     pub identity: Identity,
     /// All members of the new cluster.
     pub members: Vec<Member>,
-    /// Added to the revision. Unless it is 0, all history is also compacted, so that clients which
-    /// have seen later revisions start over.
+    /// The amount to add to the store's revision. If it is not 0, all history is also compacted,
+    /// which makes clients reload any data that they cached after the snapshot was taken.
     pub raise_revision_by: i64,
 }
 
@@ -57,7 +57,7 @@ pub struct Restored {
 /// The number of lease rows in one write.
 const ROWS_PER_BATCH: usize = 10_000;
 
-/// The history's share of the progress bar. Loading the current keys takes the rest.
+/// The fraction of the progress bar for loading the history. Loading the live keys takes the rest.
 const HISTORY_PART: f64 = 0.8;
 
 /// The number of changes between two progress reports.
@@ -74,8 +74,8 @@ pub fn restore(
     let new = NewDataDir::begin(dir)?;
     let engine = Engine::open(&new.state_dir(), &Settings::default())?;
     let restored = load(file, &engine, dir, founding.raise_revision_by, report)?;
-    // Restore quotas outside `load`, which an import calls too. An import must ignore quotas: it
-    // replays writes that etcd has already accepted.
+    // Quotas are restored here and not in `load`, because an import also calls `load`. During an
+    // import, a quota could reject replayed writes that etcd has already accepted.
     let mut rows = Batch::new();
     for quota in quotas(file)? {
         put_quota(&mut rows, &quota);
@@ -139,15 +139,15 @@ pub fn load(
     Ok(Restored { revision, keys })
 }
 
-/// Whether the disk is too full to sort the keys on it. Such a sort needs little memory, but up to
-/// the file's size in disk space. The new state needs up to twice the file's size on top of that.
+/// Whether the disk lacks the space for an on-disk sort of the keys. That sort saves memory, but
+/// needs up to the snapshot's size on disk. The new state needs up to twice that size in addition.
 fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
     rustix::fs::statvfs(dir)
         .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 4 < file.reader.byte_size())
 }
 
-/// Visits each change with its predecessor. Returns the index of the last changes.
+/// Visits each change with its predecessor. Returns a map from each key to its last change.
 fn read_history<'f>(
     file: &'f SnapshotFile,
     mut visit: impl FnMut(&FoundChange<'_>, Option<Earlier<'_>>) -> Result<(), StorageError>,
@@ -178,7 +178,7 @@ fn read_history<'f>(
     Ok(index)
 }
 
-/// Whether two changes are adjacent. Watchers that read history rely on it having no gaps.
+/// Whether the second change directly follows the first. Watchers need a history without gaps.
 fn is_next((main, sub): (i64, u32), next: (i64, u32)) -> bool {
     match next.1 {
         0 => next.0 - 1 == main,
@@ -195,7 +195,7 @@ pub fn check(file: &SnapshotFile) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// The quotas of prefixes in the file.
+/// Reads the prefix quotas from the file.
 pub fn quotas(file: &SnapshotFile) -> Result<Vec<Quota>, FileError> {
     all_of(file, schema::QUOTAS)
 }

@@ -1,7 +1,7 @@
-//! Writes a store as etcd's database.
+//! Writes the store's contents to a file in etcd's database format.
 //!
 //! The file's header contains the file's size, so a dry run computes the size first. The dry run
-//! needs only the lengths of the records, so it reads neither large values nor the sorted records.
+//! needs only the length of each record, so it avoids reading large values.
 
 use super::schema::{self, JsonConfState, JsonMember, Lease};
 use crate::bolt::{BoltWriter, Layout};
@@ -35,10 +35,10 @@ impl From<StorageError> for SaveError {
 /// The number of rows between two calls of `go_on`.
 const ROWS_PER_STEP: u64 = 64;
 
-/// Calls `open` with the database's size in bytes, then writes the database to the returned output.
+/// Writes the database. `open` receives the database's size in bytes and returns the output.
 ///
-/// `go_on` is called regularly. It may sleep to leave the processor to clients, and
-/// returns false to end the work.
+/// `go_on` is called regularly. It may sleep to free the processor for client requests, or return
+/// false to cancel the snapshot.
 pub(super) fn save<F: Write>(
     changes: &Changes,
     open: impl FnOnce(u64) -> F,
@@ -74,7 +74,7 @@ pub(super) fn save<F: Write>(
 /// Rows by bucket and key.
 type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// Ends the bucket `key` and writes all others.
+/// Ends etcd's `key` bucket, then writes all other buckets and finishes the file.
 fn end_with<F: Write>(mut writer: BoltWriter<F>, buckets: &Buckets) -> io::Result<(F, Layout)> {
     writer.end_bucket(schema::KEY)?;
     let quotas = Some(schema::QUOTAS).filter(|name| buckets.contains_key(name));

@@ -82,7 +82,7 @@ pub struct JsonMember {
     name: String,
     #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
     client_urls: Vec<String>,
-    /// Set only in the context of a membership change.
+    /// Set only when this JSON is the `context` field of a raft configuration change.
     #[serde(rename = "isPromote", skip_serializing)]
     pub is_promote: bool,
 }

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 /// The size of a piece, as in etcd (MNT-24).
 const PIECE_BYTES: usize = 32 << 10;
 
-/// Pieces are handed over in bursts, so that the connection wakes once for several.
+/// Pieces are sent in bursts of this size, so that the connection's task wakes once per burst.
 const BURST_BYTES: usize = 8 * PIECE_BYTES;
 
 /// The next bytes of a snapshot.

@@ -84,7 +84,7 @@ impl Fixture {
         }
     }
 
-    /// Opens a restored file, and checks the numbers that the restore has reported.
+    /// Restores a snapshot, opens the result, and checks the reported revision and key count.
     fn restore(bytes: &[u8], raise_revision_by: i64) -> Option<Fixture> {
         let (root, restored) = try_restore(bytes, raise_revision_by)?;
         let fixture = Fixture::open(root);
@@ -93,7 +93,7 @@ impl Fixture {
         Some(fixture)
     }
 
-    /// A new member that has run these steps.
+    /// Creates a new store and runs `steps` on it.
     fn after(steps: &[Step]) -> Fixture {
         let mut fixture = Fixture::open(TempDir::new().unwrap());
         let member = Member {
@@ -229,7 +229,7 @@ struct View {
     attached: Vec<Vec<Bytes>>,
 }
 
-/// A user with a role, at an advanced auth revision.
+/// One user with one role, and an auth revision above the initial one.
 fn accounts() -> Accounts {
     let role = Role {
         name: "reader".into(),
@@ -367,7 +367,8 @@ proptest! {
     }
 }
 
-/// A compaction to revision 0 removes nothing, but clients can see it, so it must be saved.
+/// A compaction to revision 0 removes nothing, but clients can tell that it happened, so a snapshot
+/// must record it.
 #[test]
 fn a_compaction_of_nothing_survives() {
     let fixture = Fixture::after(&[Step::Put(0, 0, 0), Step::Put(0, 0, 0), Step::Compact(3)]);
@@ -409,8 +410,8 @@ fn flipped_bits_are_found() {
     }
 }
 
-/// Large values are stored separately. Compaction must also remove those that were overwritten
-/// before the snapshot.
+/// Large values are stored separately. After a restore, compaction must also remove the large
+/// values that were overwritten before the snapshot was taken.
 #[test]
 fn values_replaced_before_a_restore_are_removed() {
     let saved = Fixture::after(&[Step::Put(0, 9000, 0), Step::Put(0, 9000, 0)]).stream();
