@@ -118,7 +118,7 @@ fn generate(set: FileDescriptorSet, dir: &Path, side: Side) -> Result<(), Box<dy
                 builder.extern_path(format!(".{package}"), format!("crate::proto::{package}"));
         }
     }
-    // When a field has the wrong wire type, the codec uses the message's type name to look it up.
+    // The codec finds a message's descriptor by type name when a field has the wrong wire type.
     let mut config = prost_build::Config::new();
     config.enable_type_names();
     builder.compile_fds_with_config(set, config)?;

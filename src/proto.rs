@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 
 use prost_reflect::DescriptorPool;
 
-/// Includes one generated package from the named set.
+/// Includes one generated package. `$set` is its output folder, such as `server` or `client`.
 macro_rules! package {
     ($set:literal, $package:literal) => {
         include!(concat!(env!("OUT_DIR"), "/", $set, "/", $package, ".rs"));

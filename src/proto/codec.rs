@@ -25,7 +25,7 @@ pub const TOO_LARGE: &str = "trying to send message larger than max";
 /// Messages that are ready together are sent in frames of about this size (tonic's default).
 const FRAME_BYTES: usize = 32 << 10;
 
-/// Has no state, and serves as its own encoder and decoder.
+/// A stateless codec for tonic. The same type is also the encoder and the decoder.
 #[derive(Default)]
 pub struct Codec<Encode, Decode>(PhantomData<(Encode, Decode)>);
 
@@ -93,7 +93,8 @@ pub enum DecodeFailure {
 }
 
 impl From<DecodeError> for DecodeFailure {
-    /// Matches on the error text, as prost exposes nothing else. Tests in `rpc` fail if it changes.
+    /// Classifies the error by its text, because prost exposes no error kind. Tests in `rpc` fail
+    /// if prost changes the text.
     fn from(error: DecodeError) -> DecodeFailure {
         match error.to_string() {
             text if text.contains("recursion limit") => DecodeFailure::TooDeep,

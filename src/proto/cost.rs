@@ -1,4 +1,4 @@
-//! Estimates whether a request can be decoded on a thread that serves other calls.
+//! Estimates whether a request decodes quickly enough not to delay other calls on the same thread.
 //!
 //! Keys and values are not copied, so the time depends on the number of fields and not on
 //! the size. A put of 1 MB is quick; a transaction of a million empty operations is not.
@@ -21,7 +21,7 @@ enum Shape {
 pub fn is_quick_to_decode<M: Name>(encoded: &[u8]) -> bool {
     let mut fields_left = QUICK_FIELDS;
     match M::NAME {
-        // A field takes at least two bytes, so a message this short cannot have too many.
+        // A field takes at least two bytes, so this message has at most `QUICK_FIELDS` fields.
         _ if encoded.len() <= 2 * QUICK_FIELDS => true,
         "PutRequest" => count(encoded, Shape::Flat, &mut fields_left).is_some(),
         "TxnRequest" => count(encoded, Shape::Txn, &mut fields_left).is_some(),
