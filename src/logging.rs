@@ -44,7 +44,7 @@ pub struct LogSettings {
     pub level: Level,
     pub format: LogFormat,
     pub outputs: Vec<LogOutput>,
-    /// Applies to the single file in `outputs`.
+    /// How to rotate the log file. With rotation, `outputs` contains only one file.
     pub rotation: Option<Rotation>,
 }
 
@@ -139,7 +139,7 @@ fn subscriber(
         },
         outbox: outbox.map_err(OpenLogError::Thread)?,
     };
-    // Libraries log only warnings and errors, because their debug output would bury ours.
+    // Keep only warnings and errors from libraries, because their debug output would bury ours.
     let targets = Targets::new()
         .with_default(settings.level.min(Level::WARN))
         .with_target("stele", settings.level);
@@ -149,7 +149,7 @@ fn subscriber(
 fn open_file(path: &Path, rotation: Option<Rotation>) -> io::Result<Box<dyn Write + Send>> {
     Ok(match rotation {
         Some(rotation) => {
-            // etcd creates the directory only for a rotated log.
+            // As in etcd, a missing directory is created only if rotation is enabled.
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             Box::new(RotatingFile::open(path, rotation)?)
         }

@@ -4,7 +4,7 @@
 //! That is why some `*_total` metrics are gauges. Metrics that only stele has begin with `stele_`.
 //! Those of the v2 store, the gRPC proxy, Go's runtime and bbolt do not exist here.
 //!
-//! Each metric is a static with the same name, without `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
+//! Each metric has a static named after it, minus `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
 //! `etcd_server_has_leader`. The statics are global, so members in one test process share them.
 
 mod process;
@@ -41,7 +41,7 @@ macro_rules! metrics {
             $(LazyLock::force(&$name);)*
         }
 
-        /// Each row as the name of its static, its type and its definition.
+        /// For each metric: the name of its static, its type and its definition.
         const TABLE: &[(&str, &str, Spec)] =
             &[$((stringify!($name), stringify!($kind), $spec)),*];
     };

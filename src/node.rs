@@ -83,7 +83,7 @@ pub enum StartError {
     Consensus(#[from] consensus::ConsensusStartError),
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// The keys of `--auth-token` cannot be used.
+    /// The signing keys configured in `--auth-token` cannot be used.
     #[error(transparent)]
     Token(#[from] JwtError),
     #[error(
@@ -138,8 +138,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the data directory and serves. Returns once clients are served,
-    /// which in a cluster takes a majority of its members.
+    /// Opens the data directory and starts the node. Returns once the node serves clients, which
+    /// requires a majority of the members to be running.
     ///
     /// # Errors
     /// Fails if [`Node::open`] or [`Node::ready`] fails.
@@ -149,8 +149,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Opens the data directory and takes part in the cluster. Returns before
-    /// clients are served, see [`Node::ready`].
+    /// Opens the data directory and starts consensus. The node does not serve clients yet when this
+    /// returns; wait for that with [`Node::ready`].
     ///
     /// # Errors
     /// When a port, a certificate or the data directory cannot be used, or
@@ -167,8 +167,8 @@ impl Node {
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         let opened = founding::open(&config, data_dir).await?;
-        // Bind the peer port only after `founding::open`, in which founders query each other. A
-        // port that is bound but not yet served would make them wait for each other.
+        // Bind the peer port only after `founding::open`, in which the members of a new cluster
+        // query each other. A query to a bound but unserved port would hang instead of failing.
         let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
         let peer_ports = {
             let _there = peer_runtime.handle().enter();
@@ -247,7 +247,7 @@ impl Node {
         }
     }
 
-    /// The addresses that serve clients. A configured port 0 appears as the port the kernel chose.
+    /// The addresses that serve clients. If port 0 was configured, they have the actual port.
     pub fn client_addrs(&self) -> &[SocketAddr] {
         &self.client_addrs
     }
@@ -291,7 +291,7 @@ impl Node {
         } = self;
         listeners.shutdown.cancel();
         hub.close();
-        // Requests in flight still need the peers.
+        // Drain client requests before closing the peer connections, which the requests need.
         listeners.drain().await;
         chores.stop().await;
         // End snapshot transfers, because they keep the store open.
@@ -397,7 +397,7 @@ async fn lock_directory(config: &Config) -> Result<LockedDir, StartError> {
     tokio::task::spawn_blocking(opening).await?
 }
 
-/// Reads all certificates once, so that a start fails on a bad one.
+/// Reads all certificates once, so that an invalid certificate is detected at startup.
 fn check_tls(config: &Config) -> Result<(), TlsError> {
     for settings in [&config.tls, &config.peer_tls.listen].into_iter().flatten() {
         settings.check()?;

@@ -1,9 +1,9 @@
 //! Sends traces of calls to an OpenTelemetry collector (`--enable-distributed-tracing`).
 //!
-//! A sampled call becomes one span, with its steps as events. The client decides on
-//! sampling if it sends a `traceparent`. Otherwise the trace id decides, as in
-//! OpenTelemetry's libraries. Spans wait in a bounded queue for the [`export`] task. If the
-//! collector is too slow, new spans are dropped and counted.
+//! A sampled call becomes one span, with an event for each phase of the call. If the client sends a
+//! `traceparent` header, that header says whether to sample. Otherwise sampling depends on the
+//! trace id, as in OpenTelemetry's libraries. Spans wait in a bounded queue for the [`export`]
+//! task. If the collector is too slow, new spans are dropped and counted.
 //!
 //! If tracing is disabled, there is no [`Tracer`] and no overhead per call.
 
@@ -33,7 +33,7 @@ pub struct TraceSettings {
     pub service_name: String,
     /// Distinguishes members that have the same service name. May be empty.
     pub instance_id: String,
-    /// How many of a million calls without a `traceparent` are traced.
+    /// How many calls per million are traced. It applies to calls without a `traceparent` header.
     pub sampling_rate: u32,
 }
 
@@ -79,8 +79,8 @@ impl Tracer {
         })
     }
 
-    /// Ends a span with a gRPC code and queues it for export. Each step has a name and the time at
-    /// which it ended, counted from the start of the call.
+    /// Ends a span with a gRPC code and queues it for export. The steps are the phases of the call.
+    /// Each has a name and an end time, counted from the start of the call.
     pub fn finish(
         &self,
         mut span: Span,

@@ -19,7 +19,7 @@ const REPAIR_OVERHEAD_BYTES: usize = 64;
 pub(crate) trait UndoTarget {
     type Error;
 
-    /// Returns whether the compares held.
+    /// Runs a transaction and returns whether its conditions were true.
     async fn txn(&mut self, request: TxnRequest) -> Result<bool, Self::Error>;
 
     async fn has_lease(&mut self, id: i64) -> Result<bool, Self::Error>;
@@ -32,9 +32,10 @@ pub(crate) trait UndoTarget {
 pub(crate) enum RepairOutcome {
     Put,
     Deleted,
-    /// Skipped, because the key's lease has ended. Without a lease, the key would never expire.
+    /// Skipped, because the key's old lease has ended. Restored without a lease, the key would
+    /// never expire.
     LeaseEnded,
-    /// Skipped, to keep another client's change.
+    /// Skipped, because another client has changed the key since the caller read it.
     ChangedMeanwhile,
 }
 
@@ -105,7 +106,7 @@ impl Repair {
 pub(crate) struct Undo<T> {
     target: T,
     max_txn_ops: usize,
-    /// A single repair that exceeds this size gets a transaction of its own.
+    /// The size limit of a transaction. A repair that exceeds it gets a transaction of its own.
     max_txn_bytes: usize,
     /// Caches which leases exist.
     leases: HashMap<i64, bool>,

@@ -39,7 +39,8 @@ struct QueuedLines {
     taken: u64,
     written: u64,
     lost: u64,
-    /// A caller has timed out. Later callers do not wait until a line has been written again.
+    /// True after a caller has timed out. Later callers skip the wait, until the writer thread
+    /// completes a line.
     is_stuck: bool,
     is_closed: bool,
 }
@@ -72,7 +73,7 @@ impl Outbox {
         self.enqueue(line).is_some()
     }
 
-    /// Queues a line, and waits until it is written or the time is up.
+    /// Queues a line, and waits up to `MAX_WAIT` for it to be written.
     pub(super) fn send(&self, line: String) {
         let Some(number) = self.enqueue(line) else {
             return;
@@ -83,8 +84,8 @@ impl Outbox {
         lines.is_stuck |= lines.written < number;
     }
 
-    /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because
-    /// the report would be dropped too.
+    /// Returns and resets the number of dropped lines. Returns 0 while the queue is full, because a
+    /// log line that reports the loss would be dropped too.
     pub(super) fn take_lost(&self) -> u64 {
         let mut lines = self.shared.state.lock();
         match lines.waiting.len() < self.max_lines {
@@ -93,7 +94,7 @@ impl Outbox {
         }
     }
 
-    /// Returns the line's number, or `None` if the queue is full.
+    /// Queues a line and returns its sequence number, or `None` if the queue is full.
     fn enqueue(&self, line: String) -> Option<u64> {
         let mut lines = self.shared.state.lock();
         if lines.waiting.len() >= self.max_lines || lines.waiting_bytes + line.len() > MAX_BYTES {
@@ -146,7 +147,8 @@ mod tests {
 
     const MAX_LINES: usize = 100;
 
-    /// An outbox that writes one line for each message on the returned sender.
+    /// Creates an outbox whose writer waits before each line for a message from the returned
+    /// sender.
     fn outbox() -> (Outbox, SyncSender<()>, Receiver<String>) {
         let (go, gate) = sync_channel(2 * MAX_LINES);
         let (read, lines) = sync_channel(2 * MAX_LINES);

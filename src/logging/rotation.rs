@@ -2,7 +2,7 @@
 //! `etcd-2026-07-29T10-00-00.123.log`, and a new `etcd.log` is created. Rotated files are
 //! compressed and removed as configured.
 //!
-//! At most one background thread compresses and removes files, so logging never waits for that.
+//! A single background thread compresses and removes rotated files, so logging is not delayed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ pub(super) struct RotatingFile {
     file: File,
     bytes: u64,
     rotation: Rotation,
-    /// The last cleanup thread. If it misses a file, the next cleanup handles it.
+    /// The most recently started cleanup thread. A file that it misses is left for the next run.
     cleanup: Option<JoinHandle<()>>,
 }
 

@@ -1,7 +1,7 @@
 //! The `process_*` metrics, read from /proc at each scrape.
 //!
-//! The prometheus crate rounds CPU time to whole seconds, which is too coarse for short ranges.
-//! It also lacks three metrics of Go's client library. This file corrects both.
+//! The prometheus crate rounds CPU time to whole seconds, which is too coarse for rates over short
+//! intervals. It also lacks three metrics of Go's client library. This file fixes both problems.
 
 use std::fs;
 use std::sync::LazyLock;
@@ -54,7 +54,8 @@ pub(super) fn collect() -> Vec<MetricFamily> {
     families
 }
 
-/// Adds fields 14 and 15 of /proc/self/stat. Only field 2, in parentheses, may contain spaces.
+/// Sums user and system time, which are fields 14 and 15 of /proc/self/stat. Parsing starts after
+/// field 2, the command name in parentheses, because that field may contain spaces.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11);

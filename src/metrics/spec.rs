@@ -32,7 +32,7 @@ pub(super) const fn metric(name: &'static str, help: &'static str) -> Spec {
 }
 
 impl Spec {
-    /// The names of the labels, in the order of `with_label_values`.
+    /// Sets the label names, in the order in which `with_label_values` takes their values.
     pub(super) const fn by(mut self, labels: &'static [&'static str]) -> Spec {
         self.labels = labels;
         self

@@ -71,7 +71,7 @@ impl Chores {
         let (stopped, report) = (stopping.clone(), broken.clone());
         let supervisor = tokio::spawn(async move {
             while let Some(Some(ended)) = stopped.run_until_cancelled(running.join_next()).await {
-                // A chore with nothing to do returns normally.
+                // A normal return is not a failure: it means that the chore had nothing to do.
                 if let Err(error) = ended {
                     error!(%error, "a chore has ended");
                     report.cancel();

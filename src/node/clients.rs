@@ -1,4 +1,4 @@
-//! Starts serving the client ports. The member first publishes its attributes, which needs a
+//! Starts serving the client ports. The member first publishes its name and URLs, which needs a
 //! quorum, and optionally compares its data with the other members.
 
 mod publish;
@@ -32,7 +32,7 @@ pub(super) struct Clients {
     pub(super) tokens: Arc<Tokens>,
     pub(super) client: Vec<Listener>,
     pub(super) client_http: Vec<Listener>,
-    /// The services of `client` and of `client_http`.
+    /// The services for the `client` listeners and for the `client_http` listeners.
     pub(super) services: (
         PortServices<rpc::GrpcServices>,
         Option<PortServices<http::Router>>,
@@ -76,7 +76,7 @@ impl GrpcServer for rpc::GrpcServices {
 }
 
 impl Clients {
-    /// Publishes this member, then serves until the shutdown.
+    /// Publishes this member's name and URLs to the cluster, then serves clients until shutdown.
     pub(super) async fn serve(
         self,
         config: Config,

@@ -1,5 +1,5 @@
-//! Opens the store in a locked data directory. If necessary, it first imports etcd's data,
-//! upgrades an earlier format, or repairs a copy that was made of a running member.
+//! Opens the store in a locked data directory. If necessary, it first imports etcd's data, upgrades
+//! an earlier format, or repairs a directory that was copied while its member was running.
 
 use std::sync::Arc;
 

@@ -44,7 +44,7 @@ pub(super) async fn discover(config: &Config) -> Result<Option<String>, Discover
     Ok(Some(members))
 }
 
-/// Combines the SRV records for TLS and plain peers; one of the two may be missing. A record that
+/// Looks up the SRV records of both TLS and plain-text peers; one kind is enough. The record that
 /// resolves to our own peer address gets our name. The others get numbers as temporary names.
 async fn by_dns(
     resolver: &Resolver,

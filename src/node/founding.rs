@@ -19,8 +19,8 @@ use crate::rpc::SERVER_VERSION;
 use crate::storage::Engine;
 use crate::storage::data_dir::{DataDir, LockedDir};
 
-/// How long to wait for the other founders. A running founder answers at once. If a founder has not
-/// started, a proxy in front of it may accept the connection and never respond.
+/// How long to wait for the other initial members to answer. A running member answers at once. But
+/// a proxy in front of a member that has not started may accept the connection and never respond.
 const FOUNDERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// A member's open data.
@@ -88,7 +88,8 @@ async fn check_founders(config: &Config, new: &Bootstrap) -> Result<(), StartErr
     let tls = config.peer_tls.dial.as_ref();
     let asking = consensus::members_of(&urls, tls, config.peer_local_address);
     match tokio::time::timeout(FOUNDERS_LIMIT, asking).await {
-        // Not an error: the operator may be replacing that cluster, one member at a time.
+        // Another cluster runs at the peers' URLs. This is not an error, because the operator may
+        // be replacing it one member at a time.
         Ok(Ok((found, _))) if found != new.identity.cluster_id => warn!(
             found = format!("{found:x}"),
             own = format!("{:x}", new.identity.cluster_id),

@@ -1,5 +1,5 @@
-//! The listeners of a member. They are bound first, so that a port in use fails the start at
-//! once. They are served when their services are ready, and drained in groups.
+//! The listeners of a member. Ports are bound early, so that startup fails at once if one is in
+//! use. Each port is served once its services are ready. At shutdown, ports are drained in groups.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,7 +45,8 @@ pub(super) fn bind(config: &Config, urls: &[Url]) -> Result<Vec<Listener>, BindE
 
 /// Listeners that stop together.
 pub(super) struct Listeners {
-    /// These tasks end after `shutdown`, when their calls have finished.
+    /// The tasks that serve the ports. Each ends once `shutdown` is cancelled and its running calls
+    /// have finished.
     pub(super) serving: JoinSet<()>,
     pub(super) shutdown: CancellationToken,
 }

@@ -1,7 +1,7 @@
 //! Detects that another program is copying the data directory, and suspends file deletions.
 //!
-//! kubeadm runs `cp -r` on the directory before each upgrade, and repeats it for 30 s if
-//! a file disappears. inotify reports two signs of a copy:
+//! kubeadm runs `cp -r` on the directory before each upgrade. The copy fails if a file disappears
+//! meanwhile, and kubeadm retries for 30 s. inotify reports two signs of a copy:
 //!
 //! - `member/` is listed. Every copy begins with this. It suspends deletions in the raft log, so
 //!   that the copied log has every entry that the copied state lacks.
@@ -27,18 +27,20 @@ use tracing::{debug, info};
 
 use crate::storage::{DataDir, Engine, HeldFiles};
 
-/// A hold lasts for kubeadm's retries plus one copy on a slow disk.
+/// Deletions are suspended for as long as kubeadm retries, plus the time of one copy on a slow
+/// disk.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
 
-/// Further signs of a copy extend a hold, up to this multiple of its normal length. Without a
-/// limit, a program that polls the directory would block deletions forever.
+/// Further signs of a copy keep deletions suspended, for up to this multiple of the normal time.
+/// Without a limit, a program that polls the directory would block deletions forever.
 const MAX_LENGTHS: u32 = 4;
 
-/// The time between two holds, in which consensus deletes log segments.
+/// The minimum time between two holds, which lets consensus delete old log segments.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A hold ends when free space falls below this or a quarter of the disk, whichever is smaller.
+/// Deletions resume when free space falls below this or a quarter of the disk, whichever is
+/// smaller.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -96,8 +98,8 @@ impl Signs {
                 let event = reader.next()?;
                 if event.wd() != self.member_watch {
                     self.opened.notify_one();
-                // Ignore events with a file name. They come from subfolders, which the server
-                // opens.
+                // An event without a file name means that `member/` itself was listed. Events with
+                // a name are about its subfolders, which the server opens too.
                 } else if event.file_name().is_none() {
                     self.listed.notify_one();
                 }

@@ -1,8 +1,8 @@
 //! Creates the user root and enables auth before clients are served (`ETCD_ROOT_PASSWORD`).
 //!
-//! Every member that has the password proposes the missing steps until auth is enabled. Members can
-//! do this concurrently, because a duplicate proposal has no effect. An existing root user keeps
-//! its password.
+//! This takes three commands: add the user, grant it the root role, and enable auth. Every member
+//! that has the password proposes whichever command is still needed. Members can do this
+//! concurrently, because a duplicate has no effect. An existing root user keeps its password.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ pub(super) async fn ensure(
             change: Some(change),
         };
         match consensus.propose(Origin::Member, change).await {
-            // A rejection means that another member was faster.
+            // A rejection means that another member has already made this change.
             Ok(()) | Err(ProposeError::Rejected(_)) => {}
             Err(ProposeError::Stopped) => return Err(PasswordError::Stopped),
             Err(error) => {

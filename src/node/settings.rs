@@ -30,7 +30,7 @@ pub(super) fn import(config: &Config) -> import::ImportSettings {
     }
 }
 
-/// The hub's buffer of recent events shrinks with `--stele-cache-bytes`.
+/// The watch hub's settings. A lower `--stele-cache-bytes` also shrinks its ring of recent events.
 pub(super) fn watch(config: &Config) -> watch::HubSettings {
     /// The ratio of the default cache size to the default ring size.
     const RING_SHARE: usize = 16;
@@ -70,8 +70,9 @@ pub(super) fn consensus(
     }
 }
 
-/// etcd's defaults. Many manifests set them explicitly, so we treat them as unset and use our own.
-/// etcd's values are low because it keeps entries in memory. Here they would cause extra flushes.
+/// etcd's defaults for trimming the raft log. They are low because etcd keeps entries in memory,
+/// and in stele they would cause extra flushes. Many manifests spell them out, so we treat these
+/// exact values as unset and use our own defaults.
 const ETCD_SNAPSHOT_ENTRIES: u64 = 10_000;
 const ETCD_CATCH_UP_ENTRIES: u64 = 5_000;
 

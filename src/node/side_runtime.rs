@@ -8,8 +8,7 @@ use tracing::warn;
 
 use crate::rpc::max_readers;
 
-/// At this niceness a long read gets a quarter of a contended processor, which is enough to
-/// finish.
+/// At this niceness, a long read still gets a quarter of a contended CPU, so it cannot starve.
 const LONG_READS_NICENESS: i32 = 5;
 
 /// A runtime that async code may drop: it shuts down without waiting.
@@ -22,7 +21,7 @@ impl SideRuntime {
     /// followers would start an election. Nothing on this runtime may wait for the disk.
     pub(super) fn for_peers() -> io::Result<SideRuntime> {
         let runtime = Builder::new_multi_thread()
-            // The thread only forwards messages.
+            // One thread is enough, because it only forwards messages.
             .worker_threads(1)
             .thread_name("stele-peers")
             .enable_all()
@@ -33,8 +32,8 @@ impl SideRuntime {
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than
     /// short requests. It runs blocking tasks only.
     pub(super) fn for_long_reads(memory_bytes: Option<usize>) -> io::Result<SideRuntime> {
-        // Allow one thread per GiB, because the allocator holds on to each thread's freed memory
-        // for a few seconds.
+        // Allow one thread per GiB of memory, because the allocator holds on to each thread's freed
+        // memory for a few seconds.
         let threads = (memory_bytes.unwrap_or(usize::MAX) >> 30).clamp(1, max_readers());
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(threads)

@@ -11,7 +11,8 @@ use crate::mvcc::Store;
 use crate::proto::space::{Quota, QuotaStatus};
 
 pub(super) fn refresh(store: &Store) {
-    // A scrape runs on a serving thread, so it keeps the last values instead of waiting.
+    // Reading the sizes would wait for this commit and block a thread that serves requests. Leave
+    // the gauges at their previous values instead.
     if store.is_committing_sweep() {
         return;
     }
@@ -42,7 +43,8 @@ fn limit(max: i64) -> Option<i64> {
     (max > 0).then_some(max)
 }
 
-/// Sets the given series and removes all others. A reset would hide them from a concurrent scrape.
+/// Sets the series in `values` and removes all others. Resetting `gauges` first would be simpler,
+/// but a concurrent scrape could then find no series.
 fn replace(gauges: &IntGaugeVec, values: &HashMap<String, i64>) {
     for series in gauges.collect().iter().flat_map(MetricFamily::get_metric) {
         let prefix = series.get_label()[0].value();

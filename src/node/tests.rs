@@ -31,7 +31,7 @@ pub(super) fn config(dir: &Path, args: &str) -> Config {
     options::config(&command_line(dir, args))
 }
 
-/// Adds a second member to a single one.
+/// Adds a learner to a one-member cluster.
 pub(super) async fn add_learner(node: &Node, peer_url: &str) -> Member {
     let learner = Member {
         id: 7,
@@ -53,7 +53,7 @@ pub(super) async fn add_learner(node: &Node, peer_url: &str) -> Member {
 async fn a_removed_member_stays_for_its_last_messages() {
     let told = ending(pending(), ready(()), || ready(()));
     assert_eq!(told.await, Ending::Removed);
-    // If a member fails while it keeps running after its removal, the failure is reported.
+    // A removed member keeps running for a moment. A failure during that time is reported.
     let fails = tokio::task::yield_now();
     let staying = ending(fails, ready(()), pending);
     assert_eq!(staying.await, Ending::Failed);
@@ -69,7 +69,7 @@ fn dialer(tls: ClientTls) -> Dialer {
     })
 }
 
-/// The data directory contains only the certificates' folder, as after a failed start.
+/// The test starts with only a certificate folder in the data directory, as after a failed start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_makes_its_own_certificates_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -111,7 +111,8 @@ async fn a_chore_that_panics_is_noticed() {
     chores.stop().await;
 }
 
-/// A proposal at a restart would get no reply if the member caught up through a snapshot.
+/// Publishing again is avoided, because the proposal would get no reply if the restarted member
+/// caught up through a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_does_not_publish_itself_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -120,7 +121,7 @@ async fn a_restarted_member_does_not_publish_itself_again() {
     assert_eq!(node.published.members()[0].client_ur_ls.len(), 1);
     node.stop().await;
     let node = Node::start(config(dir.path(), "")).await.unwrap();
-    // The only new entry is the leader's empty one.
+    // The only new entry is the empty one that a leader appends after its election.
     assert_eq!(node.consensus.status().applied_index, applied + 1);
     node.stop().await;
 }
@@ -167,7 +168,7 @@ fn member_urls(count: usize) -> Vec<String> {
     (0..count).map(url).collect()
 }
 
-/// The options of member `number` in a cluster with these peer URLs.
+/// The command line for one member of a cluster. `number` is the member's index in `urls`.
 fn member_line(dir: &Path, urls: &[String], number: usize) -> String {
     let members = (0..).zip(urls).map(|(each, url)| format!("m{each}={url}"));
     let (members, url) = (Vec::from_iter(members).join(","), &urls[number]);
@@ -212,8 +213,8 @@ async fn members_that_start_together_make_one_user_root() {
     }
 }
 
-/// During an in-place restore, the first new members find old members at their peers' URLs (etcd's
-/// TestInPlaceRecovery).
+/// When a cluster is replaced member by member, the first new members find members of the old
+/// cluster still running at their peers' URLs (etcd's TestInPlaceRecovery).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_replaces_an_old_one_member_by_member() {
     let dir = tempfile::tempdir().unwrap();
@@ -284,7 +285,8 @@ async fn revoked_clients_are_kept_out_of_each_port() {
             let dialed = dialer.dial(&url.parse().unwrap(), HeaderMap::new()).await;
             let (mut link, connection) = dialed.unwrap();
             tokio::spawn(connection);
-            // Only an answer shows that the server has accepted the certificate.
+            // The handshake can succeed before the server rejects our certificate, so send a
+            // request.
             let answer = link.call(::http::Request::new(String::new())).await;
             assert_eq!(answer.is_ok(), is_let_in, "{name} at {url}: {answer:?}");
         }

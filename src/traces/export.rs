@@ -31,7 +31,7 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 /// Minimum time between two logged failures, because a collector may be down for days.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// These errors are only logged.
+/// Export errors need no specific type, because they are only logged.
 type ExportError = Box<dyn Error + Send + Sync>;
 
 /// Exports spans until all senders of the queue are dropped.
@@ -68,7 +68,8 @@ async fn next_batch(queue: &mut mpsc::Receiver<Span>) -> Option<Vec<Span>> {
     Some(batch)
 }
 
-/// Sends one batch. On success, stores the connection in `kept` for reuse. On failure, drops it.
+/// Sends one batch. On success, stores the connection in `kept` for reuse. On failure, closes the
+/// connection.
 pub(super) async fn export(
     settings: &TraceSettings,
     kept: &mut Option<Link<Body>>,

@@ -66,7 +66,7 @@ fn spans_are_dropped_when_the_queue_is_full() {
     assert_eq!(tracer.dropped.load(Ordering::Relaxed), 2);
 }
 
-/// Starts a collector that passes on the path and body of each request, and never responds.
+/// Starts a mock collector that never responds. It sends each request's path and body to a channel.
 async fn collector() -> (TraceSettings, mpsc::Receiver<(http::Uri, Bytes)>) {
     let (received, requests) = mpsc::channel(1);
     let app = axum::Router::new().fallback(|uri: http::Uri, body: Bytes| async move {

@@ -1,4 +1,4 @@
-//! A member tells its cluster its name, client URLs and version (CLU-14).
+//! Publishes a member's name, client URLs and version to its cluster (CLU-14).
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -12,17 +12,17 @@ use crate::machine::{Published, command};
 use crate::metrics;
 use crate::proto::etcdserverpb::Member;
 
-/// The timeout of one attempt. A proposal can be lost while the members connect, and publishing
-/// twice is harmless.
+/// The timeout of one attempt to publish. It is short because a proposal can be lost while the
+/// members are still connecting, and publishing twice is harmless.
 const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
 
-/// The pause between attempts, and between checks for the result.
+/// The pause between attempts to publish, and between checks of whether an attempt took effect.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 
 /// How often the members' versions are checked. An upgrade takes longer than this.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// This member as its options describe it.
+/// Builds this member's entry for the member list from its options.
 pub(super) fn own_member(config: &Config, id: u64) -> Member {
     let client_urls = config.advertise_client_urls.iter();
     Member {
@@ -33,8 +33,8 @@ pub(super) fn own_member(config: &Config, id: u64) -> Member {
     }
 }
 
-/// Publishes `member` and retries until a quorum has accepted it. On a single member, success
-/// also means that the log has been replayed.
+/// Publishes `member` and retries until a quorum has accepted it. In a one-member cluster, success
+/// also means that the raft log has been replayed.
 pub(super) async fn at_start(
     consensus: &Consensus,
     member: &Member,
@@ -55,7 +55,8 @@ pub(super) async fn at_start(
             let began = Instant::now();
             let outcome = tokio::select! {
                 outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
-                // A joining member may receive the result inside a snapshot.
+                // If the proposal's effect arrives inside a snapshot, no reply comes. So also watch
+                // the member list.
                 () = seen => Ok(()),
             };
             let success = if outcome.is_ok() { "true" } else { "false" };
@@ -76,8 +77,8 @@ pub(super) async fn at_start(
 }
 
 /// Publishes this member again whenever any member's version changes, and once at the start in case
-/// a change was missed. The first release does not store the versions of peers, so a member that is
-/// upgraded from it needs to receive them again.
+/// a change was missed. This is needed because stele's first release does not store its peers'
+/// versions: a member upgraded from that release must be told them again.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,
@@ -126,7 +127,7 @@ mod tests {
         let own = node.published.members()[0].clone();
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let other = add_learner(&node, &format!("http://{}", port.local_addr().unwrap())).await;
-        // The wrong name stays until the member publishes again.
+        // Publish a wrong name. When the right name returns, the member has published itself again.
         let renamed = Member {
             name: "wrong".to_owned(),
             ..own.clone()

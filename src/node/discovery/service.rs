@@ -76,7 +76,7 @@ async fn register_and_wait(
             return Err(ServiceError::BadSize);
         };
         let mut founders = keys.range(format!("{folder}/members"), true).await?;
-        // If too many have registered at once, the earliest ones form the cluster.
+        // If more members have registered than the cluster size allows, keep the earliest ones.
         founders.sort_by_key(|founder| founder.create_revision);
         founders.truncate(size);
         let is_registered = founders.iter().any(|founder| founder.key == own_key);
@@ -117,7 +117,7 @@ impl Keys {
             let url = Url::of_endpoint(endpoint, service.tls.is_some())?;
             match dialer.dial(&url, HeaderMap::new()).await {
                 Ok((link, connection)) => {
-                    // The task ends with the link. The next call reports any connection error.
+                    // The task ends when `link` is dropped. A connection error fails the next call.
                     tokio::spawn(connection);
                     return Keys::log_in(link, service).await;
                 }
