@@ -1,5 +1,5 @@
-# A small image with the layout of etcd's own, so the same command lines work. /usr/local/bin has
-# stele, also under the name `etcd`, and the real etcdctl.
+# A small image with the same layout as etcd's image, so command lines written for etcd work.
+# /usr/local/bin has stele, also under the name `etcd`, and the real etcdctl.
 #
 #   docker build -f docker/Dockerfile -t stele .
 #   docker buildx bake -f docker/bake.hcl        for amd64 and arm64

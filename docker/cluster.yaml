@@ -39,7 +39,7 @@ services:
       <<: *environment
       ETCD_NAME: stele1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://stele1:2380
-      # Advertise the published port, which `etcdctl --cluster` and clientv3's sync connect to.
+      # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
       ETCD_ADVERTISE_CLIENT_URLS: http://localhost:2379
     ports:
       - "2379:2379"

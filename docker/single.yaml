@@ -22,7 +22,7 @@ services:
       - --name=default
       - --data-dir=/var/lib/etcd
       - --listen-client-urls=http://0.0.0.0:2379
-      # Advertise the published port, which `etcdctl --cluster` and clientv3's sync connect to.
+      # Advertise the host's port, because `etcdctl --cluster` and clientv3's Sync dial this URL.
       - --advertise-client-urls=http://localhost:2379
     ports:
       - "2379:2379"

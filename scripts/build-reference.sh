@@ -3,8 +3,8 @@
 #
 #   scripts/build-reference.sh DIRECTORY [etcd|etcdctl|etcdutl|benchmark|grpcurl|h2spec]...    default: all
 #
-# `go install package@version` refuses etcd because of its replace directives. They are ignored when
-# etcd is a dependency of our own module.
+# `go install package@version` refuses etcd because of its replace directives. So this script builds
+# etcd as a dependency of our own module, where Go ignores those directives.
 set -euo pipefail
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 into=${1:?the directory to build into}

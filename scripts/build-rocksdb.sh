@@ -100,7 +100,7 @@ build() {
 
 folder=$(library_folder)
 mkdir -p "$folder"
-# A second build waits here for the first.
+# The lock makes a concurrent run of this script wait until this build is done.
 exec 9>"$folder/lock"
 flock 9
 if [[ ! -f $folder/librocksdb.a ]]; then

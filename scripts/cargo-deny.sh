@@ -8,8 +8,8 @@ root=${1:?where cargo-deny is kept}
 shift
 deny=$root/bin/cargo-deny
 if ! [[ -x $deny && $("$deny" --version) == "cargo-deny $DENY_VERSION" ]]; then
-    # Use a separate target directory, since nothing is shared with the server. An optimised build
-    # would take minutes and save seconds.
+    # Use a separate target directory, since nothing is shared with the server. Build in debug mode:
+    # optimising would take minutes and save only seconds per run.
     CARGO_TARGET_DIR=$root/build CARGO_PROFILE_DEV_DEBUG=false \
         cargo install --debug cargo-deny --version "$DENY_VERSION" --locked --root "$root"
     rm -rf "$root/build"

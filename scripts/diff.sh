@@ -45,7 +45,7 @@ start() {
     exit 1
 }
 
-# answer PORT REQUEST
+# answer PORT REQUEST: sends the request to the server on PORT and prints the response.
 answer() {
     local port=$1 first=${2%% *} rest=
     [[ $2 != *' '* ]] || rest=${2#* }

@@ -23,7 +23,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
 
-# stage FOLDER PREFIX
+# stage FOLDER PREFIX: installs the release's files into FOLDER, under PREFIX.
 stage() {
     DESTDIR=$1 PREFIX=$2 "$here/install.sh" "$binary"
     cp NOTICES "$1$2/share/doc/stele"
@@ -47,7 +47,7 @@ make_deb() {
     install -D -m 0644 "$here/deb/default" deb/etc/default/stele
     install -D -t deb/DEBIAN "$here"/deb/{postinst,prerm,postrm}
     echo /etc/default/stele >deb/DEBIAN/conffiles
-    # dpkg-shlibdeps only runs in a source package.
+    # dpkg-shlibdeps requires a source package, so fake one with an empty debian/control.
     install -D /dev/null debian/control
     depends=$(dpkg-shlibdeps -O deb/usr/bin/stele)
     {

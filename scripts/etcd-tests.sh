@@ -74,7 +74,7 @@ compile() {
     # Copy the binary, so that a concurrent build cannot change it during the run.
     cp --remove-destination "$server" "$suite/bin/etcd"
     cp --remove-destination "$reference/etcdctl" "$reference/etcdutl" "$suite/bin/"
-    # Under this name, stele acts as etcdutl for its own data directories.
+    # When invoked as etcdutl, stele runs its own tools, which can read stele's data directories.
     if [[ $("$server" --version) == *stele* ]]; then
         cp --remove-destination "$server" "$suite/bin/etcdutl"
     fi
@@ -96,7 +96,7 @@ ip address add 192.0.2.1/32 dev lo
 ip route add default dev lo src 192.0.2.1
 mount --bind /dev/null /etc/resolv.conf
 exec "$@"'
-# isolated COMMAND...: runs the command in that namespace. When it exits, its children are killed.
+# isolated COMMAND...: runs the command in a new namespace. When it exits, its children are killed.
 isolated() {
     local as_root=()
     ((EUID == 0)) || as_root=(--user --map-root-user)
@@ -119,9 +119,9 @@ run_one() {
     rm -rf "$scratch/tmp"
 }
 
-# verdicts TEST LOG: prints "skipped", or each failed test or subtest that has no failed child. An
-# unfinished test counts as failed. The exit status is ignored: it only adds a check for leaked
-# goroutines, which gives false alarms right after a single test.
+# verdicts TEST LOG: prints "skipped", or the names of the innermost failed tests and subtests. An
+# unfinished test counts as failed. The exit status is ignored, because it also reflects a check for
+# leaked goroutines, which gives false alarms when a test runs alone.
 verdicts() {
     awk -v test="$1" '
         match($0, /\026 *--- (PASS|FAIL|SKIP): [^ ]+ \(/) {
@@ -139,7 +139,7 @@ verdicts() {
         }' "$2" | sort
 }
 
-# may_fail NAME: whether this test or one of its parents is in the list.
+# may_fail NAME: whether this test or one of its parents is listed as an expected failure.
 may_fail() {
     local name=$1
     until [[ -n ${list[$name]:-} ]]; do
@@ -162,7 +162,7 @@ read_list() {
     done <"$expected"
 }
 
-# judge PACKAGE TEST LOG: compares the failures with the list, updates the counts and prints a line.
+# judge PACKAGE TEST LOG: compares actual and expected failures, updates the counts, prints a line.
 judge() {
     local package=$1 test=$2 log=$3
     local name failures=() unexpected=() well=() said

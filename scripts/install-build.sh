@@ -10,7 +10,7 @@ RUST_VERSION=1.89
 packages=()
 command -v c++ >/dev/null && command -v cc >/dev/null || packages+=(g++)
 command -v make >/dev/null || packages+=(make)
-# The library is not enough: bindgen also reads the headers that come with clang.
+# Checks for libclang and for clang's own headers, because bindgen needs both.
 has_libclang() {
     [[ -n ${LIBCLANG_PATH:-} ]] && return
     local folder

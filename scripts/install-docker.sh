@@ -18,7 +18,7 @@ if docker compose version >/dev/null 2>&1; then
     exit
 fi
 
-# The plugin's package name differs between distributions. Debian 12 has only version 1.
+# The Compose plugin's package name differs between distributions. Debian 12 has only Compose v1.
 for package in docker-compose-plugin docker-compose-v2 docker-compose; do
     if has_package "$package"; then
         install_packages "$package"
@@ -29,8 +29,8 @@ if docker compose version >/dev/null 2>&1; then
     exit
 fi
 
-# Version 1 accepts the same commands but is not a plugin, so wrap it. A plugin must report its
-# metadata, and gets its own name as the first argument.
+# Compose v1 accepts the same commands but is not a Docker plugin, so wrap it in one. A plugin must
+# report its metadata, and gets its own name as the first argument.
 plugins=${DOCKER_CONFIG:-$HOME/.docker}/cli-plugins
 mkdir -p "$plugins"
 cat >"$plugins/docker-compose" <<'PLUGIN'

@@ -17,7 +17,7 @@ umask 022
 write() { mkdir -p "$root/${1%/*}" && cat >"$root/$1"; }
 
 install -D "$binary" "$root/bin/stele"
-# Keep these links out of bin, because an installed etcd must keep working until it is migrated.
+# Keep these links out of PREFIX/bin, where they would replace an etcd that is still in use.
 mkdir -p "$root/lib/stele/bin"
 ln -sf ../../../bin/stele "$root/lib/stele/bin/etcd"
 ln -sf ../../../bin/stele "$root/lib/stele/bin/etcdutl"

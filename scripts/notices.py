@@ -41,7 +41,7 @@ def run(command: str) -> str:
 
 def bundled_library(crate: Component, folder: Path) -> Component:
     name, licence, pattern = BUNDLED[crate.name]
-    # The crate's version ends with the library's: 2.1.2+zstd.1.5.7.
+    # The crate's version ends with the bundled library's version, as in 2.1.2+zstd.1.5.7.
     version = re.search(r"\+.*?(\d+\.\d+\.\d+)", crate.version)
     files = sorted(folder.glob(pattern))
     if not version or not files:
@@ -99,7 +99,7 @@ def sbom(stele: Component, libraries: list[Component]) -> str:
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
-        # Use "generic", because on crates.io the name stele belongs to another project.
+        # Use the package type "generic", because on crates.io stele is another project.
         "metadata": {"component": describe(stele, "application", "generic")},
         "components": [describe(each, "library", each.ecosystem) for each in libraries],
     }

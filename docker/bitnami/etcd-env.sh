@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
-# Sets the variables that jobs written for Bitnami's image expect from this file. The defaults
-# are not exported: the server has them already, and they would conflict with its flags.
+# Jobs written for Bitnami's image source this file for their variables. The defaults are not
+# exported: the server has them built in, and as variables they would conflict with its flags.
 if [[ -n ${ETCD_ROOT_PASSWORD_FILE:-} ]]; then
     ETCD_ROOT_PASSWORD=$(<"$ETCD_ROOT_PASSWORD_FILE")
 fi

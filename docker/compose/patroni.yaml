@@ -1,5 +1,5 @@
-# The three members of Patroni's compose file. Shared options are variables, and the others are
-# flags.
+# The three members of Patroni's compose file. Options common to all members are set through
+# environment variables, and per-member options through flags.
 x-member: &member
   image: ${STELE_IMAGE:-stele}
   environment:

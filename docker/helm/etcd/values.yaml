@@ -1,5 +1,5 @@
-# The values have the same names as in Bitnami's etcd chart, so its values files work here. A value
-# that is not listed in this file is refused, and the error names it.
+# The values have the same names as in Bitnami's etcd chart, so values files for that chart work
+# here. Setting a value that is not listed in this file fails with an error that names the value.
 
 # Override the names of the generated objects.
 nameOverride: ""
