@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use stele::proto::client::space::space_client::SpaceClient;
 use stele::proto::client::space::{Quota, QuotaSetRequest};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 
 use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES};
 use crate::support::process::{Server, Settings};
@@ -73,19 +73,26 @@ async fn run(size: u64, has_quota: bool) {
             .unwrap();
     }
     let mut runaway = Client::of(largest);
-    let [mut calm, mut busy] = [true, has_quota].map(|is_protected| Bystander {
-        client: Client::of(largest),
-        volumes: &volumes,
-        is_protected,
-        latencies: Vec::new(),
-        min_free_mib: u64::MAX,
-    });
+    let [mut calm, mut busy, mut churning] =
+        [true, has_quota, has_quota].map(|is_protected| Bystander {
+            client: Client::of(largest),
+            volumes: &volumes,
+            is_protected,
+            latencies: Vec::new(),
+            min_free_mib: u64::MAX,
+        });
     let (begun, mut recoveries) = (Instant::now(), Vec::new());
     while recoveries.is_empty() || begun.elapsed() < length {
-        calm.during(sleep((length / 4).min(Duration::from_secs(15))))
-            .await;
-        let overwrites = has_quota.then_some(mib as usize * WRITES_PER_MIB * 2 / 5);
-        let outcome = busy.during(cycle(&mut runaway, overwrites)).await;
+        let phase = (length / 2).min(Duration::from_secs(60));
+        calm.during(sleep(phase)).await;
+        let overwrites = usize::from(has_quota) * mib as usize * WRITES_PER_MIB * 2 / 5;
+        let cycle = async {
+            let groups = busy.during(fill(&mut runaway, has_quota, phase)).await?;
+            churning
+                .during(overwrite_and_delete(&mut runaway, groups, overwrites))
+                .await
+        };
+        let outcome = cycle.await;
         for member in &mut members {
             assert!(member.is_running(), "{outcome:?}\n{}", member.log_tail());
         }
@@ -95,28 +102,43 @@ async fn run(size: u64, has_quota: bool) {
     }
     let (calm_p99, busy_p99) = (calm.p99(), busy.p99());
     let slowest = *recoveries.iter().max().unwrap();
+    let min_free_mib = busy.min_free_mib.min(churning.min_free_mib);
     println!(
         "{size} members, prefix quota {has_quota}: {} cycles, at least {} MiB free, slowest \
          recovery {slowest:.1?}, p99 {calm_p99:.1?} calm and {busy_p99:.1?} beside the runaway",
         recoveries.len(),
-        busy.min_free_mib
+        min_free_mib
     );
-    assert!(busy.min_free_mib > 0);
+    if has_quota {
+        // Accepted overwrites are ordinary load, which no quota limits.
+        println!("p99 beside its overwrites: {:.1?}", churning.p99());
+    }
+    assert!(min_free_mib > 0);
     if !length.is_zero() {
         assert!(slowest < Duration::from_secs(5));
         assert!(!has_quota || busy_p99 <= 2 * calm_p99);
     }
 }
 
-/// Returns the time from the deletion to the next successful write.
-async fn cycle(client: &mut Client, overwrites: Option<usize>) -> Result<Duration, String> {
+fn pace() -> Interval {
     let rate = setting("STELE_SPACE_MIB_PER_SECOND", 50) * WRITES_PER_MIB as u32;
     let mut pace = interval(Duration::from_secs(1) / rate);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let expected = overwrites.map_or(NO_SPACE, |_| "stele: prefix quota exceeded");
+    pace
+}
+
+/// Creates keys, and keeps trying for at least `insistence` once they are refused. Returns the
+/// number of accepted writes.
+async fn fill(client: &mut Client, has_quota: bool, insistence: Duration) -> Result<usize, String> {
+    let mut pace = pace();
+    let expected = if has_quota {
+        "stele: prefix quota exceeded"
+    } else {
+        NO_SPACE
+    };
     let value_bytes = setting("STELE_SPACE_VALUE_BYTES", LARGE);
     let (mut groups, mut refusals) = (0, 0);
-    while refusals < 300 {
+    while refusals < 300 || pace.period() * refusals < insistence {
         pace.tick().await;
         match client.write(groups, value_bytes).await {
             Ok(()) => groups += 1,
@@ -124,7 +146,18 @@ async fn cycle(client: &mut Client, overwrites: Option<usize>) -> Result<Duratio
             Err(status) => return Err(format!("after {} MiB: {status}", groups / WRITES_PER_MIB)),
         }
     }
-    for number in 0..overwrites.unwrap_or(0) {
+    Ok(groups)
+}
+
+/// Returns the time from the deletion to the next successful write.
+async fn overwrite_and_delete(
+    client: &mut Client,
+    groups: usize,
+    overwrites: usize,
+) -> Result<Duration, String> {
+    let mut pace = pace();
+    let value_bytes = setting("STELE_SPACE_VALUE_BYTES", LARGE);
+    for number in 0..overwrites {
         pace.tick().await;
         let written = client.write(number % groups, value_bytes).await;
         written.map_err(|status| format!("overwrite {number}: {status}"))?;
