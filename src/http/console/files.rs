@@ -1,5 +1,8 @@
 //! The files of the page, embedded in the binary.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 use axum::response::{IntoResponse as _, Response};
 use http::header;
 
@@ -22,9 +25,48 @@ files! {
         "search.js" "tree.js" "users.js" "value.js";
 }
 
+/// The modules of the first view, each after those that it imports. They are served as one file,
+/// `main.js`, because a request costs the browser more time than running a module does.
+///
+/// They share one scope, so their top-level names must differ. Each of their imports must be on one
+/// line and must not rename anything.
+const FIRST_VIEW: [&str; 9] = [
+    "api.js",
+    "bytes.js",
+    "dom.js",
+    "format.js",
+    "login.js",
+    "route.js",
+    "tree.js",
+    "keys.js",
+    "main.js",
+];
+
+/// The content type and text of each file that is served.
+static SERVED: LazyLock<HashMap<&str, (&str, String)>> = LazyLock::new(|| {
+    let file = |&(name, kind, text)| (name, (kind, redirect_imports(text)));
+    let mut files: HashMap<_, _> = FILES.iter().map(file).collect();
+    let kind = files["main.js"].0;
+    let mut joined = String::new();
+    for name in FIRST_VIEW {
+        let (_, text) = files.remove(name).expect("the module is embedded");
+        let lines = text.split_inclusive('\n');
+        joined.extend(lines.filter(|line| !line.starts_with("import ")));
+    }
+    files.insert("main.js", (kind, joined));
+    files
+});
+
+/// Makes a module import from `main.js` what it imports from the modules of the first view.
+fn redirect_imports(text: &str) -> String {
+    FIRST_VIEW.iter().fold(text.to_owned(), |text, name| {
+        text.replace(&format!(r#"from "./{name}""#), r#"from "./main.js""#)
+    })
+}
+
 pub(super) fn respond(name: &str) -> Response {
-    match FILES.iter().find(|(known, ..)| *known == name) {
-        Some(&(_, kind, text)) => ([(header::CONTENT_TYPE, kind)], text).into_response(),
+    match SERVED.get(name) {
+        Some((kind, text)) => ([(header::CONTENT_TYPE, *kind)], text.as_str()).into_response(),
         None => not_found(),
     }
 }

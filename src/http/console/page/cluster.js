@@ -11,7 +11,8 @@ import { count, hexId, size } from "./format.js";
 const BLOB_BYTES = 8 << 20;
 
 /** @param {import("./route.js").Visit} visit */
-export async function clusterView({ session, signal }) {
+export async function clusterView({ signal, ...visit }) {
+  const session = await visit.session;
   const [overview, members, slowCalls] = [el("div", "large"), el("tbody"), el("tbody")];
   async function refresh() {
     const [health, status, slow] = await Promise.all([

@@ -27,7 +27,8 @@ import { keyLink, prefixForm, remember } from "./route.js";
 const REST_MILLISECONDS = 80;
 
 /** @param {import("./route.js").Visit} visit */
-export function historyView({ prefix, session, signal, ...place }) {
+export async function historyView({ prefix, signal, ...visit }) {
+  const session = await visit.session;
   const results = new Slot(signal, "card");
   const to = revisionSlider("To revision", session, (revision) => compare(Math.min(from.get(), revision), revision));
   const from = revisionSlider("From revision", session, (revision) => compare(revision, Math.max(to.get(), revision)));
@@ -45,8 +46,8 @@ export function historyView({ prefix, session, signal, ...place }) {
     });
   }
 
-  const last = Number(place.to ?? session.revision);
-  compare(Number(place.from ?? last - 1), last);
+  const last = Number(visit.to ?? session.revision);
+  compare(Number(visit.from ?? last - 1), last);
   const kept = `Revisions ${count(session.oldest_revision)} to ${count(session.revision)} are kept`;
   return [prefixForm("history", prefix), card(kept, from.element, to.element), results.element];
 }

@@ -49,11 +49,12 @@ export async function keysView(visit) {
   ];
 }
 
-/** @param {Tree} tree @param {Session} session */
-async function treePanel(tree, { user }) {
+/** @param {Tree} tree @param {Promise<Session>} session */
+async function treePanel(tree, session) {
   try {
     await tree.start();
   } catch (error) {
+    const { user } = await session;
     if (!user || !hasCode(error, PERMISSION_DENIED)) throw error;
     const permissions = await (await import("./users.js")).permissionsOf(user, tree.signal);
     return [problem("You may not read all keys with this prefix."), el("h2", {}, "Your permissions"), permissions];

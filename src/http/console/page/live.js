@@ -14,7 +14,8 @@ const DRAW_MILLISECONDS = 250;
 const RECONNECT_MILLISECONDS = 1000;
 
 /** @param {import("./route.js").Visit} visit */
-export function liveView({ prefix, session, signal }) {
+export async function liveView({ prefix, signal, ...visit }) {
+  const session = await visit.session;
   // Screen readers announce only the connection state. Announcing events would flood the user.
   const [body, state, counter] = [el("tbody"), statusLine("Connecting…"), note()];
   /** @type {WatchEvent[]} */

@@ -9,7 +9,7 @@ import { keysView } from "./keys.js";
 import { signIn } from "./login.js";
 import { address, currentRoute } from "./route.js";
 
-/** Only the first view is loaded with the page. The others are imported on demand. */
+/** Only the first view is loaded with the page (see `../files.rs`). The others are imported on demand. */
 const VIEWS = [
   { name: "keys", title: "Keys", load: async () => keysView },
   { name: "history", title: "History", load: async () => (await import("./history.js")).historyView },
@@ -34,8 +34,10 @@ function showView() {
   document.title = `${view.title} · stele`;
   fill(failure);
   content.show(async (signal) => {
-    const [build, session] = await Promise.all([view.load(), loadSession()]);
-    return build({ prefix: "", ...place, session, signal });
+    // The session is a promise, so that the view's own calls need not wait for it.
+    const visit = { prefix: "", ...place, session: loadSession(), signal };
+    const [elements] = await Promise.all([view.load().then((build) => build(visit)), visit.session]);
+    return elements;
   });
 }
 
@@ -80,9 +82,8 @@ addEventListener("unhandledrejection", (event) => {
 });
 addEventListener("hashchange", showView);
 
-const brand = el("span", "brand", el("img", { src: "icon.svg", alt: "", width: 22, height: 22 }), "stele");
 document.body.append(
-  el("header", {}, brand, el("nav", {}, ...links), el("div", "bar", account, theme)),
+  el("header", {}, el("span", "brand", "stele"), el("nav", {}, ...links), el("div", "bar", account, theme)),
   el("main", {}, heading, content.element, failure),
 );
 showView();

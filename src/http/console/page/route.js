@@ -6,7 +6,7 @@ import { el, field, form, keyInput } from "./dom.js";
 import { label } from "./format.js";
 
 /** @typedef {{prefix?: Bytes, key?: Bytes, from?: Int64 | number, to?: Int64 | number}} Place */
-/** @typedef {Place & {prefix: Bytes, session: Session, signal: AbortSignal}} Visit */
+/** @typedef {Place & {prefix: Bytes, session: Promise<Session>, signal: AbortSignal}} Visit */
 
 export function currentRoute() {
   const [view, query] = location.hash.slice(1).split("?");

@@ -4,7 +4,7 @@
 // number of keys. A refresh reuses the rows' DOM elements, so the focus is not lost.
 
 import { call } from "./api.js";
-import { el, setText } from "./dom.js";
+import { el, nextPaint, setText } from "./dom.js";
 import { label, plural, rate, size } from "./format.js";
 
 /**
@@ -105,11 +105,12 @@ export class Tree {
     for (const child of children) {
       const key = atob(child.key);
       const [id, prefix] = child.is_prefix ? [`prefix ${key}`, key] : [`key ${key}`];
-      const activate = () => {
+      const activate = async () => {
         this.#selected = id;
-        if (prefix) this.#toggle(prefix);
+        // Draw the new level first. Loading the prefix's details at the same time would delay it.
+        if (prefix) await this.#toggle(prefix).then(nextPaint);
         else this.#render();
-        this.onSelect(key, Boolean(prefix));
+        if (this.#selected === id && !this.signal.aborted) this.onSelect(key, Boolean(prefix));
       };
       const [name, share] = [label(key.slice(parent.length) || key), Number(child.usage?.bytes) / total];
       yield { id, parent, depth, name, prefix, child, share, activate };

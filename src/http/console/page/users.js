@@ -12,7 +12,8 @@ const PAGE_ROWS = 50;
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 /** @param {import("./route.js").Visit} visit */
-export async function usersView({ session: { user, is_unrestricted }, signal }) {
+export async function usersView({ session, signal }) {
+  const { user, is_unrestricted } = await session;
   if (user && !is_unrestricted) return [card("Your permissions", await permissionsOf(user, signal))];
   const { users = [] } = await call("Auth.UserList", {}, signal);
   const { roles = [] } = await call("Auth.RoleList", {}, signal);
