@@ -5,9 +5,13 @@
 // STELE_CONSOLE_KEYS sets the number of keys (default: ten million), and STELE_CONSOLE_SECONDS the
 // duration of the watch (default: 60). Durations are measured inside the page, until the browser
 // has drawn the result.
+//
+// STELE_CONSOLE_DATA names a data directory that is kept, so that only the first run has to fill it.
 
+import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import { browser } from "./browser.js";
-import { createCluster } from "./server.js";
+import { below, createCluster } from "./server.js";
 
 const KEYS = Number(process.env.STELE_CONSOLE_KEYS ?? 10_000_000);
 const WATCH_SECONDS = Number(process.env.STELE_CONSOLE_SECONDS ?? 60);
@@ -17,6 +21,24 @@ const [ROUNDS, MEMORY_SAMPLES, TXN_OPS] = [5, 6, 5000];
 function entry(number) {
   const folder = Math.floor((number * 2000) / KEYS);
   return [`/registry/kind-${Math.floor(folder / 200)}/ns-${100 + (folder % 200)}/${1e9 + number}`, "0123456789abcdef"];
+}
+
+async function fillIfEmpty(server) {
+  const { count } = await server.call("kv/range", { ...below("/registry/"), count_only: true });
+  if (count) return assert.equal(Number(count), KEYS, `STELE_CONSOLE_DATA has ${count} keys, not ${KEYS}. Remove it.`);
+  console.time(`filling ${KEYS} keys`);
+  await server.fill(KEYS, entry, TXN_OPS);
+  console.timeEnd(`filling ${KEYS} keys`);
+}
+
+/** The server is idle when it uses under 5% of a core, and no flush or compaction is running. */
+async function waitUntilIdle(server) {
+  for (let previous = -Infinity; ; await sleep(1000)) {
+    const metrics = await (await fetch(`${server.plainUrl}/metrics`)).text();
+    const seconds = Number(metrics.match(/^process_cpu_seconds_total (.+)/m)[1]);
+    if (seconds - previous < 0.05 && !/^stele_storage_running_\w+ [1-9]/m.test(metrics)) return;
+    previous = seconds;
+  }
 }
 
 /** Runs in the page before the console's scripts. */
@@ -83,11 +105,15 @@ async function measureMemory(server) {
 }
 
 const [server] = createCluster({ flags: [`--max-txn-ops=${TXN_OPS}`, "--quota-backend-bytes=-1"] });
+if (process.env.STELE_CONSOLE_DATA) server.flags.push(`--data-dir=${process.env.STELE_CONSOLE_DATA}`);
 try {
   await server.start();
-  console.time(`filling ${KEYS} keys`);
-  await server.fill(KEYS, entry, TXN_OPS);
-  console.timeEnd(`filling ${KEYS} keys`);
+  await fillIfEmpty(server);
+  // Remove the keys that an earlier run has watched, so that every run sees the same tree.
+  await server.call("kv/deleterange", below("/busy/"));
+  console.time("waiting until the server is idle");
+  await waitUntilIdle(server);
+  console.timeEnd("waiting until the server is idle");
   await measureTree(server);
   await measureMemory(server);
 } finally {
