@@ -1,8 +1,8 @@
 //! The queue of committed entries, and the choice of the thread that applies them.
 //!
-//! Usually the apply thread applies them, while the next group of entries is being synced. With a
-//! single client there is no next group, and waking a thread takes as long as applying a command.
-//! So the drive loop applies such a command itself if the apply thread is idle.
+//! Usually the apply thread applies them, while the next group of entries is being synced. If no
+//! proposal waits, there is no next group, and waking a thread would only add work. The drive loop
+//! then applies a small group itself, provided that the apply thread is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

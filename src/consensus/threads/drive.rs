@@ -10,7 +10,7 @@
 //!
 //! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single member
 //! sends no heartbeats. Its drive thread writes the log itself, which saves two thread switches per
-//! group commit, and it also applies a single client's command.
+//! group commit, and it also applies a small group while no other proposal waits.
 //!
 //! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
 //! group commit.
@@ -38,6 +38,9 @@ use crate::wal::Wal;
 
 /// Limit on the events handled before raft's output is taken. It exceeds the inbox's capacity.
 const EVENTS_PER_ROUND: usize = 8192;
+
+/// Larger groups are applied by the apply thread, so that the next sync need not wait for them.
+const INLINE_APPLY_BYTES: usize = 32 << 10;
 
 /// How often the loop checks whether a full log queue or apply queue has room again.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
@@ -305,9 +308,7 @@ impl Drive {
         for (_, readers) in batch.reads.extract_if(.., is_applied) {
             readers.into_iter().for_each(Reader::answer);
         }
-        let is_single =
-            matches!(&batch.entries[..], [(_, Some(waiter))] if waiter.changes_data_only);
-        if is_inline && is_single && shared.waiting.proposals.is_empty() {
+        if is_inline && shared.waiting.proposals.is_empty() && is_small_change(&batch) {
             apply.apply_or_send(batch);
         } else if !batch.is_empty() {
             apply.send(batch);
@@ -354,4 +355,11 @@ impl Drive {
         let is_done = is_answered && replica.is_persisted() && !replica.has_output();
         is_done || Instant::now() >= deadline
     }
+}
+
+/// Whether the batch is one command or a small group, and changes only data.
+fn is_small_change(batch: &ApplyBatch) -> bool {
+    let mut waiters = batch.entries.iter().map(|(_, waiter)| waiter.as_ref());
+    (waiters.len() == 1 || (1..=INLINE_APPLY_BYTES).contains(&batch.bytes()))
+        && waiters.all(|waiter| waiter.is_some_and(|waiter| waiter.changes_data_only))
 }
