@@ -196,6 +196,11 @@ impl Counts {
         Position { group, block }
     }
 
+    fn is_in_block(&self, at: Position, key: &[u8]) -> bool {
+        let has_reached = |at| self.fence(at).is_some_and(|fence| fence <= key);
+        has_reached(at) && !has_reached(self.next(at))
+    }
+
     /// The fence of the block at this position, or `None` past the last block.
     fn fence(&self, at: Position) -> Option<&Bytes> {
         Some(&self.groups.get(at.group)?.fences[at.block])
@@ -278,10 +283,9 @@ pub(super) struct BlockGrowth {
 
 impl BlockGrowth {
     pub(super) fn add(&mut self, counts: &Counts, key: &[u8], delta: Size) {
-        let at = counts.position(key);
         match self.blocks.last_mut() {
-            Some((last, sum)) if *last == at => *sum += delta,
-            _ => self.blocks.push((at, delta)),
+            Some((last, sum)) if counts.is_in_block(*last, key) => *sum += delta,
+            _ => self.blocks.push((counts.position(key), delta)),
         }
     }
 }

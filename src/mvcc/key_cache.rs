@@ -11,16 +11,19 @@
 use super::record;
 use super::revision::Revision;
 use bytes::Bytes;
-use indexmap::IndexSet;
+use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard};
-use std::borrow::Borrow;
-use std::hash::{Hash, Hasher};
+use std::hash::BuildHasher as _;
 
 /// With this many shards, threads rarely contend for a lock, and resizing one table is quick.
 const SHARDS: usize = if cfg!(test) { 2 } else { 64 };
 
 /// Memory per entry besides its record: its table slot, spare slots, and allocator rounding.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// The distance between the slots that are evicted in turn. An odd number reaches every slot, and a
+/// large one keeps the table evenly filled.
+const EVICTION_STRIDE: usize = 0x9e37_79b1;
 
 pub(super) struct KeyCache {
     shards: [Mutex<Shard>; SHARDS],
@@ -29,9 +32,9 @@ pub(super) struct KeyCache {
 
 #[derive(Default)]
 struct Shard {
-    entries: IndexSet<Entry>,
+    entries: HashTable<Entry>,
     bytes: usize,
-    /// Clock hand: index of the next entry to evict.
+    /// The slot that was last considered for eviction.
     hand: usize,
     /// The revision of the last commit that changed a key of this shard.
     changed_revision: i64,
@@ -39,8 +42,9 @@ struct Shard {
     epoch: u64,
 }
 
-/// Hashed by the key inside the record, so keys are not stored twice.
+/// The key is stored only inside the record.
 struct Entry {
+    hash: u64,
     at: Revision,
     stored: Box<[u8]>,
     epoch: u64,
@@ -57,8 +61,8 @@ impl KeyCache {
     /// Returns the revision and the record or stub of the key's last put, as seen by a reader at
     /// `revision`. That revision must be committed.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(Revision, Bytes)> {
-        let shard = self.shard(key);
-        let entry = shard.entries.get(key)?;
+        let (shard, hash) = self.shard(key);
+        let entry = shard.entries.find(hash, |entry| entry.has_key(hash, key))?;
         let is_valid = entry.epoch == shard.epoch && entry.at.main <= revision;
         is_valid.then(|| (entry.at, Bytes::copy_from_slice(&entry.stored)))
     }
@@ -66,17 +70,17 @@ impl KeyCache {
     /// Caches a put that a reader at `revision` found in the engine, unless a later
     /// commit may have replaced it.
     pub(super) fn offer(&self, key: &[u8], revision: i64, at: Revision, stored: &[u8]) {
-        let mut shard = self.shard(key);
+        let (mut shard, hash) = self.shard(key);
         if shard.changed_revision <= revision {
-            shard.set(key, Some((at, stored)), self.max_shard_bytes);
+            shard.set(hash, key, Some((at, stored)), self.max_shard_bytes);
         }
     }
 
     /// Records that the commit of `revision` will put or delete `key`.
     pub(super) fn update(&self, key: &[u8], revision: i64, put: Option<(Revision, &[u8])>) {
-        let mut shard = self.shard(key);
+        let (mut shard, hash) = self.shard(key);
         shard.changed_revision = revision;
-        shard.set(key, put, self.max_shard_bytes);
+        shard.set(hash, key, put, self.max_shard_bytes);
     }
 
     /// Records that the commit of `revision` may change any key. This only starts a new epoch,
@@ -100,27 +104,54 @@ impl KeyCache {
         }
     }
 
-    fn shard(&self, key: &[u8]) -> MutexGuard<'_, Shard> {
-        self.shards[crc32c::crc32c(key) as usize % SHARDS].lock()
+    /// Locks the key's shard, and returns it with the key's hash.
+    fn shard(&self, key: &[u8]) -> (MutexGuard<'_, Shard>, u64) {
+        // A fixed seed keeps simulations repeatable. Crafted collisions can lengthen a look-up
+        // only to the size of one shard, which is a few thousand entries by default.
+        let hash = foldhash::quality::FixedState::default().hash_one(key);
+        // The table uses the lowest and the highest bits of the hash.
+        (self.shards[(hash >> 32) as usize % SHARDS].lock(), hash)
     }
 }
 
 impl Shard {
-    fn set(&mut self, key: &[u8], put: Option<(Revision, &[u8])>, max_bytes: usize) {
-        let replaced = match put {
-            Some((at, stored)) if entry_bytes(stored) <= max_bytes => {
-                self.bytes += entry_bytes(stored);
-                let (stored, epoch) = (stored.into(), self.epoch);
-                self.entries.replace(Entry { at, stored, epoch })
+    fn set(&mut self, hash: u64, key: &[u8], put: Option<(Revision, &[u8])>, max_bytes: usize) {
+        let epoch = self.epoch;
+        if let Ok(mut slot) = self
+            .entries
+            .find_entry(hash, |entry| entry.has_key(hash, key))
+        {
+            let entry = slot.get_mut();
+            if let Some((at, stored)) = put
+                && stored.len() == entry.stored.len()
+            {
+                entry.stored.copy_from_slice(stored);
+                (entry.at, entry.epoch) = (at, epoch);
+                return;
             }
-            _ => self.entries.swap_take(key),
-        };
-        self.bytes -= replaced.map_or(0, |entry| entry_bytes(&entry.stored));
+            self.bytes -= entry_bytes(&slot.remove().0.stored);
+        }
+        if let Some((at, stored)) = put
+            && entry_bytes(stored) <= max_bytes
+        {
+            self.evict_until(max_bytes - entry_bytes(stored));
+            self.bytes += entry_bytes(stored);
+            let entry = Entry {
+                hash,
+                at,
+                stored: stored.into(),
+                epoch,
+            };
+            self.entries.insert_unique(hash, entry, |entry| entry.hash);
+        }
+    }
+
+    fn evict_until(&mut self, max_bytes: usize) {
         while self.bytes > max_bytes {
-            self.hand %= self.entries.len();
-            let evicted = self.entries.swap_remove_index(self.hand);
-            self.bytes -= evicted.map_or(0, |entry| entry_bytes(&entry.stored));
-            self.hand += 1;
+            self.hand = (self.hand + EVICTION_STRIDE) % self.entries.num_buckets();
+            if let Ok(slot) = self.entries.get_bucket_entry(self.hand) {
+                self.bytes -= entry_bytes(&slot.remove().0.stored);
+            }
         }
     }
 }
@@ -129,25 +160,11 @@ fn entry_bytes(stored: &[u8]) -> usize {
     ENTRY_OVERHEAD_BYTES + stored.len()
 }
 
-impl Borrow<[u8]> for Entry {
-    fn borrow(&self) -> &[u8] {
-        record::key_of(&self.stored).unwrap_or_default()
+impl Entry {
+    fn has_key(&self, hash: u64, key: &[u8]) -> bool {
+        self.hash == hash && record::key_of(&self.stored) == Some(key)
     }
 }
-
-impl Hash for Entry {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        Borrow::<[u8]>::borrow(self).hash(state);
-    }
-}
-
-impl PartialEq for Entry {
-    fn eq(&self, other: &Entry) -> bool {
-        Borrow::<[u8]>::borrow(self) == Borrow::<[u8]>::borrow(other)
-    }
-}
-
-impl Eq for Entry {}
 
 #[cfg(test)]
 mod tests {
@@ -168,7 +185,12 @@ mod tests {
         let mut set = |key: u8, len: Option<usize>| {
             let record = len.map(|len| record(key, len));
             let put = record.as_deref().map(|record| (AT, record));
-            shard.set(&[key], put, 2 * (ENTRY_OVERHEAD_BYTES + 20));
+            shard.set(
+                u64::from(key - b'a'),
+                &[key],
+                put,
+                2 * (ENTRY_OVERHEAD_BYTES + 20),
+            );
             let stored = || shard.entries.iter().map(|entry| &entry.stored[..]);
             assert_eq!(shard.bytes, stored().map(entry_bytes).sum::<usize>());
             stored().map(<[u8]>::len).collect::<Vec<_>>()
@@ -176,9 +198,9 @@ mod tests {
         assert_eq!(set(b'a', Some(11)), [11]);
         assert_eq!(set(b'b', Some(12)), [11, 12]);
         assert_eq!(set(b'a', Some(13)), [13, 12]);
-        assert_eq!(set(b'c', Some(14)), [14, 12]);
-        assert_eq!(set(b'd', Some(1000)), [14, 12]);
-        assert_eq!(set(b'b', None), [14]);
+        assert_eq!(set(b'c', Some(14)), [13, 14]);
+        assert_eq!(set(b'd', Some(1000)), [13, 14]);
+        assert_eq!(set(b'a', None), [14]);
         assert!(set(b'c', Some(1000)).is_empty());
     }
 

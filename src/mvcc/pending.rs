@@ -76,6 +76,12 @@ impl Pending {
         &self.keys
     }
 
+    pub(super) fn state_of(&self, key: &[u8]) -> Option<&KeyState> {
+        // A range deletion visits keys in ascending order, so one comparison usually decides.
+        let (highest, _) = self.keys.last_key_value()?;
+        (key <= &highest[..]).then(|| self.keys.get(key))?
+    }
+
     pub(super) fn has_sweeps(&self) -> bool {
         !self.sweeps.is_empty()
     }
@@ -201,7 +207,9 @@ impl Pending {
             cache.invalidate(revision);
         }
         for (key, state) in &self.keys {
-            cache.update(key, revision, state.last_put());
+            // A new key is cached on its next use, so that a bulk load does not evict other keys.
+            let put = state.last_put().filter(|_| state.growth() == 0);
+            cache.update(key, revision, put);
         }
     }
 

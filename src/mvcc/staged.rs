@@ -162,7 +162,7 @@ impl<'a> Staged<'a> {
     /// The state of a key as this command sees it.
     fn state(&self, key: &[u8]) -> Result<KeyState, StorageError> {
         let committed = self.committed;
-        if let Some(state) = self.pending.keys().get(key) {
+        if let Some(state) = self.pending.state_of(key) {
             return Ok(state.clone());
         }
         if self.pending.sweep_of(key).is_some() {

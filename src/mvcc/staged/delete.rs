@@ -103,7 +103,7 @@ impl Staged<'_> {
         while chunk.len() < CHUNK_KEYS
             && let Some(row) = source.next_row()?
         {
-            let state = match self.pending.keys().get(row.key) {
+            let state = match self.pending.state_of(row.key) {
                 Some(state) => state.clone(),
                 None => KeyState::live(row.key, row.sub, buffer.copy(row.stored))?,
             };
@@ -131,7 +131,7 @@ impl Staged<'_> {
         let fields = record::parse_in(Column::Current, &key, &stored)?;
         let (lease, size) = (fields.lease, Size::of(&fields));
         match sweep {
-            Some(sweep) if !self.pending.keys().contains_key(&key) => {
+            Some(sweep) if self.pending.state_of(&key).is_none() => {
                 self.events = None;
                 let (at, growth) = (self.take_revision(), Size::ZERO - size);
                 self.quotas.note(&mut self.quota_growth, &key, growth);

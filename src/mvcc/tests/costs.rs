@@ -40,11 +40,12 @@ fn assert_touches_at_most(max_rows: u64, work: impl FnOnce()) {
 }
 
 #[test]
-fn a_key_that_was_put_or_read_lately_needs_no_look_up() {
+fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
     let mut fixture = fixture();
     let get = get("key");
     let store = fixture.store.clone();
     let read = || assert_eq!(store.range(&get).unwrap().count, 1);
+    fixture.put("key", "0");
     fixture.put("key", "1");
     assert_eq!(rows_touched(read), 0);
     // A sweep empties the cache.
