@@ -101,9 +101,9 @@ impl Check<'_> {
         })
     }
 
-    /// Requires access to every key of a sorted set. `seek` returns the first key of the set at or
-    /// after the given one. The cost does not depend on the set's size: `seek` is called once per
-    /// permitted range that contains a key of the set, plus at most once more.
+    /// Checks that the user may access every key in a sorted set. `seek(k)` returns the set's first
+    /// key `>= k`. It runs at most n + 1 times, where n is the number of permitted ranges that
+    /// contain any of the keys.
     pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
         &self,
         access: Access,

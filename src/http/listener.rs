@@ -21,8 +21,8 @@ use crate::h2;
 /// A listener that fails to accept connections logs an error at most this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The limit on concurrent calls from one peer. They carry raft messages and client requests that
-/// only the leader can answer. Further calls wait on the calling member.
+/// The limit on concurrent calls from one peer. The peer queues any further calls. A call carries
+/// either raft messages or a client request that is forwarded to the leader.
 const PEER_STREAMS: u32 = 4096;
 
 /// Peers get a larger flow-control window than clients, to stream entries and snapshots quickly.

@@ -1,4 +1,4 @@
-//! The current revision as a [`Source`]: one iterator over `Current`.
+//! A [`Source`] that reads keys at the current revision from the column `Current`.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};

@@ -2,9 +2,9 @@
 //!
 //! HashKV is a checksum over the [changes](super::changes) that etcd's database would hold,
 //! in revision order (MNT-20, MNT-21). Like etcd, it leaves out deletions at the compacted
-//! revision, and puts up to that revision that were replaced later.
+//! revision, as well as any put at or before that revision that was later replaced.
 //!
-//! Puts up to the compacted revision have to be sorted first. CRCs can be concatenated, so the
+//! The other puts at or before that revision must be sorted. CRCs can be concatenated, so the
 //! sorter holds only each put's CRC and length instead of its record.
 
 use super::ReadError;

@@ -19,7 +19,7 @@ const RECORD_COST_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// The size of the records that the ranges have returned so far, which stay in memory.
+    /// The total size of the records returned so far. These records stay in memory.
     pub(super) held_bytes: usize,
     /// Approximates the time spent. Also counts compared values and a fixed cost per record.
     pub(super) work_bytes: usize,

@@ -62,9 +62,9 @@ pub struct CatchUpScheduler {
     turns: u64,
     /// The revision at which the sweep continues.
     position: i64,
-    /// The revision at which the sweep ends and starts over with the watcher furthest behind. It is
-    /// fixed when the sweep begins. If it advanced with new writes, slow readers could keep the
-    /// sweep from ever ending.
+    /// The revision at which this sweep ends. The next sweep starts with the watcher furthest
+    /// behind. `end` is fixed when a sweep begins, because new writes and slow readers could
+    /// otherwise keep the sweep going forever.
     end: i64,
 }
 

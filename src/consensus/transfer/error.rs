@@ -1,4 +1,4 @@
-//! Why a snapshot was not received, and how the sender is told.
+//! Errors in receiving a snapshot, and how they are reported to the sender.
 
 use std::io;
 

@@ -112,7 +112,7 @@ struct PeerGroup {
 #[derive(Default)]
 struct Remotes {
     known: HashMap<u64, Arc<Remote>>,
-    /// The entries of `known` that have called us but are not in the member list.
+    /// The peers in `known` that have contacted us but are not in the member list.
     unlisted: HashSet<u64>,
     /// Members removed since this process started.
     removed: HashSet<u64>,

@@ -1,4 +1,4 @@
-//! When the leader is lost, ends the streams whose clients require a leader (GEN-19).
+//! Ends `require-leader` streams when this member loses its leader (GEN-19).
 
 use std::pin::pin;
 use std::time::Duration;
