@@ -42,7 +42,7 @@ fn a_range_that_the_caller_stops_has_no_records() {
     }
 }
 
-/// Reading a result in parts gives the same records in the same order, whatever the part size.
+/// Reading a result in parts gives the same records in the same order, for any part size.
 #[test]
 fn records_are_read_later_part_by_part() {
     for large_value_bytes in [0, 30, usize::MAX] {
