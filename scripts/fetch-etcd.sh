@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Gets earlier releases of etcd for the import tests, as DIRECTORY/etcd-VERSION.
+# Gets earlier releases of etcd for the import tests and for mixed clusters, as DIRECTORY/etcd-VERSION.
 #
 #   scripts/fetch-etcd.sh DIRECTORY [3.4|3.5|3.6]...    default: all
 #
-# 3.4 and 3.5 are unpacked from Debian's packages, which needs a Debian host. 3.6 is compiled.
+# 3.4 is unpacked from Debian's package, which needs a Debian host. 3.5 and 3.6 are compiled.
 # A binary that is already in DIRECTORY is kept.
 set -euo pipefail
 scripts=$(realpath "$(dirname "$0")")
@@ -40,7 +40,7 @@ for version; do
     cd "$work/$version"
     case $version in
     3.4) unpack bookworm ;;
-    3.5) unpack trixie ;;
+    3.5) compile v3.5.37 ;;
     3.6) compile v3.6.14 ;;
     *) echo "unknown version $version: choose 3.4, 3.5 or 3.6" >&2 && exit 2 ;;
     esac
