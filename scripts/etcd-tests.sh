@@ -20,10 +20,8 @@
 # the target directory.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repository=$(cd "$here/.." && pwd)
-source "$here/apt.sh"
+source "$here/etcd-suite.sh"
 reference=$(cd "${1:?the directory of real etcd, etcdctl and etcdutl}" && pwd)
-target=${CARGO_TARGET_DIR:-$repository/target}
 server=${STELE_BINARY:-$target/release/stele}
 expected=${STELE_EXPECTED:-$repository/tests/etcd/expected.tsv}
 only=${STELE_ETCD_TESTS:-.}
@@ -31,44 +29,12 @@ only=${STELE_ETCD_TESTS:-.}
 # seconds for a single step.
 seconds=${STELE_ETCD_TESTS_SECONDS:-300}
 PACKAGES=(common e2e)
-version=$(sed -n 's/.*go\.etcd\.io\/etcd\/server\/v3 \(v[0-9.]*\).*/\1/p' "$repository/tests/reference/go.mod")
-work=$target/etcd-tests
-suite=$work/$version
-logs=$work/logs
-
-die() {
-    echo "etcd-tests.sh: $*" >&2
-    exit 1
-}
-
-# Recreates the layout of etcd's repository, with tests next to bin. The module is copied because
-# the tests write into their own folders. Its replace directives are dropped because they point to
-# other folders of that repository.
-fetch_suite() {
-    [[ -d $suite/tests ]] && return
-    local archive copy=$suite/fetched
-    archive=$(go mod download -json "go.etcd.io/etcd/tests/v3@$version" |
-        sed -n 's/^\t"Dir": "\(.*\)",\{0,1\}$/\1/p')
-    [[ -n $archive ]] || die "could not fetch go.etcd.io/etcd/tests/v3@$version"
-    rm -rf "$copy"
-    mkdir -p "$suite"
-    cp -r "$archive" "$copy"
-    chmod -R u+w "$copy"
-    local folder
-    while read -r folder; do
-        (cd "$copy" && go mod edit -dropreplace="$folder")
-    done < <(sed -n 's/^\t\(go\.etcd\.io[^ ]*\) => .*/\1/p' "$copy/go.mod")
-    (cd "$copy" && go mod edit -toolchain=none)
-    # Add the checksums of etcd's modules from tests/reference.
-    cat "$repository/tests/reference/go.sum" >>"$copy/go.sum"
-    mv "$copy" "$suite/tests"
-}
+logs=$target/etcd-tests/logs
 
 compile() {
     local package
     for package in "${PACKAGES[@]}"; do
-        (cd "$suite/tests" && CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -mod=mod" \
-            go test -c -tags e2e -o "$suite/$package.test" "./$package")
+        suite_go test -c -tags e2e -o "$suite/$package.test" "./$package"
     done
     mkdir -p "$suite/bin"
     # Copy the binary, so that a concurrent build cannot change it during the run.
@@ -86,21 +52,6 @@ list_tests() {
         (cd "$suite/tests/$package" && "$suite/$package.test" -test.list .) |
             sed -n "s/^Test/$package\/&/p"
     done
-}
-
-# Sets up a namespace whose only interface is loopback. Some tests find a second local address by
-# looking up the default route, so loopback gets such an address and the route. resolv.conf is
-# emptied so that DNS lookups fail at once instead of after five seconds.
-NAMESPACE='ip link set lo up
-ip address add 192.0.2.1/32 dev lo
-ip route add default dev lo src 192.0.2.1
-mount --bind /dev/null /etc/resolv.conf
-exec "$@"'
-# isolated COMMAND...: runs the command in a new namespace. When it exits, its children are killed.
-isolated() {
-    local as_root=()
-    ((EUID == 0)) || as_root=(--user --map-root-user)
-    unshare "${as_root[@]}" --net --pid --fork --kill-child --mount-proc bash -e -c "$NAMESPACE" - "$@"
 }
 
 # run_one PACKAGE TEST LOG: runs one test and writes its output and any failure status to LOG.
@@ -195,13 +146,8 @@ judge() {
 }
 
 [[ -x $server ]] || die "there is no server at $server (make server builds it)"
-missing=()
-command -v ip >/dev/null || missing+=(iproute2)
-command -v curl >/dev/null || missing+=(curl)
-install_packages "${missing[@]}"
-isolated true || die "no namespaces can be made here, as the tests need"
-for name in "${!ETCD@}"; do unset "$name"; done
-fetch_suite
+command -v curl >/dev/null || install_packages curl
+prepare_suite
 compile
 declare -A list
 read_list
