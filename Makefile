@@ -132,6 +132,17 @@ etcd-tests: prerequisites etcd ## etcd's own suites with stele in etcd's place, 
 	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
 	    STELE_BINARY=$${STELE_BINARY:-$(target)/quick/stele} scripts/etcd-tests.sh $(reference)
 
+.PHONY: etcd-robustness
+etcd-robustness: etcd ## etcd's robustness suite on clusters of etcd and stele; STELE_ETCD_ROBUSTNESS_RUNS=100 for more
+	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
+	@go=$$(scripts/install-go.sh); PATH="$$go:$$PATH" CARGO_TARGET_DIR=$(target) \
+	    scripts/etcd-robustness.sh $(reference)
+
+.PHONY: kubernetes
+kubernetes: etcd ## replace etcd's members with stele and back under kube-apiserver; STELE_KUBERNETES_ROUNDS=20 for more
+	@[[ -n "$${STELE_BINARY:-}" ]] || $(MAKE) server
+	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/main.sh $(reference)
+
 .PHONY: robustness
 robustness: prerequisites ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
 	STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
