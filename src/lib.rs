@@ -21,6 +21,7 @@ pub mod space;
 mod undo;
 pub mod watch;
 
+pub mod entries;
 pub mod import;
 
 pub mod consensus;

@@ -16,6 +16,7 @@ mod chores;
 mod clients;
 mod directory;
 mod discovery;
+mod divergence;
 mod founding;
 mod listeners;
 mod live_copy;
@@ -91,6 +92,12 @@ pub enum StartError {
          the given URLs"
     )]
     NoCluster,
+    #[error(
+        "this member has stopped because {reason}; remove it from the cluster, delete its data and \
+         add it again, or delete {} to start it anyway",
+        file.display()
+    )]
+    Diverged { file: PathBuf, reason: String },
     #[error("cannot start threads: {0}")]
     Threads(#[source] io::Error),
     #[error("cannot prepare for the transfer of states: {0}")]
@@ -124,7 +131,7 @@ pub struct Node {
     client_addrs: Vec<SocketAddr>,
     /// Becomes true once clients are served.
     is_ready: value::Receiver<bool>,
-    /// Cancelled if the initial corruption check fails or the user root cannot be created.
+    /// Cancelled if this member's data differs from its peers', or the user root cannot be created.
     unfit: CancellationToken,
     chores: Chores,
     /// The listeners of the client and metrics ports.
@@ -186,15 +193,17 @@ impl Node {
             listeners.shutdown.clone(),
         );
         let (grpc, peer_service) = rpc::services(handles);
-        let routes = member
+        let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());
-        let for_peers =
-            PortServices::new(routes.into_axum_router(), http::peer_router(probes.clone()));
+        let for_peers = PortServices::new(
+            routes.into_axum_router(),
+            http::peer_router(probes.clone(), for_etcd),
+        );
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
 
-        let chores = Chores::start(&config, &member, peer_service);
         let unfit = CancellationToken::new();
+        let chores = Chores::start(&config, &member, peer_service, unfit.clone());
         let clients = Clients {
             check_first: config
                 .cluster

@@ -289,13 +289,13 @@ impl AuthTable {
     /// Grants a permission to a role. If the role already has a permission for this range, that
     /// permission's access type is replaced (AUT-19). etcd differs when another range of the role
     /// starts at the same key: it adds a second permission for the range and keeps the old
-    /// permission. `is_from_etcd` selects etcd's rule.
+    /// permission. `follows_etcd` selects etcd's rule.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,
         role_name: &str,
         permission: Option<&Permission>,
-        is_from_etcd: bool,
+        follows_etcd: bool,
     ) -> Result<(), AuthError> {
         let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
         let (key, range_end) = (&permission.key, &permission.range_end);
@@ -309,7 +309,7 @@ impl AuthTable {
             .key_permission
             .iter_mut()
             .filter(|each| each.key == *key);
-        let mut granted = granted.take(if is_from_etcd { 1 } else { usize::MAX });
+        let mut granted = granted.take(if follows_etcd { 1 } else { usize::MAX });
         match granted.find(|each| each.range_end == *range_end) {
             Some(present) => present.perm_type = permission.perm_type,
             None => {

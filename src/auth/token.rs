@@ -1,6 +1,6 @@
 //! Issues tokens and maps them back to their users.
 //!
-//! A *simple* token consists of 16 secret letters and the index of the login's log entry. Each
+//! A *simple* token consists of 16 secret letters and a log index next to the login's entry. Each
 //! member keeps it in memory until it has been unused for its TTL (AUT-24). A signed token (`jwt`)
 //! contains its user's name.
 //!
@@ -39,7 +39,7 @@ pub enum TokenKind {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Issued {
     /// The secret part of a simple token. The caller proposes it to raft, and the token is the
-    /// secret followed by the index of that entry.
+    /// secret followed by a log index.
     Secret(String),
     /// A signed token, ready to use.
     Token(String),
@@ -86,10 +86,17 @@ impl Tokens {
                         auth_revision,
                     })
                 };
-                match look() {
-                    None if self.wait_for_login(token).await.is_some() => look(),
-                    identity => identity,
+                if let Some(identity) = look() {
+                    return Some(identity);
                 }
+                // The login is the entry with this index, or in etcd's format the next one.
+                let index: u64 = token.split_once('.')?.1.parse().ok()?;
+                self.wait_until_applied(index).await?;
+                if let Some(identity) = look() {
+                    return Some(identity);
+                }
+                self.wait_until_applied(index.checked_add(1)?).await?;
+                look()
             }
             TokenKind::Signed(jwt) => jwt.identify(token),
             TokenKind::Disabled => None,
@@ -137,10 +144,8 @@ impl Tokens {
         }
     }
 
-    /// Waits until the token's login entry is applied. Returns `None` if the token is malformed, or
-    /// after a timeout.
-    async fn wait_for_login(&self, token: &str) -> Option<()> {
-        let index: u64 = token.split_once('.')?.1.parse().ok()?;
+    /// Returns `None` after a timeout.
+    async fn wait_until_applied(&self, index: u64) -> Option<()> {
         if *self.applied_index.borrow() < index {
             let mut applied = self.applied_index.subscribe();
             let reached = applied.wait_for(|applied| *applied >= index);

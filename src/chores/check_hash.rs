@@ -52,7 +52,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    fn others(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn others(&self) -> impl Iterator<Item = u64> {
         let members = self.published.members();
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         ids.into_iter().filter(|id| *id != self.member_id)
@@ -61,9 +61,9 @@ impl Subject {
 
 /// A member's response to a hash request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Answer {
-    hash: u32,
-    compact_revision: i64,
+pub(super) struct Answer {
+    pub(super) hash: u32,
+    pub(super) compact_revision: i64,
     /// The member's current revision when it responded.
     revision: i64,
 }
@@ -171,7 +171,7 @@ fn judge(
 }
 
 /// Hashes the local store. Also returns the revision that was hashed.
-async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
+pub(super) async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
     let store = store.clone();
     let hashing = tokio::task::spawn_blocking(move || store.hash_kv(0));
     // The task panics only if the store panics, and that stops this member anyway.
@@ -186,7 +186,7 @@ async fn own_answer(store: &Store) -> Result<(i64, Answer), ReadError> {
 
 /// Collects the peers' hashes at `revision`. Leaves out peers that fail, for example because they
 /// have not reached that revision or have compacted it.
-async fn ask_others(subject: &Subject, revision: i64) -> BTreeMap<u64, Answer> {
+pub(super) async fn ask_others(subject: &Subject, revision: i64) -> BTreeMap<u64, Answer> {
     let mut calls = JoinSet::new();
     for id in subject.others() {
         let peers = subject.peers.clone();

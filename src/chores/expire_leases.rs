@@ -6,8 +6,8 @@
 //!
 //! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). To
 //! guard against that, each proposal carries the term in which the lease was found expired, and is
-//! ignored if its entry has a different term. Within one term, only that term's leader can append
-//! entries or renew leases.
+//! appended only while this member leads that term. Within one term, only that term's leader can
+//! append entries or renew leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -128,6 +128,7 @@ mod tests {
             is_forced_new: false,
             entries_per_flush: consensus::ENTRIES_PER_FLUSH,
             catch_up_entries: None,
+            decoder: crate::entries::EntryDecoder::default(),
             unsafe_no_fsync: true,
             slow_apply: Duration::from_secs(1),
         };

@@ -1,11 +1,13 @@
 //! Periodic background tasks.
 //!
 //! A chore changes state only by proposing commands, so its effects are the same on every member.
-//! Chores act only on the leader, and end when consensus stops. `node` spawns one task for each.
+//! Most chores act only on the leader, and all end when consensus stops. `node` spawns one task for each.
 
 pub mod auto_compact;
 pub mod check_hash;
 pub mod checkpoint_leases;
+pub mod cluster_version;
+pub mod compare_with_etcd;
 pub mod expire_leases;
 pub mod promote_learners;
 

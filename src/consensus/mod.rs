@@ -28,8 +28,8 @@
 //! it starts. Committing the first entry of its new term commits the whole log, and the entries
 //! that the store lacks are applied again.
 //!
-//! The member list is part of the machine's state. A member with an empty list is joining,
-//! and waits for a snapshot.
+//! The member list is part of the machine's state. A member that has applied nothing is joining,
+//! and waits for the leader's snapshot or log.
 
 mod error;
 mod log;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft::eraftpb::ConfChangeType;
+
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
@@ -23,13 +23,14 @@ use super::queues::callers::{CallerQueue, CallerQueues, Refused};
 use super::queues::channel::{Sender, TrySendError};
 use super::queues::inbox::DriveEvent;
 use super::queues::waiter::{Reader, Waiter};
-use super::replica::{Payload, Progress, Proposal};
+use super::replica::{Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use crate::machine::Published;
-use crate::machine::command::{Body, Command, MemberChangeKind, Origin, Reply, Request};
-use crate::metrics;
+use crate::machine::command::{Body, Command, Origin, Reply, Request};
+use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::{entries, metrics};
 use batch::Callers;
 pub use batch::{ProposalBatch, timeout_at};
 use permits::{PERMITS, Permits};
@@ -152,59 +153,57 @@ impl Consensus {
             return Err(ProposeError::TooManyRequests);
         }
         let (reply, outcome) = oneshot::channel();
-        let (mut proposal, bytes) = self.encode(origin, request.into(), reply)?;
+        let mut proposal = self.encode(origin, request.into(), reply)?;
         if priority == Priority::Ordinary {
+            let bytes = proposal.entry.data.len();
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
         }
         batch::add(self, |callers| callers.proposals.push(proposal));
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Encodes a command. Returns the proposal and the command's encoded size.
+    /// Encodes a command in the format that all members can read.
     fn encode(
         &self,
         origin: Origin,
         body: Body,
         reply: oneshot::Sender<Result<Reply, ProposeError>>,
-    ) -> Result<(Proposal<Waiter>, usize), ProposeError> {
+    ) -> Result<Proposal<Waiter>, ProposeError> {
         let inner = &*self.inner;
         if !inner.published.may_propose(&body) {
             return Err(ProposeError::NotCapable);
         }
         let id = inner.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let command = Command {
-            header: Some(origin.header(id)),
-            body: Some(body),
-        };
-        let data = Bytes::from(command.encode_to_vec());
-        let bytes = data.len();
-        if bytes > inner.max_request_bytes {
-            return Err(ProposeError::TooLarge);
+        let header = origin.header(id);
+        let published = &*inner.published;
+        if let Body::Txn(txn) = &body {
+            if is_too_deep(txn) {
+                return Err(ProposeError::TooLarge);
+            }
+            if published.uses_etcd_format() && !published.is_stele_only() {
+                entries::check_beside_etcd(txn, &header, published)
+                    .map_err(ProposeError::Rejected)?;
+            }
         }
-        if is_nested(&command) && Command::decode(data.clone()).is_err() {
-            return Err(ProposeError::TooLarge);
-        }
-        let payload = match conf_change(&command) {
-            Some((kind, member_id)) => Payload::ConfChange {
-                kind,
-                member_id,
-                command: data,
-            },
-            None => Payload::Command(data),
-        };
+        let leader_term = body.leader_term();
         let waiter = Waiter {
             reply,
-            changes_data_only: command.changes_data_only(),
+            changes_data_only: body.changes_data_only(),
             permit: None,
         };
-        Ok((
-            Proposal {
-                id,
-                payload,
-                waiter,
-            },
-            bytes,
-        ))
+        let entry = match published.uses_etcd_format() {
+            true => entries::encode(header, body, || published.stele_members()),
+            false => entries::in_first_format(header, body),
+        };
+        if entry.data.len() > inner.max_request_bytes {
+            return Err(ProposeError::TooLarge);
+        }
+        Ok(Proposal {
+            id,
+            entry,
+            leader_term,
+            waiter,
+        })
     }
 
     /// Queues the callers for the drive loop. If a queue is full or closed, they get an error.
@@ -364,29 +363,15 @@ fn add_or_fail<T>(
     false
 }
 
-/// Returns raft's change type and the member id, if the command adds, promotes or removes a member.
-fn conf_change(command: &Command) -> Option<(ConfChangeType, u64)> {
-    let Some(Body::MemberChange(change)) = &command.body else {
-        return None;
-    };
-    let kind = match change.kind() {
-        MemberChangeKind::Add | MemberChangeKind::Promote => ConfChangeType::AddNode,
-        MemberChangeKind::AddLearner => ConfChangeType::AddLearnerNode,
-        MemberChangeKind::Remove => ConfChangeType::RemoveNode,
-        MemberChangeKind::Update => return None,
-    };
-    Some((kind, change.member.as_ref().map_or(0, |member| member.id)))
-}
-
-/// Whether the command has nested transactions, and so may be too deep to decode. prost decodes at
-/// most 100 levels, and a command is one level deeper than its request. An undecodable command in
-/// the log would stop every member.
-fn is_nested(command: &Command) -> bool {
-    let Some(Body::Txn(txn)) = &command.body else {
-        return false;
-    };
+/// Whether a command with this transaction is nested too deeply to decode. prost decodes at most
+/// 100 levels, and a command is one level deeper than its request. An undecodable command in the
+/// log would stop every member that runs an earlier release.
+fn is_too_deep(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure);
-    ops.any(|op| matches!(op.request, Some(Op::RequestTxn(_))))
+    ops.any(|op| matches!(op.request, Some(Op::RequestTxn(_)))) && {
+        let body = Some(Body::Txn(txn.clone()));
+        Command::decode(Bytes::from(Command { header: None, body }.encode_to_vec())).is_err()
+    }
 }
 
 /// A guard that counts a proposal in the pending metric until it is dropped.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::transport::MAX_WAITING_BYTES;
+use crate::entries::EntryDecoder;
 
 /// The default number of entries between two flushes of the store. After a crash, up to this many
 /// entries are applied again, at about 10 us each.
@@ -59,6 +60,8 @@ pub struct ConsensusSettings {
     /// The number of applied entries that the log keeps for lagging peers. With `None`, it keeps
     /// all entries since the previous flush.
     pub catch_up_entries: Option<u64>,
+    /// The options with which entries proposed by etcd are applied.
+    pub decoder: EntryDecoder,
 }
 
 impl ConsensusSettings {

@@ -3,6 +3,8 @@
 //! [`Dialer::dial`] opens one HTTP/2 connection over TCP or a Unix socket, with TLS if the URL
 //! asks for it. The future that drives the connection ends when the connection breaks, so the
 //! caller can decide when to dial again. While a call is open, pings detect a silent peer.
+//!
+//! [`Dialer::dial_http1`] opens an HTTP/1.1 connection, which is all that etcd's peer port speaks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,13 +14,14 @@ use std::time::Duration;
 use axum::BoxError;
 use futures_util::future::BoxFuture;
 use http::uri::{Authority, Scheme as UriScheme};
-use http::{HeaderMap, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http2;
+use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use thiserror::Error;
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tower::util::BoxCloneSyncService;
+use tracing::debug;
 
 use super::Url;
 use super::connection::ByteStream;
@@ -51,6 +54,8 @@ pub enum DialError {
     Tls { url: Url, source: TlsError },
     #[error("{url} does not speak HTTP/2: {source}")]
     Http { url: Url, source: hyper::Error },
+    #[error("{url} does not speak HTTP/1.1: {source}")]
+    Http1 { url: Url, source: hyper::Error },
     #[error("cannot connect to {0}: timed out")]
     TimedOut(Url),
     #[error("{0} needs certificates: no certificate authority is configured for dialing")]
@@ -69,6 +74,32 @@ pub type Link<B> = BoxCloneSyncService<Request<B>, Response<Incoming>, hyper::Er
 /// Drives a connection until it closes. Dropping the future closes the connection.
 pub type LinkDriver = BoxFuture<'static, Result<(), hyper::Error>>;
 
+/// An HTTP/1.1 connection, which carries one request at a time. It closes once this value and the
+/// last response are dropped.
+pub struct Http1Link {
+    requests: http1::SendRequest<tonic::body::Body>,
+    host: HeaderValue,
+}
+
+impl Http1Link {
+    /// Returns when the head of the response has arrived. The request's URI is just a path.
+    pub async fn send(
+        &mut self,
+        mut request: Request<tonic::body::Body>,
+    ) -> Result<Response<tonic::body::Body>, hyper::Error> {
+        request
+            .headers_mut()
+            .insert(header::HOST, self.host.clone());
+        self.requests.ready().await?;
+        let response = self.requests.send_request(request).await?;
+        Ok(response.map(tonic::body::Body::new))
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.requests.is_closed()
+    }
+}
+
 pub trait SendableBody: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
 
 impl<B> SendableBody for B where B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static {}
@@ -86,12 +117,42 @@ impl Dialer {
         url: &Url,
         headers: HeaderMap,
     ) -> Result<(Link<B>, LinkDriver), DialError> {
-        let connecting = async { self.handshake(url, self.connect(url).await?, headers).await };
+        let connecting = async {
+            self.handshake(url, self.connect(url, b"h2").await?, headers)
+                .await
+        };
+        self.in_time(url, connecting).await
+    }
+
+    /// Connects to a port with HTTP/1.1. A task on the current runtime drives the connection.
+    pub async fn dial_http1(&self, url: &Url) -> Result<Http1Link, DialError> {
+        let stream = self.in_time(url, self.connect(url, b"http/1.1")).await?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (requests, connection) = handshake.map_err(|source| DialError::Http1 {
+            url: url.clone(),
+            source,
+        })?;
+        tokio::spawn(async move {
+            // A request that was running gets the error too.
+            if let Err(error) = connection.await {
+                debug!(%error, "an outgoing connection broke");
+            }
+        });
+        let host = HeaderValue::from_str(authority(url).as_str()).expect("an authority is ASCII");
+        Ok(Http1Link { requests, host })
+    }
+
+    async fn in_time<T>(
+        &self,
+        url: &Url,
+        connecting: impl Future<Output = Result<T, DialError>>,
+    ) -> Result<T, DialError> {
         let outcome = tokio::time::timeout(self.settings.connect_limit, connecting).await;
         outcome.map_err(|_| DialError::TimedOut(url.clone()))?
     }
 
-    async fn connect(&self, url: &Url) -> Result<Box<dyn ByteStream>, DialError> {
+    /// `protocol` is offered in the TLS handshake (ALPN).
+    async fn connect(&self, url: &Url, protocol: &[u8]) -> Result<Box<dyn ByteStream>, DialError> {
         let failed = |source| DialError::Connect {
             url: url.clone(),
             source,
@@ -113,7 +174,7 @@ impl Dialer {
         let Some(tls) = &self.settings.tls else {
             return Err(DialError::NoTls(url));
         };
-        match tls.clone().connect(host, stream).await {
+        match tls.clone().connect(host, protocol, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(source) => Err(DialError::Tls { url, source }),
         }
@@ -141,9 +202,7 @@ impl Dialer {
             true => UriScheme::HTTPS,
             false => UriScheme::HTTP,
         };
-        // A socket file has no host or port.
-        let authority = url.authority().and_then(|text| text.parse().ok());
-        let authority = authority.unwrap_or_else(|| Authority::from_static("localhost"));
+        let authority = authority(url);
         let headers = Arc::new(headers);
         let link = Link::new(tower::service_fn(move |mut request: Request<B>| {
             let mut parts = std::mem::take(request.uri_mut()).into_parts();
@@ -156,6 +215,12 @@ impl Dialer {
         }));
         Ok((link, Box::pin(connection)))
     }
+}
+
+fn authority(url: &Url) -> Authority {
+    // A socket file has no host or port.
+    let authority = url.authority().and_then(|text| text.parse().ok());
+    authority.unwrap_or_else(|| Authority::from_static("localhost"))
 }
 
 /// Tries the addresses of a host in turn.

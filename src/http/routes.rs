@@ -7,11 +7,12 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, Uri, header};
+use tower::ServiceExt as _;
 
 use super::response::{GetOnly, error, json, method_not_allowed, not_found};
 use super::{
-    AllowLists, ClientInfo, Console, Gateway, MemberProbe, OwnVersions, RouteState, access, health,
-    paths,
+    AllowLists, ClientInfo, Console, Gateway, GrpcChannel, MemberProbe, OwnVersions, RouteState,
+    access, health, paths,
 };
 use crate::metrics;
 
@@ -44,12 +45,14 @@ pub fn metrics_router(state: RouteState) -> Router {
     paths::normalize(probes().fallback(async || not_found()).with_state(state))
 }
 
-/// The paths that tools request on etcd's peer port. Members use gRPC on the same port.
-pub fn peer_router(state: RouteState) -> Router {
+/// The paths of the peer port. `members` serves those that only other members call, in etcd's
+/// protocol. Members that run stele use gRPC on the same port.
+pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
+    let members = members.map_request(|request: Request| request.map(tonic::body::Body::new));
     let router = Router::new()
         .route("/version", any(version))
-        .route("/members", any(members))
-        .fallback(async || not_found())
+        .route("/members", any(self::members))
+        .fallback_service(members)
         .with_state(state);
     paths::normalize(router)
 }

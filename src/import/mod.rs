@@ -11,17 +11,15 @@
 //! member. The import leaves that question to raft. It keeps the vote, and every entry with its
 //! index and term, so that raft continues as it would after a restart of etcd.
 //!
-//! The members of a cluster stop at different indexes. The same entry may be applied by etcd on
-//! one member and by stele on another, so [`translate`] must preserve its effect.
+//! The entries are copied unchanged, because the other members may still run etcd and may later
+//! receive them from this member.
 //!
 //! The import does not modify etcd's files. At the end, [`Replacement`] swaps in stele's files.
 
-mod messages;
+mod snap_files;
 mod source;
 #[cfg(test)]
 mod tests;
-mod translate;
-mod v2_store;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,13 +28,13 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use tracing::info;
 
-use crate::machine::{ApplyFault, Machine};
+use crate::entries::{EntryDecoder, EntryError};
+use crate::machine::{ApplyFault, Command, Machine};
 use crate::snapshot::{self, FileError, RestoreError};
 use crate::storage::data_dir::{LockedDir, Replacement};
 use crate::storage::{self, Engine, OpenError, StorageError};
 use crate::wal::{self, Entry, EntryType, WalError};
 use source::{EtcdData, Tail};
-pub use translate::Translator;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -46,7 +44,7 @@ pub struct ImportSettings {
     pub wal_dir: Option<PathBuf>,
     pub keeps_etcd_files: bool,
     pub storage: storage::Settings,
-    pub translator: Translator,
+    pub decoder: EntryDecoder,
 }
 
 #[derive(Debug, Error)]
@@ -69,7 +67,7 @@ pub enum ImportError {
         "entry {index} of the log cannot be converted: {problem}; \
          start etcd once more, write a key, and stop it cleanly"
     )]
-    Entry { index: u64, problem: String },
+    Entry { index: u64, problem: EntryError },
     #[error(
         "member {0:x} has not finished joining its cluster; let etcd catch up first, or \
          delete its data and start it with --initial-cluster-state=existing"
@@ -107,9 +105,10 @@ fn convert(
     let begun = Instant::now();
     let tail = &source.tail;
     let (applied, rest) = tail.entries.split_at(applied_in_import(tail));
-    let rest = rest.iter().map(|entry| settings.translator.entry(entry));
-    let rest = rest.collect::<Result<Vec<_>, _>>()?;
-
+    // Refuse an unreadable entry now, while etcd can still use the directory.
+    for entry in rest {
+        command_of(entry, &settings.decoder)?;
+    }
     files.prepare()?;
     let state_dir = files.new_state_dir();
     let engine = Arc::new(Engine::open(&state_dir, &settings.storage)?);
@@ -120,7 +119,7 @@ fn convert(
             info!(percent = (part * 100.0) as u64, "importing etcd's database");
         }
     })?;
-    let base = write_cluster(source, applied, &engine, &settings.translator)?;
+    let base = write_cluster(source, applied, &engine, &settings.decoder)?;
     engine.flush()?;
 
     let metadata = wal::Metadata {
@@ -128,7 +127,7 @@ fn convert(
         cluster_id: source.identity.cluster_id,
         is_stele: true,
     };
-    wal::create(files.new_wal_dir(), metadata, base, &tail.hard_state, &rest)?;
+    wal::create(files.new_wal_dir(), metadata, base, &tail.hard_state, rest)?;
     info!(
         keys = loaded.keys,
         revision = loaded.revision,
@@ -137,6 +136,13 @@ fn convert(
         "imported etcd's data"
     );
     Ok(())
+}
+
+fn command_of(entry: &Entry, decoder: &EntryDecoder) -> Result<Option<Command>, ImportError> {
+    let index = entry.index;
+    decoder
+        .command(entry)
+        .map_err(|problem| ImportError::Entry { index, problem })
 }
 
 /// How many entries the import applies itself: those up to the last committed membership change.
@@ -154,7 +160,7 @@ fn write_cluster(
     source: &EtcdData,
     entries: &[Entry],
     engine: &Arc<Engine>,
-    translator: &Translator,
+    decoder: &EntryDecoder,
 ) -> Result<(u64, u64), ImportError> {
     let mut cluster = source.cluster.clone();
     let id = source.identity.member_id;
@@ -163,12 +169,12 @@ fn write_cluster(
     if source.member_changes.is_empty() {
         cluster.applied = source.tail.base;
     }
-    cluster.write(engine, source.identity)?;
+    cluster.write(engine, Some(source.identity))?;
     // Open the machine only if there are entries to apply, because opening it counts all keys.
     if !source.member_changes.is_empty() || !entries.is_empty() {
         let (mut machine, _) = Machine::open(engine.clone())?;
         for entry in source.member_changes.iter().chain(entries) {
-            match translator.command(entry)? {
+            match command_of(entry, decoder)? {
                 // Ignore a rejection: etcd rejects the same commands, and no client is waiting.
                 Some(command) => _ = machine.apply(entry.index, entry.term, &command)?,
                 None => machine.skip(entry.index, entry.term),

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use tracing::warn;
 
-use super::translate::is_about_members;
-use super::{ImportError, unfit, v2_store};
+use super::{ImportError, snap_files, unfit};
+use crate::entries::is_about_members;
 use crate::machine::ImportedCluster;
 use crate::machine::members::Identity;
-use crate::machine::version::Version;
+
 use crate::snapshot::{ClusterRows, FileError, SnapshotFile};
 use crate::storage::data_dir::Replacement;
 use crate::wal::{self, Entry, HardState};
@@ -69,7 +69,7 @@ impl EtcdData {
         // Before etcd 3.6, the database may still list removed members, or show promoted members as
         // learners. So rebuild the membership from the v2 store and the log.
         if rows.storage_version.is_none() {
-            let earlier = v2_store::newest(&snap_dir, tail.base.0)?;
+            let earlier = snap_files::newest(&snap_dir, tail.base.0)?;
             let range = earlier.applied.0 + 1..=tail.base.0;
             let mut entries = log.read_with(*range.start(), is_about_members)?.entries;
             entries.retain(|entry| range.contains(&entry.index));
@@ -79,6 +79,7 @@ impl EtcdData {
             if entries.len() == range.count() && last == tail.base {
                 member_changes = entries.into_iter().filter(is_about_members).collect();
                 cluster = ImportedCluster {
+                    version: cluster.version.or(earlier.version),
                     downgrade: cluster.downgrade,
                     ..earlier
                 };
@@ -116,14 +117,8 @@ fn read_database(
     };
     let database = opened.map_err(failed)?;
     let rows = ClusterRows::read(&database).map_err(failed)?;
-    let own = Version::OWN;
-    if let Some(found) = rows.storage_version
-        && (found.major, found.minor) > (own.major, own.minor)
-    {
-        let (found, own) = (found.text(), own.text());
-        let problem = format!("its storage version is {found}; downgrade etcd to {own} first");
-        return Err(unfit(path, problem));
-    }
+    rows.check_schema()
+        .map_err(|problem| unfit(path, problem))?;
     Ok((database, rows))
 }
 

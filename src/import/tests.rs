@@ -1,18 +1,7 @@
 //! Tests of cases that are hard to provoke in a real etcd. The other cases are in `tests/formats`.
 
-use prost::Message as _;
-
-use super::messages::{EtcdRequest, RaftRequest};
 use super::*;
-use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
-use crate::proto::etcdserverpb::LeaseGrantRequest;
 use crate::wal::HardState;
-
-const TRANSLATOR: Translator = Translator {
-    min_ttl_seconds: 2,
-    max_learners: 1,
-    bcrypt_cost: 4,
-};
 
 fn entry(index: u64, data: Vec<u8>) -> Entry {
     Entry {
@@ -76,40 +65,4 @@ fn a_gap_is_refused() {
     assert!(tail((2, 2), 6).unwrap_err().contains("are missing"));
     assert!(tail((5, 2), 9).unwrap_err().contains("are missing"));
     assert!(tail((10, 0), 6).unwrap_err().contains("lacks entry 10"));
-}
-
-#[test]
-fn an_unknown_request_is_refused() {
-    let mut data = Vec::new();
-    prost::encoding::message::encode(1303, &(), &mut data);
-    let error = TRANSLATOR.entry(&entry(7, data)).unwrap_err();
-    assert!(matches!(error, ImportError::Entry { index: 7, .. }));
-}
-
-#[test]
-fn a_short_ttl_is_raised_and_a_checkpoint_is_applied() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open(dir.path(), &storage::Settings::default()).unwrap();
-    let (mut machine, _) = Machine::open(Arc::new(engine)).unwrap();
-    let grant = EtcdRequest::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 0 });
-    let checkpoint = EtcdRequest::LeaseCheckpoint(LeaseCheckpoints {
-        checkpoints: vec![LeaseCheckpoint {
-            id: 7,
-            remaining_seconds: 1,
-        }],
-        ..LeaseCheckpoints::default()
-    });
-    for (index, request) in [(1, grant), (2, checkpoint)] {
-        let request = RaftRequest {
-            header: None,
-            request: Some(request),
-        };
-        let command = TRANSLATOR.command(&entry(index, request.encode_to_vec()));
-        machine
-            .apply(index, 2, &command.unwrap().unwrap())
-            .unwrap()
-            .unwrap();
-    }
-    let lease = machine.leases().next().unwrap();
-    assert_eq!((lease.ttl_seconds, lease.remaining_seconds), (2, 1));
 }

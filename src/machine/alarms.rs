@@ -53,6 +53,7 @@ impl Alarms {
                 | Body::AuthChange(_)
                 | Body::Login(_)
                 | Body::Downgrade(_)
+                | Body::ClusterVersion(_)
                 | Body::QuotaSet(_)
                 | Body::QuotaRemove(_) => {}
             }

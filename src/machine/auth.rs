@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::command::{AuthChange, AuthChangeKind, Header, Login};
-use super::{ApplyError, CommandError, Machine};
+use super::{ApplyError, CommandError, Machine, is_etcd_format};
 use crate::auth::{AuthError, TokenChange, table};
 
 impl Machine {
@@ -18,6 +18,7 @@ impl Machine {
         use AuthChangeKind as Change;
         let change = request.change.as_ref();
         let change = change.expect("`version::read` refuses an empty change");
+        let may_have_etcd = self.may_have_etcd(header);
         let (auth, rows) = (&mut self.auth, &mut self.writer);
         match change {
             Change::Enable(_) => auth.enable(rows)?,
@@ -44,8 +45,7 @@ impl Machine {
             Change::RoleAdd(request) => auth.add_role(rows, &request.name)?,
             Change::RoleDelete(request) => auth.delete_role(rows, &request.role)?,
             Change::RoleGrantPermission(request) => {
-                let is_from_etcd = header.is_some_and(|header| header.is_from_etcd);
-                auth.grant_permission(rows, &request.name, request.perm.as_ref(), is_from_etcd)?;
+                auth.grant_permission(rows, &request.name, request.perm.as_ref(), may_have_etcd)?;
             }
             Change::RoleRevokePermission(request) => {
                 auth.revoke_permission(rows, &request.role, &request.key, &request.range_end)?;
@@ -54,19 +54,25 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the token: the secret plus this entry's index (AUT-24). If the auth revision has
-    /// changed since the password was verified, the login fails and the proposer verifies the
-    /// password again.
-    pub(super) fn login(&mut self, index: u64, request: &Login) -> Result<String, ApplyError> {
+    /// Returns the token: the secret plus an index (AUT-24). If the auth revision has changed since
+    /// the password was verified, the login fails and the proposer verifies the password again.
+    pub(super) fn login(
+        &mut self,
+        index: u64,
+        header: Option<&Header>,
+        request: &Login,
+    ) -> Result<String, ApplyError> {
         let permissions = self.auth.permissions();
         if !permissions.is_enabled() {
             return Err(CommandError::AuthNotEnabled.into());
         }
-        if permissions.revision() != request.auth_revision {
+        if request.auth_revision != 0 && request.auth_revision != permissions.revision() {
             return Err(CommandError::LoginOutdated.into());
         }
         let user = permissions.name(&request.user);
         let user = user.ok_or(AuthError::UserNotFound)?;
+        // etcd uses the index of the previous entry. Each member must make the same token.
+        let index = index - u64::from(is_etcd_format(header));
         let token = format!("{}.{index}", request.secret);
         self.effects.tokens.push(TokenChange::Issued {
             token: token.clone(),

@@ -1,8 +1,8 @@
 //! The commands of the replicated state machine, and their replies.
 //!
-//! Requests are typed: proposing a `PutRequest` yields a `PutResponse`. They are encoded as
-//! `stele.Command` (proto/stele/command.proto). A [`CommandError`] is the same on every member, so
-//! it is a reply and does not stop the member.
+//! Requests are typed: proposing a `PutRequest` yields a `PutResponse`. The module `entries`
+//! encodes them for the raft log. A [`CommandError`] is the same on every member, so it is a reply
+//! and does not stop the member.
 
 use thiserror::Error;
 
@@ -129,6 +129,11 @@ pub enum CommandError {
     LoginOutdated,
     #[error(transparent)]
     Quota(mvcc::QuotaError),
+    #[error("a member may be running etcd, which has no quotas")]
+    QuotaBesideEtcd,
+    /// Returned before the command is proposed; see `entries::check_beside_etcd`.
+    #[error("a member may be running an etcd that ignores the ranges of a transaction")]
+    RevisionBesideEtcd,
 }
 
 /// Why a command or a read-only transaction failed.
@@ -171,20 +176,27 @@ impl From<AuthError> for ApplyError {
     }
 }
 
-impl Command {
+impl Body {
     /// Whether the command concerns only keys and leases and is complete once applied: it does not
     /// change the membership or start background work.
     pub fn changes_data_only(&self) -> bool {
         matches!(
-            self.body,
-            Some(
-                Body::Put(_)
-                    | Body::DeleteRange(_)
-                    | Body::Txn(_)
-                    | Body::LeaseGrant(_)
-                    | Body::LeaseRevoke(_)
-            )
+            self,
+            Body::Put(_)
+                | Body::DeleteRange(_)
+                | Body::Txn(_)
+                | Body::LeaseGrant(_)
+                | Body::LeaseRevoke(_)
         )
+    }
+
+    /// The term whose leader alone may append this command, if there is such a limit.
+    pub fn leader_term(&self) -> Option<u64> {
+        match self {
+            Body::LeaseExpiry(expiry) => Some(expiry.term),
+            Body::LeaseCheckpoint(checkpoints) => Some(checkpoints.term),
+            _ => None,
+        }
     }
 }
 
@@ -233,6 +245,7 @@ requests! {
     LeaseCheckpoint(LeaseCheckpoints) => Done(());
     AuthChange(AuthChange) => Done(());
     Downgrade(Downgrade) => Done(());
+    ClusterVersion(Version) => Done(());
     QuotaSet(Quota) => Done(());
     QuotaRemove(QuotaRemoveRequest) => Done(());
 }

@@ -2,6 +2,7 @@
 
 use super::alarms::Alarms;
 use super::members::{Conf, Members};
+use super::version::{Version, Versions};
 use super::{AuthTable, LeaseTable};
 use crate::auth::table::Accounts;
 use crate::lease::table::LeaseTime;
@@ -26,13 +27,17 @@ pub struct Contents {
     pub accounts: Accounts,
     /// Sorted by prefix.
     pub quotas: Vec<Quota>,
+    /// The cluster version, once it is decided.
+    pub version: Option<Version>,
+    /// The target version, while a downgrade is enabled.
+    pub downgrade: Option<Version>,
 }
 
 impl Contents {
     /// Reads everything into memory. Only the lease list can be large: 1 MB per 10,000 leases.
     pub fn read(changes: &Changes) -> Result<Contents, StorageError> {
         let state = changes.snapshot();
-        let members = Members::open(state)?;
+        let (members, versions) = (Members::open(state)?, Versions::open(state)?);
         let mut leases: Vec<LeaseTime> = LeaseTable::open_without_keys(state)?.leases().collect();
         leases.sort_unstable();
         Ok(Contents {
@@ -44,6 +49,8 @@ impl Contents {
             leases,
             accounts: AuthTable::open(state)?.accounts(),
             quotas: quotas_in(state)?,
+            version: versions.decided(),
+            downgrade: versions.downgrade,
         })
     }
 }

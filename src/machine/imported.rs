@@ -1,4 +1,4 @@
-//! The members and versions of a state that was imported from etcd.
+//! The members and versions of a state that is made from etcd's database.
 
 use prost::Message as _;
 
@@ -14,15 +14,20 @@ pub struct ImportedCluster {
     pub applied: (u64, u64),
     pub members: Vec<Member>,
     pub removed: Vec<u64>,
+    /// The cluster version, if etcd has decided it.
+    pub version: Option<Version>,
     /// The target version, while a downgrade is enabled.
     pub downgrade: Option<Version>,
 }
 
 impl ImportedCluster {
-    /// Writes the cluster into a state that has no members yet.
-    pub fn write(&self, engine: &Engine, identity: Identity) -> Result<(), StorageError> {
+    /// Writes the cluster into a state that has no members yet. A raft snapshot needs no
+    /// `identity`, because the install adds it.
+    pub fn write(&self, engine: &Engine, identity: Option<Identity>) -> Result<(), StorageError> {
         let mut batch = Batch::new();
-        identity.put(&mut batch);
+        if let Some(identity) = identity {
+            identity.put(&mut batch);
+        }
         crate::mvcc::put_applied(&mut batch, self.applied.0, self.applied.1);
         let mut put = |key: &[u8], value: &[u8]| batch.put(Column::Meta, key, value);
         for member in self
@@ -35,8 +40,11 @@ impl ImportedCluster {
         for id in &self.removed {
             put(&members::removed_key(*id), b"");
         }
-        // Store a cluster version. Otherwise no user could log in until all members had started.
-        put(version::CLUSTER, &Version::OWN.required().encode_to_vec());
+        let cluster = Version {
+            commands: version::ETCD_FORMAT,
+            ..self.version.unwrap_or_default()
+        };
+        put(version::CLUSTER, &cluster.encode_to_vec());
         if let Some(target) = self.downgrade {
             put(version::DOWNGRADE, &target.encode_to_vec());
         }

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use super::command::{MemberChange, MemberChangeKind as Kind, Publish};
-use super::version::Version;
-use super::{CommandError, Machine, rows};
+use super::command::{Header, MemberChange, MemberChangeKind as Kind, Publish};
+use super::version::{ETCD_FORMAT, Version};
+use super::{CommandError, Machine, is_etcd_format, rows};
 use crate::mvcc::Writer;
 use crate::proto::etcdserverpb::Member;
 use crate::storage::{Batch, Column, Engine, Lookup, MetaRows as _, StorageError};
@@ -53,7 +53,8 @@ pub enum Start {
     /// index 1, term 1. That state is not in the raft log, so members that join later get it as a
     /// snapshot.
     NewCluster,
-    /// A member that joins an existing cluster. It stores only enough to receive a snapshot.
+    /// A member that joins an existing cluster. It stores only enough to reach the leader, which
+    /// sends it a snapshot or, if the leader is etcd, perhaps the whole log.
     Joining,
 }
 
@@ -204,7 +205,7 @@ impl Members {
 impl Machine {
     /// Stores the name, client URLs and version that a member publishes; it cannot change
     /// its other attributes this way. Ignored for an unknown or removed member.
-    pub(super) fn publish(&mut self, request: &Publish) {
+    pub(super) fn publish(&mut self, header: Option<&Header>, request: &Publish) {
         let Some(published) = &request.member else {
             return;
         };
@@ -216,9 +217,17 @@ impl Machine {
             client_ur_ls: published.client_ur_ls.clone(),
             ..known.clone()
         };
-        // Releases that predate cluster versions do not publish a version.
-        let version = request.version.unwrap_or(Version::FIRST);
-        self.versions.set(&mut self.writer, member.id, version);
+        let version = if is_etcd_format(header) {
+            self.versions.raise_commands(&mut self.writer, ETCD_FORMAT);
+            request.version
+        } else {
+            // Releases that predate cluster versions do not publish a version.
+            request.version.or(Some(Version::FIRST))
+        };
+        match version {
+            Some(version) => self.versions.set(&mut self.writer, member.id, version),
+            None => self.versions.remove(&mut self.writer, member.id),
+        }
         self.members.put(&mut self.writer, member);
         self.members_changed();
     }
@@ -227,8 +236,16 @@ impl Machine {
     pub(super) fn change_members(
         &mut self,
         term: u64,
+        header: Option<&Header>,
         change: &MemberChange,
     ) -> Result<Vec<Member>, CommandError> {
+        if self.applied.0 == 0 && is_etcd_format(header) {
+            // etcd's log begins by adding the founders. So the list starts empty, and the members
+            // that were stored for reaching the leader are added again by later entries.
+            for id in std::mem::take(&mut self.members.by_id).into_keys() {
+                self.writer.delete_meta(&row_key(id));
+            }
+        }
         if term <= self.members.forced_term {
             return Err(CommandError::LeaderChanged);
         }
@@ -238,6 +255,16 @@ impl Machine {
         }
         self.members_changed();
         Ok(self.members.list())
+    }
+
+    /// Whether a member that runs etcd may apply this command too. The answer depends only on the
+    /// entry and the member list. The published versions would not do, because a member loses them
+    /// when it installs a snapshot from etcd.
+    pub(super) fn may_have_etcd(&self, header: Option<&Header>) -> bool {
+        header.is_some_and(|header| {
+            let mut ids = self.members.by_id.keys();
+            header.is_etcd_format && !ids.all(|id| header.stele_members.contains(id))
+        })
     }
 
     /// Implements `--force-new-cluster`: removes all other members, and keeps this member's id and

@@ -100,6 +100,10 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
+fn is_etcd_format(header: Option<&Header>) -> bool {
+    header.is_some_and(|header| header.is_etcd_format)
+}
+
 /// The state machine. Owned by the apply thread.
 pub struct Machine {
     engine: Arc<Engine>,
@@ -156,7 +160,7 @@ impl Machine {
     }
 
     /// The voters and learners, including staged changes. Empty on a joining member, which must not
-    /// campaign before it has received a snapshot.
+    /// campaign before it has received a snapshot or the log.
     pub fn conf(&self) -> Conf {
         if self.applied.0 == 0 {
             return Conf::default();
@@ -237,15 +241,20 @@ impl Machine {
             Body::LeaseExpiry(expiry) => self.expire(term, expiry).map(Reply::Done),
             Body::LeaseCheckpoint(request) => self.checkpoint(term, request).map(Reply::Done),
             Body::Alarm(request) => Ok(Reply::Alarm(self.alarm(request))),
-            Body::MemberChange(change) => {
-                Ok(Reply::MemberChange(self.change_members(term, change)?))
-            }
+            Body::MemberChange(change) => Ok(Reply::MemberChange(
+                self.change_members(term, header, change)?,
+            )),
             Body::AuthChange(change) => self.change_auth(header, change).map(Reply::Done),
-            Body::Login(login) => self.login(index, login).map(Reply::Login),
-            Body::QuotaSet(quota) => self.set_quota(quota).map(Reply::Done),
+            Body::Login(login) => self.login(index, header, login).map(Reply::Login),
+            Body::QuotaSet(quota) => self.set_quota(header, quota).map(Reply::Done),
             Body::QuotaRemove(quota) => Ok(Reply::Done(self.writer.remove_quota(&quota.prefix)?)),
             Body::Publish(request) => {
-                self.publish(request);
+                self.publish(header, request);
+                Ok(Reply::Done(()))
+            }
+            Body::ClusterVersion(version) => {
+                self.versions.set_cluster(&mut self.writer, *version)?;
+                self.publish_members();
                 Ok(Reply::Done(()))
             }
             Body::Downgrade(downgrade) => {

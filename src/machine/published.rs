@@ -2,6 +2,7 @@
 //! permissions.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 
@@ -19,6 +20,7 @@ pub struct Published {
     removed: ArcSwap<Vec<u64>>,
     permissions: ArcSwap<Permissions>,
     versions: ArcSwap<Versions>,
+    is_stele_only: AtomicBool,
 }
 
 impl Published {
@@ -32,6 +34,11 @@ impl Published {
         self.members.load_full()
     }
 
+    /// The ids of the removed members, sorted.
+    pub fn removed(&self) -> Arc<Vec<u64>> {
+        self.removed.load_full()
+    }
+
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.load().binary_search(&id).is_ok()
     }
@@ -42,9 +49,32 @@ impl Published {
         self.permissions.load()
     }
 
-    /// The version that all members support. `None` until a member has published its version.
+    /// The cluster version to report. `None` until a member has published itself. While founders
+    /// that may run etcd have not started yet, it is this member's own version.
     pub fn cluster_version(&self) -> Option<Version> {
-        self.versions.load().cluster
+        self.versions.load().cluster.map(Version::or_own)
+    }
+
+    /// The cluster version, once the members have agreed on one.
+    pub fn decided_version(&self) -> Option<Version> {
+        self.versions.load().decided()
+    }
+
+    /// Whether entries are written in etcd's format. They are unless a member runs an earlier
+    /// release of stele.
+    pub fn uses_etcd_format(&self) -> bool {
+        self.versions.load().uses_etcd_format()
+    }
+
+    /// Whether every member is known to run stele. A member that has not started yet may run etcd.
+    pub fn is_stele_only(&self) -> bool {
+        self.is_stele_only.load(Ordering::Acquire)
+    }
+
+    /// The ids of all members, if every one of them is known to run stele.
+    pub fn stele_members(&self) -> Option<Vec<u64>> {
+        let known = |member: &Member| self.version_of(member.id).map(|_| member.id);
+        self.members().iter().map(known).collect()
     }
 
     /// The version that a member has published.
@@ -59,6 +89,9 @@ impl Published {
 
     /// Whether every member supports this command.
     pub fn may_propose(&self, body: &Body) -> bool {
+        if self.uses_etcd_format() {
+            return !matches!(body, Body::QuotaSet(_)) || self.is_stele_only();
+        }
         let knows = |version: Option<Version>| {
             known_since(body) <= version.unwrap_or(Version::FIRST).commands
         };
@@ -84,5 +117,7 @@ impl Published {
         self.versions.store(Arc::new(versions));
         self.members.store(Arc::new(members));
         self.removed.store(Arc::new(removed));
+        self.is_stele_only
+            .store(self.stele_members().is_some(), Ordering::Release);
     }
 }

@@ -2,20 +2,29 @@
 //!
 //! A member whose release lacks quota support would accept writes that the others refuse. Setting
 //! the first quota therefore raises the cluster version, which keeps such releases from joining.
+//! For the same reason no quota can be set while a member may be running etcd.
 
 use prost::Message as _;
 
 use super::version::{self, Version};
-use super::{ApplyError, Machine};
+use super::{ApplyError, CommandError, Header, Machine};
 use crate::mvcc;
 use crate::proto::space::Quota;
 use crate::storage::{Batch, MetaRows as _};
 
 impl Machine {
-    pub(super) fn set_quota(&mut self, quota: &Quota) -> Result<(), ApplyError> {
+    pub(super) fn set_quota(
+        &mut self,
+        header: Option<&Header>,
+        quota: &Quota,
+    ) -> Result<(), ApplyError> {
+        if self.may_have_etcd(header) {
+            return Err(CommandError::QuotaBesideEtcd.into());
+        }
         self.commit_staged()?;
         self.writer.set_quota(quota)??;
-        self.versions.raise(&mut self.writer, Version::QUOTAS);
+        self.versions
+            .raise_commands(&mut self.writer, Version::QUOTAS.commands);
         self.publish_members();
         Ok(())
     }

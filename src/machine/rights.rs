@@ -3,6 +3,9 @@
 //! The check uses the permissions left by the preceding commands, so all members reach the same
 //! decision and a revoked permission cannot be used by any later command. Commands from a member
 //! itself are always allowed. Clients may not propose the internal commands.
+//!
+//! In etcd's format, only commands on keys, revocations, changes of users and roles, and quotas
+//! reach this check. `rpc` authorizes the others before it proposes them.
 
 use super::command::{Body, Header};
 use super::{CommandError, Machine};
@@ -39,6 +42,7 @@ impl Machine {
             | Body::MemberChange(_)
             | Body::AuthChange(_)
             | Body::Downgrade(_)
+            | Body::ClusterVersion(_)
             | Body::QuotaSet(_)
             | Body::QuotaRemove(_) => check.root(),
             Body::Publish(_) | Body::LeaseExpiry(_) | Body::LeaseCheckpoint(_) | Body::Login(_) => {

@@ -491,13 +491,17 @@ fn a_downgrade_needs_every_member_and_locks_out_no_release() {
         commands: 2,
         ..Version::OWN
     };
+    let later = Version {
+        commands: 4,
+        ..Version::OWN
+    };
     let target = Some(Version::FIRST);
     let downgrade = command::Downgrade { target };
     let mut fixture = pair();
     let published = fixture.machine.published();
     fixture.run(publish(1, Some(Version::OWN))).unwrap();
     assert!(!published.may_propose(&downgrade.into()));
-    for version in [Version::OWN, earlier, Version::OWN] {
+    for version in [later, earlier, later] {
         fixture.run(publish(2, Some(version))).unwrap();
         assert_eq!(published.may_propose(&downgrade.into()), version != earlier);
         assert_eq!(published.cluster_version(), Some(earlier));

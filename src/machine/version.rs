@@ -9,6 +9,10 @@
 //! - A member stops on an entry that it cannot read, or if the cluster version is higher than its
 //!   own. So a completed upgrade cannot be rolled back (as in etcd's
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
+//!
+//! A version has two parts: etcd's release, and stele's command set. Members that run etcd set the
+//! first part with a command (`Body::ClusterVersion`). stele does not raise a release below 3.7, so
+//! that release of etcd can join again.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +35,15 @@ pub(super) const CLUSTER: &[u8] = b"cluster-version";
 /// This row of `Meta` holds the target `Version`. It exists only while a downgrade is enabled.
 pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
+/// The first command set that writes entries in etcd's format.
+pub(super) const ETCD_FORMAT: u32 = 5;
+
 impl Version {
     /// The version of this release.
     pub const OWN: Version = Version {
         major: 3,
         minor: 7,
-        commands: 4,
+        commands: ETCD_FORMAT,
     };
 
     /// The first version that enforces quotas on prefixes.
@@ -56,7 +63,7 @@ impl Version {
     /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 is required only
     /// once a quota is created. As long as no quota has been created, a member with command set 2
     /// can stay in the cluster.
-    pub(super) fn required(self) -> Version {
+    fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {
                 commands: 2,
@@ -68,7 +75,7 @@ impl Version {
 
     /// The highest version that both `self` and `other` support.
     fn common(self, other: Version) -> Version {
-        let (major, minor) = (self.major, self.minor).min((other.major, other.minor));
+        let (major, minor) = self.release().min(other.release());
         Version {
             major,
             minor,
@@ -78,12 +85,43 @@ impl Version {
 
     /// The lowest version that is at least as high as both `self` and `other`.
     fn joint(self, other: Version) -> Version {
-        let (major, minor) = (self.major, self.minor).max((other.major, other.minor));
+        let (major, minor) = self.release().max(other.release());
         Version {
             major,
             minor,
             commands: self.commands.max(other.commands),
         }
+    }
+
+    /// Replaces a release of 0.0, which means "not decided yet", with this member's.
+    pub(super) fn or_own(self) -> Version {
+        match self.major {
+            0 => Version {
+                commands: self.commands,
+                ..Version::OWN
+            },
+            _ => self,
+        }
+    }
+
+    /// Fails if this cluster version is newer than this release supports.
+    fn check_supported(self) -> Result<(), StorageError> {
+        if self.joint(Version::OWN) == Version::OWN {
+            return Ok(());
+        }
+        Err(StorageError::Newer(format!(
+            "server version is lower than determined cluster version: the cluster works at \
+             {} (commands {}), this release knows {} (commands {})",
+            self.text(),
+            self.commands,
+            Version::OWN.text(),
+            Version::OWN.commands
+        )))
+    }
+
+    /// The part that is a release of etcd, for comparisons.
+    pub fn release(&self) -> (u32, u32) {
+        (self.major, self.minor)
     }
 
     /// Formats a cluster version as etcd does: `3.7.0`.
@@ -110,6 +148,7 @@ pub fn known_since(body: &Body) -> u32 {
         Body::AuthChange(_) | Body::Login(_) => 2,
         Body::Downgrade(_) => 3,
         Body::QuotaSet(_) | Body::QuotaRemove(_) => 4,
+        Body::ClusterVersion(_) => ETCD_FORMAT,
     }
 }
 
@@ -168,18 +207,7 @@ impl Versions {
                 .transpose()
         };
         let (cluster, downgrade) = (read(CLUSTER)?, read(DOWNGRADE)?);
-        if let Some(version) = cluster
-            && version.joint(Version::OWN) != Version::OWN
-        {
-            return Err(StorageError::Newer(format!(
-                "server version is lower than determined cluster version: the cluster works at \
-                 {} (commands {}), this release knows {} (commands {})",
-                version.text(),
-                version.commands,
-                Version::OWN.text(),
-                Version::OWN.commands
-            )));
-        }
+        cluster.map_or(Ok(()), Version::check_supported)?;
         Ok(Versions {
             by_member,
             cluster,
@@ -211,21 +239,65 @@ impl Versions {
         }
     }
 
+    /// The cluster version, unless its release is still open. A new cluster of etcd starts at 3.0
+    /// if some founders have not answered.
+    pub(super) fn decided(&self) -> Option<Version> {
+        self.cluster.filter(|cluster| cluster.release() > (3, 0))
+    }
+
+    pub(super) fn uses_etcd_format(&self) -> bool {
+        self.cluster
+            .is_none_or(|cluster| cluster.commands >= ETCD_FORMAT)
+    }
+
     /// Recomputes the cluster version after a member has changed. The cluster version does not rise
-    /// while any member's version is unknown. Until all versions are known, a new cluster uses
-    /// `Version::FIRST`.
+    /// while any member's version is unknown.
     pub(super) fn decide(&mut self, writer: &mut Writer, members: impl Iterator<Item = u64>) {
+        if self.by_member.is_empty() {
+            return;
+        }
         let required = |id| self.of_member(id).map(Version::required);
         let all: Option<Vec<Version>> = members.map(required).collect();
         let lowest = all.into_iter().flatten().reduce(Version::common);
-        if !self.by_member.is_empty() {
-            self.raise(writer, lowest.unwrap_or(Version::FIRST));
+        let is_of_older_etcd = self
+            .decided()
+            .is_some_and(|cluster| cluster.release() < Version::FIRST.release());
+        match (lowest, self.cluster) {
+            (Some(lowest), _) if is_of_older_etcd => {
+                self.raise_commands(writer, lowest.commands);
+            }
+            (Some(lowest), cluster) => self.store(writer, lowest.joint(cluster.unwrap_or(lowest))),
+            (None, Some(_)) => {}
+            (None, None) => self.store(writer, Version::FIRST),
         }
     }
 
-    /// Raises the cluster version to at least `version`.
-    pub(super) fn raise(&mut self, writer: &mut Writer, version: Version) {
-        let version = version.joint(self.cluster.unwrap_or(version));
+    /// Raises the cluster's command set to at least `commands`.
+    pub(super) fn raise_commands(&mut self, writer: &mut Writer, commands: u32) {
+        let needed = Version {
+            commands,
+            ..Version::default()
+        };
+        self.store(writer, needed.joint(self.cluster.unwrap_or(needed)));
+    }
+
+    /// Sets the release of etcd at which the cluster works. A downgrade lowers it.
+    pub(super) fn set_cluster(
+        &mut self,
+        writer: &mut Writer,
+        release: Version,
+    ) -> Result<(), StorageError> {
+        let commands = self.cluster.map_or(0, |cluster| cluster.commands);
+        let version = Version {
+            commands: commands.max(ETCD_FORMAT),
+            ..release
+        };
+        version.check_supported()?;
+        self.store(writer, version);
+        Ok(())
+    }
+
+    fn store(&mut self, writer: &mut Writer, version: Version) {
         if self.cluster != Some(version) {
             writer.put_meta(CLUSTER, &version.encode_to_vec());
             let before = self.cluster.replace(version);
@@ -237,6 +309,7 @@ impl Versions {
     /// (`before`) to 0.
     pub(super) fn show(&self, before: Option<Version>) {
         let gauge = |version: Version| {
+            let version = version.or_own();
             let label = format!("{}.{}", version.major, version.minor);
             metrics::CLUSTER_VERSION.with_label_values(&[label.as_str()])
         };

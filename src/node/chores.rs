@@ -7,8 +7,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use super::participant::Participant;
-use super::{live_copy, settings};
-use crate::chores::{auto_compact, check_hash, checkpoint_leases, expire_leases, promote_learners};
+use super::{divergence, live_copy, settings};
+use crate::chores::{
+    auto_compact, check_hash, checkpoint_leases, cluster_version, expire_leases, promote_learners,
+};
 use crate::config::Config;
 use crate::rpc::LocalPeerCalls;
 use crate::space::{Disks, SpaceKeeper};
@@ -22,11 +24,13 @@ pub(super) struct Chores {
 }
 
 impl Chores {
-    /// Starts the chores that the options enable.
+    /// Starts the chores that the options enable. One of them cancels `unfit` if this member's data
+    /// differs from etcd's.
     pub(super) fn start(
         config: &Config,
         member: &Participant,
         peer_service: Arc<LocalPeerCalls>,
+        unfit: CancellationToken,
     ) -> Chores {
         let mut running = JoinSet::new();
         let consensus = || member.consensus.clone();
@@ -42,6 +46,15 @@ impl Chores {
         if let Some(interval) = config.cluster.corruption_check_interval {
             running.spawn(check_hash::run(consensus(), member.subject(), interval));
         }
+        let (peers, published) = (member.peers.clone(), member.published.clone());
+        running.spawn(cluster_version::run(consensus(), peers, published));
+        let file = member.data_dir.diverged_file();
+        running.spawn(divergence::watch(
+            consensus(),
+            member.subject(),
+            file,
+            unfit,
+        ));
         if config.cluster.promotes_learners {
             let promote = move |id| {
                 let peer_service = peer_service.clone();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{StartError, settings};
+use super::{StartError, divergence, settings};
 use crate::config::Config;
 use crate::machine::members::Identity;
 use crate::storage::data_dir::{DataDir, DirContent, LockedDir};
@@ -18,6 +18,7 @@ pub(super) fn open(
         import::run(&mut dir, &settings::import(config))?;
     }
     let dir = dir.open(config.wal_dir.as_deref())?;
+    divergence::check_none(dir.diverged_file())?;
     if let Some(state) = IncompleteState::find(&dir.state_dir())? {
         let wal_dir = dir.wal_dir(config.wal_dir.as_deref());
         let first = wal::first_index(&wal_dir).map_err(consensus::ConsensusStartError::from)?;

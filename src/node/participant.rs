@@ -84,8 +84,8 @@ impl Participant {
         let (inbox, events) = consensus::inbox();
         let opening = tokio::task::spawn_blocking({
             let settings = settings::transfer(&data_dir, identity);
-            let (engine, inbox) = (engine.clone(), inbox.clone());
-            move || transfer::open(settings, engine, inbox, Handle::current())
+            let (engine, store, inbox) = (engine.clone(), store.clone(), inbox.clone());
+            move || transfer::open(settings, engine, store, inbox, Handle::current())
         });
         let (outgoing, incoming) = opening.await?.map_err(StartError::Transfer)?;
         let transport = PeerTransport::new(

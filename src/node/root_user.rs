@@ -15,8 +15,7 @@ use crate::machine::Published;
 use crate::machine::command::{AuthChange, AuthChangeKind, Origin};
 use crate::proto::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
 
-/// Delay between retries. Auth commands are refused until all members of a new cluster have
-/// started.
+/// Delay between retries, for example while there is no leader.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Returns when there is a user root with the role root, and authentication is on.

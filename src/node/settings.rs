@@ -4,6 +4,7 @@ use crate::auth::{Jwt, JwtError, token};
 use crate::chores::auto_compact;
 use crate::config::{AuthToken, AutoCompaction, Config};
 use crate::consensus::{self, transfer, transport};
+use crate::entries::EntryDecoder;
 use crate::lease::Lessor;
 use crate::machine::members::Identity;
 use crate::storage::data_dir::DataDir;
@@ -22,11 +23,15 @@ pub(super) fn import(config: &Config) -> import::ImportSettings {
         wal_dir: config.wal_dir.clone(),
         keeps_etcd_files: config.keeps_etcd_files,
         storage: storage(config),
-        translator: import::Translator {
-            min_ttl_seconds: Lessor::min_ttl_for(config.election_timeout),
-            max_learners: config.cluster.max_learners,
-            bcrypt_cost: config.auth.bcrypt_cost,
-        },
+        decoder: decoder(config),
+    }
+}
+
+fn decoder(config: &Config) -> EntryDecoder {
+    EntryDecoder {
+        min_ttl_seconds: Lessor::min_ttl_for(config.election_timeout),
+        max_learners: config.cluster.max_learners,
+        bcrypt_cost: config.auth.bcrypt_cost,
     }
 }
 
@@ -67,6 +72,7 @@ pub(super) fn consensus(
             ETCD_CATCH_UP_ENTRIES => None,
             entries => Some(entries),
         },
+        decoder: decoder(config),
     }
 }
 

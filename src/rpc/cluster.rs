@@ -110,6 +110,8 @@ impl ClusterService {
         let Call { caller, message } = call;
         let mut member = with_id(message.id);
         member.peer_ur_ls = checked_urls(&message.peer_ur_ls)?;
+        // Members that run etcd replace this flag along with the URLs.
+        member.is_learner = self.is_learner(message.id);
         let origin = self.authorizer.origin(&caller).await?;
         let members = self.change(origin, Change::Update, member).await?;
         let header = self.header.at(0);
@@ -122,13 +124,14 @@ impl ClusterService {
         &self,
         call: Call<MemberPromoteRequest>,
     ) -> Result<MemberPromoteResponse> {
-        let members = self.promote(call.message.id).await?;
+        let members = self.promote(call.message.id, call.caller.token()).await?;
         let header = self.header.at(0);
         Ok(MemberPromoteResponse { header, members })
     }
 
     /// Followers forward the request, because only the leader knows a learner's progress.
-    async fn promote(&self, id: u64) -> Result<Vec<Member>> {
+    /// A leader that runs etcd checks the caller's token again.
+    async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<Member>> {
         let deadline = tokio::time::Instant::now() + self.settings.request_timeout();
         loop {
             let consensus = self.consensus.status();
@@ -137,7 +140,7 @@ impl ClusterService {
             } else if consensus.leader == 0 {
                 Err(status::NO_LEADER.into())
             } else {
-                let call = self.peers.member_promote(consensus.leader, id);
+                let call = self.peers.member_promote(consensus.leader, id, token);
                 let outcome = tokio::time::timeout_at(deadline, call).await;
                 outcome.unwrap_or_else(|_| Err(status::TIMEOUT.into()))
             };
@@ -214,8 +217,7 @@ impl ClusterService {
     }
 
     fn check_removal(&self, id: u64) -> Result<(), Refusal> {
-        let members = self.published.members();
-        if members.iter().any(|each| each.id == id && each.is_learner) {
+        if self.is_learner(id) {
             return Ok(());
         }
         let voters = self.voters();
@@ -236,6 +238,11 @@ impl ClusterService {
             max_learners: self.settings.max_learners,
         };
         Ok(self.consensus.propose(origin, change).await?)
+    }
+
+    fn is_learner(&self, id: u64) -> bool {
+        let members = self.published.members();
+        members.iter().any(|each| each.id == id && each.is_learner)
     }
 
     fn voters(&self) -> Vec<Member> {

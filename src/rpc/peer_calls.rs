@@ -72,7 +72,7 @@ impl PeerCalls for LocalPeerCalls {
         }
     }
 
-    fn is_removed(&self, id: u64) -> bool {
-        self.cluster.published.is_removed(id)
+    fn is_downgrading(&self) -> bool {
+        self.cluster.published.downgrade().is_some()
     }
 }

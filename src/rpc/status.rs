@@ -159,6 +159,11 @@ pub const QUOTAS_NOT_SUPPORTED: Refusal = Refusal {
     code: Code::FailedPrecondition,
     text: "stele: not every member supports quotas; start or upgrade all members first",
 };
+pub const REVISION_BESIDE_ETCD: Refusal = Refusal {
+    code: Code::FailedPrecondition,
+    text: "stele: a transaction that writes cannot read at a given revision while a member may run \
+           etcd 3.5 or 3.6; read in a separate request",
+};
 
 pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
     if condition { Err(refusal) } else { Ok(()) }
@@ -213,6 +218,8 @@ impl From<CommandError> for Status {
             CommandError::LastVoter => MEMBER_NOT_ENOUGH_STARTED,
             CommandError::Denied(denied) => denied.into(),
             CommandError::LeaderChanged => LEADER_CHANGED,
+            CommandError::QuotaBesideEtcd => QUOTAS_NOT_SUPPORTED,
+            CommandError::RevisionBesideEtcd => REVISION_BESIDE_ETCD,
             CommandError::Auth(error) => return error.into(),
             CommandError::Quota(error) => return error.into(),
             CommandError::AuthNotEnabled => AUTH_NOT_ENABLED,

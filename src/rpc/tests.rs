@@ -130,6 +130,7 @@ impl Fixture {
             is_forced_new: false,
             entries_per_flush: consensus::ENTRIES_PER_FLUSH,
             catch_up_entries: None,
+            decoder: crate::entries::EntryDecoder::default(),
         };
         let links = Links {
             transport: Box::new(transport),

@@ -1,4 +1,5 @@
-//! Reads the membership and version rows of etcd's database. Only an import needs them.
+//! Reads the membership and version rows of etcd's database. An import and a raft
+//! snapshot from etcd need them.
 
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
 use super::schema::{self, CLUSTER, JsonMember, MEMBERS, MEMBERS_REMOVED, META};
@@ -24,6 +25,20 @@ impl ClusterRows {
         Ok(rows)
     }
 
+    /// Fails if the database has a schema that is newer than this release.
+    pub fn check_schema(&self) -> Result<(), String> {
+        let own = Version::OWN;
+        match self.storage_version {
+            Some(found) if found.release() > own.release() => {
+                let (found, own) = (found.text(), own.text());
+                Err(format!(
+                    "its storage version is {found}; downgrade etcd to {own} first"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn add(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> RowResult<()> {
         let cluster = &mut self.cluster;
         let number = || value.try_into().map(u64::from_be_bytes);
@@ -32,6 +47,9 @@ impl ClusterRows {
             (META, schema::APPLIED_TERM) => cluster.applied.1 = number()?,
             (META, schema::STORAGE_VERSION_NAME) => {
                 self.storage_version = Some(parse_version(str::from_utf8(value)?)?);
+            }
+            (CLUSTER, schema::CLUSTER_VERSION) => {
+                cluster.version = Some(parse_version(str::from_utf8(value)?)?);
             }
             (CLUSTER, schema::DOWNGRADE) => {
                 let downgrade: schema::Downgrade = serde_json::from_slice(value)?;

@@ -8,21 +8,28 @@
 //!   to a client.
 //! - A [`SnapshotFile`] is a file that has been read and checked.
 //! - [`mod@restore`] makes a state from it.
+//! - [`mod@peer`] converts the raft snapshots that members running etcd send and receive.
+//! - [`mod@compare`] finds the differences between the files of two members.
 
 mod cluster;
+mod compare;
 mod file;
 mod hash;
 mod index;
+mod peer;
 mod restore;
 mod save;
 mod schema;
 mod stream;
 #[cfg(test)]
 mod tests;
+pub mod v2_store;
 
 pub use cluster::{ClusterRows, parse_version};
+pub use compare::{Comparison, DifferingItem, compare};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
 pub use hash::{HashError, hash_kv};
+pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
 pub use schema::{JsonMember, STORAGE_VERSION};

@@ -237,10 +237,23 @@ fn load_leases(
 /// Converts the alarms, users and roles. As with etcdutl, alarms stay active after a restore.
 fn alarms_and_accounts(file: &SnapshotFile) -> Result<Batch, FileError> {
     let mut rows = Batch::new();
+    for alarm in alarms(file)? {
+        put_alarm(&mut rows, &alarm);
+    }
+    accounts(file)?.put(&mut rows);
+    Ok(rows)
+}
+
+pub(super) fn alarms(file: &SnapshotFile) -> Result<Vec<AlarmMember>, FileError> {
+    let mut alarms = Vec::new();
     visit_rows(&file.reader, schema::ALARM, |key, _| {
-        put_alarm(&mut rows, &AlarmMember::decode(key)?);
+        alarms.push(AlarmMember::decode(key)?);
         Ok(())
     })?;
+    Ok(alarms)
+}
+
+pub(super) fn accounts(file: &SnapshotFile) -> Result<Accounts, FileError> {
     let mut accounts = Accounts {
         is_enabled: false,
         // As in etcd, the auth revision is at least 1.
@@ -257,12 +270,14 @@ fn alarms_and_accounts(file: &SnapshotFile) -> Result<Batch, FileError> {
         }
         Ok(())
     })?;
-    accounts.put(&mut rows);
-    Ok(rows)
+    Ok(accounts)
 }
 
 /// Decodes all values of a bucket.
-fn all_of<M: Message + Default>(file: &SnapshotFile, bucket: &[u8]) -> Result<Vec<M>, FileError> {
+pub(super) fn all_of<M: Message + Default>(
+    file: &SnapshotFile,
+    bucket: &[u8],
+) -> Result<Vec<M>, FileError> {
     let mut messages = Vec::new();
     visit_rows(&file.reader, bucket, |_, value| {
         messages.push(M::decode(value)?);

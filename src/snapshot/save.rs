@@ -6,6 +6,7 @@
 use super::schema::{self, JsonConfState, JsonMember, Lease};
 use crate::bolt::{BoltWriter, Layout};
 use crate::machine::Contents;
+use crate::machine::version::Version;
 use crate::mvcc::{ChangeKey, Changes, ReadError};
 use crate::storage::StorageError;
 use prost::Message as _;
@@ -41,10 +42,10 @@ const ROWS_PER_STEP: u64 = 64;
 /// false to cancel the snapshot.
 pub(super) fn save<F: Write>(
     changes: &Changes,
+    small_buckets: &Buckets,
     open: impl FnOnce(u64) -> F,
     go_on: impl FnMut() -> bool,
 ) -> Result<F, SaveError> {
-    let small_buckets = small_buckets(changes, &Contents::read(changes)?);
     let (rows, go_on) = (Cell::new(0_u64), RefCell::new(go_on));
     let pace = || {
         let is_due = rows.replace(rows.get() + 1).is_multiple_of(ROWS_PER_STEP);
@@ -59,20 +60,20 @@ pub(super) fn save<F: Write>(
         pace()?;
         Ok(dry_run.reserve(key.as_ref(), len)?)
     })?;
-    let (_, layout) = end_with(dry_run, &small_buckets)?;
+    let (_, layout) = end_with(dry_run, small_buckets)?;
 
     let mut writer = BoltWriter::new(open(layout.byte_size()), layout)?;
     changes.visit_paced(pace, |change| {
         pace()?;
         Ok(writer.put(change.key().as_ref(), change.record)?)
     })?;
-    let (file, written) = end_with(writer, &small_buckets)?;
+    let (file, written) = end_with(writer, small_buckets)?;
     assert_eq!(written, layout, "the dry run saw the same pairs");
     Ok(file)
 }
 
 /// Rows by bucket and key.
-type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
+pub(super) type Buckets = BTreeMap<&'static [u8], BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// Ends etcd's `key` bucket, then writes all other buckets and finishes the file.
 fn end_with<F: Write>(mut writer: BoltWriter<F>, buckets: &Buckets) -> io::Result<(F, Layout)> {
@@ -87,8 +88,13 @@ fn end_with<F: Write>(mut writer: BoltWriter<F>, buckets: &Buckets) -> io::Resul
     writer.finish()
 }
 
-/// The rows of all buckets except `key`.
-fn small_buckets(changes: &Changes, contents: &Contents) -> Buckets {
+/// The rows of all buckets except `key`. `version` is the cluster version and the storage version
+/// that the file claims to have.
+pub(super) fn small_buckets(
+    changes: &Changes,
+    contents: &Contents,
+    version: Option<Version>,
+) -> Buckets {
     let mut buckets = Buckets::new();
     let mut put = |bucket, key: &[u8], value: &[u8]| {
         let rows = buckets.entry(bucket).or_default();
@@ -135,9 +141,22 @@ fn small_buckets(changes: &Changes, contents: &Contents) -> Buckets {
     };
     put(schema::META, schema::CONF_STATE, &to_json(&conf_state));
 
-    let ((index, term), version) = (contents.applied, schema::STORAGE_VERSION.as_bytes());
-    put(schema::CLUSTER, schema::CLUSTER_VERSION, version);
-    put(schema::META, schema::STORAGE_VERSION_NAME, version);
+    if let Some(version) = version {
+        put(
+            schema::CLUSTER,
+            schema::CLUSTER_VERSION,
+            version.text().as_bytes(),
+        );
+        // The row exists since etcd 3.6, which takes its absence to mean 3.5.
+        if version.release() >= (3, 6) {
+            put(
+                schema::META,
+                schema::STORAGE_VERSION_NAME,
+                version.text().as_bytes(),
+            );
+        }
+    }
+    let (index, term) = contents.applied;
     put(schema::META, schema::APPLIED_INDEX, &index.to_be_bytes());
     put(schema::META, schema::APPLIED_TERM, &term.to_be_bytes());
     if changes.compacted_revision() >= 0 {
@@ -150,6 +169,6 @@ fn small_buckets(changes: &Changes, contents: &Contents) -> Buckets {
     buckets
 }
 
-fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
+pub(super) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("all fields are valid JSON")
 }

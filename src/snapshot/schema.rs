@@ -82,9 +82,6 @@ pub struct JsonMember {
     name: String,
     #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
     client_urls: Vec<String>,
-    /// Set only when this JSON is the `context` field of a raft configuration change.
-    #[serde(rename = "isPromote", skip_serializing)]
-    pub is_promote: bool,
 }
 
 impl From<&Member> for JsonMember {
@@ -95,7 +92,6 @@ impl From<&Member> for JsonMember {
             is_learner: member.is_learner,
             name: member.name.clone(),
             client_urls: member.client_ur_ls.clone(),
-            is_promote: false,
         }
     }
 }
@@ -112,7 +108,7 @@ impl From<JsonMember> for Member {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Downgrade {
     pub(super) enabled: bool,

@@ -1,6 +1,8 @@
 //! Cuts a snapshot into the pieces that a client receives, and appends its checksum.
 
-use super::save::{SaveError, save};
+use super::save::{SaveError, save, small_buckets};
+use crate::machine::Contents;
+use crate::machine::version::Version;
 use crate::mvcc::Changes;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -36,7 +38,8 @@ pub fn stream(
             false => Err(io::ErrorKind::BrokenPipe.into()),
         },
     };
-    match save(changes, open, go_on).and_then(|pieces| Ok(pieces.finish()?)) {
+    let buckets = small_buckets(changes, &Contents::read(changes)?, Some(Version::OWN));
+    match save(changes, &buckets, open, go_on).and_then(|pieces| Ok(pieces.finish()?)) {
         Err(SaveError::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             Err(SaveError::GivenUp)
         }

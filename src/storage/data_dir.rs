@@ -219,6 +219,11 @@ impl DataDir {
         self.state_dir.with_file_name("nospace")
     }
 
+    /// This file exists if the member has found that its data differs from etcd's.
+    pub fn diverged_file(&self) -> PathBuf {
+        self.state_dir.with_file_name("diverged")
+    }
+
     /// The raft log's folder, given the value of `--wal-dir`.
     pub fn wal_dir(&self, option: Option<&Path>) -> PathBuf {
         option.map_or_else(|| self.member_dir().join(WAL), Path::to_path_buf)

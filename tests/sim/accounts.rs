@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Implements the parts of AUT-2 to AUT-20 that the simulated clients use.
-    fn change(&mut self, change: &Change) {
+    fn change(&mut self, change: &Change, may_have_etcd: bool) {
         let has_changed = match change {
             Change::Enable(_) => {
                 self.is_enabled |= self.has_role(ROOT, ROOT);
@@ -77,8 +77,16 @@ impl State {
                 let granted = request.perm.clone().expect("always given");
                 let role = self.roles.get_mut(&request.name);
                 role.is_some_and(|role| {
-                    role.retain(|each| !is_same_range(each, &granted.key, &granted.range_end));
-                    role.push(granted);
+                    // etcd looks only at the oldest permission that begins at this key.
+                    let seen = if may_have_etcd { 1 } else { usize::MAX };
+                    let mut seen = role
+                        .iter_mut()
+                        .filter(|each| each.key == granted.key)
+                        .take(seen);
+                    match seen.find(|each| each.range_end == granted.range_end) {
+                        Some(present) => *present = granted,
+                        None => role.push(granted),
+                    }
                     true
                 })
             }
@@ -234,13 +242,19 @@ impl Accounts {
 
     /// Applies the next committed command. If it is denied, returns the values that it tried to
     /// write, which must never become visible.
-    pub fn command(&mut self, index: u64, header: &Header, body: &Body) -> Vec<Bytes> {
+    pub fn command(
+        &mut self,
+        index: u64,
+        header: &Header,
+        body: &Body,
+        may_have_etcd: bool,
+    ) -> Vec<Bytes> {
         let latest = self.latest();
         if let Body::AuthChange(change) = body {
             let change = change.change.as_ref().expect("always given");
             let mut next = latest.clone();
             if !next.is_enabled || next.has_role(&header.username, ROOT) {
-                next.change(change);
+                next.change(change, may_have_etcd);
             }
             if next != *latest {
                 self.states.push((index, Some(change.clone()), next));

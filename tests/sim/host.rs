@@ -17,6 +17,7 @@ use stele::consensus::{
     self, Consensus, ConsensusSettings, Links, Peer, PeerInbox, SnapshotInstaller, SnapshotSource,
     Transport,
 };
+use stele::entries::EntryDecoder;
 use stele::lease::Lessor;
 use stele::machine::members::{self, Identity};
 use stele::machine::{Conf, Effects, Machine, Published};
@@ -193,6 +194,7 @@ impl Host {
             is_forced_new: false,
             entries_per_flush: self.entries_per_flush,
             catch_up_entries: self.catch_up_entries,
+            decoder: EntryDecoder::default(),
         };
         let (inbox, events) = consensus::inbox();
         let log = open_log(&settings, &self.disk.wal_settings(), &machine, &engine)
@@ -321,7 +323,7 @@ impl Transport for Outgoing {
         self.0.lock().extend(messages);
     }
 
-    fn set_peers(&mut self, _peers: &[Peer]) {}
+    fn set_peers(&mut self, _peers: &[Peer], _removed: &[u64]) {}
 }
 
 /// Makes a checkpoint of the state for each snapshot that raft asks for. The snapshot message

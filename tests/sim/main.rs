@@ -4,7 +4,8 @@
 //! A seed determines a run. Up to five members serve clients through crashes, power loss,
 //! pauses, partitions, slow disks, membership changes and snapshots. Then everything is
 //! repaired, and all members must serve again with equal data. In every second run the
-//! clients are users whose permissions keep changing.
+//! clients are users whose permissions keep changing. In half of the runs some members behave like
+//! etcd ([`mixed`]).
 //!
 //! [`oracle`] checks each response against the order of revisions. Planted faults
 //! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`]
@@ -30,6 +31,7 @@ mod edge;
 mod ending;
 mod host;
 mod log;
+mod mixed;
 mod network;
 mod oracle;
 mod sessions;

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft::eraftpb::EntryType;
+
 use stele::auth::Permissions;
-use stele::machine::command::Command;
+use stele::entries::EntryDecoder;
+use stele::machine::command::Body;
 use stele::machine::members::FIRST_APPLIED;
 use stele::machine::{Effects, LeaseChange};
 use stele::mvcc::{EventKind, RevisionEvents};
@@ -19,6 +20,7 @@ use stele::wal::Wal;
 
 use super::accounts::Accounts;
 use super::clock::SECOND;
+use super::mixed::MemberList;
 use super::support::history::{History, is_put, key_of};
 
 #[derive(Default)]
@@ -37,6 +39,7 @@ pub struct Oracle {
     pub compacted: i64,
     pub leases: BTreeMap<i64, Lease>,
     pub accounts: Accounts,
+    pub members: MemberList,
     /// The highest log index that any member has applied.
     entry: u64,
     pub counts: Counts,
@@ -113,13 +116,20 @@ impl Oracle {
         self.entry = applied_index;
         let entries = log.read(first, applied_index + 1, u64::MAX);
         for entry in entries.expect("it was applied from there") {
-            if entry.entry_type != EntryType::EntryNormal || entry.data.is_empty() {
-                continue;
-            }
-            let command = Command::decode(entry.data).expect("it was applied");
+            let command = EntryDecoder::default()
+                .command(&entry)
+                .expect("it was applied");
+            let Some(command) = command else { continue };
             let (header, body) = (command.header.unwrap_or_default(), command.body);
             let body = body.expect("it was applied");
-            for value in self.accounts.command(entry.index, &header, &body) {
+            if let Body::MemberChange(change) = &body {
+                self.members.change(change);
+            }
+            let may_have_etcd = !self.members.are_among(&header.stele_members);
+            for value in self
+                .accounts
+                .command(entry.index, &header, &body, may_have_etcd)
+            {
                 self.refused(value);
             }
         }

@@ -3,16 +3,17 @@
 //! This file takes the place of the member's threads, its lease expiry and its connections.
 //! Each of their steps takes simulated time.
 
-use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
-use stele::machine::command::{AuthChangeKind, Body, Command, LeaseExpiry, Origin, Publish};
+use stele::entries::EntryDecoder;
+use stele::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
 use stele::machine::version::Version;
 use stele::proto::etcdserverpb::LeaseRevokeRequest;
 
 use super::Fault;
 use super::clock::{MILLISECOND, SECOND};
 use super::host::Pending;
+use super::mixed::{self, is_like_etcd};
 use super::world::{Event, WAKING, World, member};
 
 impl World {
@@ -98,7 +99,8 @@ impl World {
         }
         for entry in message.mut_entries().iter_mut() {
             let is_grant = || {
-                let command = Command::decode(entry.data.clone()).unwrap_or_default();
+                let command = EntryDecoder::default().command(entry).unwrap();
+                let command = command.unwrap_or_default();
                 let Some(Body::AuthChange(change)) = command.body else {
                     return false;
                 };
@@ -117,6 +119,9 @@ impl World {
     fn deliver(&mut self, at: usize, mut message: Message) {
         self.skip_permission(at, &mut message);
         let from = message.from;
+        if is_like_etcd(self.seed, from) || is_like_etcd(self.seed, message.to) {
+            mixed::strip(&mut message);
+        }
         let Some(life) = &self.hosts[at].life else {
             return;
         };
@@ -303,9 +308,10 @@ impl World {
             life.chores.clear();
         }
         let published = life.stepped.machine().published();
-        if self.traffic.has_accounts && published.version_of(host.id) != Some(Version::OWN) {
-            // Publish this member's version, as `node` does at startup. Auth commands require that
-            // all members have published their versions.
+        let publishes = self.traffic.has_accounts && !is_like_etcd(self.seed, host.id);
+        if publishes && published.version_of(host.id) != Some(Version::OWN) {
+            // Publish this member's version, as `node` does at startup. Some rules for roles depend
+            // on whether all members run stele.
             let publish = Publish {
                 member: Some(member(host.id)),
                 version: Some(Version::OWN),

@@ -22,6 +22,7 @@ use super::clients::{Answer, Client, Traffic};
 use super::clock::{Clock, MILLISECOND, SECOND};
 use super::ending::Ending;
 use super::host::{Host, Surroundings};
+use super::mixed::MemberList;
 use super::network::Network;
 use super::oracle::{Counts, Oracle};
 use super::support::settings::setting;
@@ -64,6 +65,7 @@ pub enum Event {
 }
 
 pub struct World {
+    pub seed: u64,
     pub around: Surroundings,
     pub rng: StdRng,
     pub hosts: Vec<Host>,
@@ -181,7 +183,9 @@ impl World {
             traffic.has_many_leases = true;
             troubles.has_pauses = true;
         }
+        around.oracle.lock().members = MemberList::of_founders(count);
         let mut world = World {
+            seed,
             around,
             hosts: Vec::new(),
             network: Network::new(),

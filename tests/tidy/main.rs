@@ -50,10 +50,28 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "snapshot",
         &["auth", "bolt", "lease::table", "machine", "mvcc", "storage"],
     ),
-    ("import", &["auth", "machine", "snapshot", "storage", "wal"]),
+    (
+        "entries",
+        &["auth", "machine", "mvcc::KeyRange", "snapshot", "wal"],
+    ),
+    (
+        "import",
+        &["entries", "machine", "snapshot", "storage", "wal"],
+    ),
     ("watch", &["mvcc"]),
-    // The transport needs `http` to dial peers.
-    ("consensus", &["http", "machine", "storage", "wal"]),
+    // The transport needs `http` to dial peers, and `snapshot` for peers that run etcd.
+    (
+        "consensus",
+        &[
+            "entries",
+            "http",
+            "machine",
+            "mvcc::Store",
+            "snapshot",
+            "storage",
+            "wal",
+        ],
+    ),
     (
         "chores",
         &[
@@ -63,6 +81,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "machine::Published",
             "machine::command",
             "mvcc",
+            "snapshot::parse_version",
         ],
     ),
     (
@@ -131,6 +150,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "chores",
             "config",
             "consensus",
+            "entries",
             "http",
             "import",
             "lease",

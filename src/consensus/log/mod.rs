@@ -18,11 +18,12 @@ use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use raft_engine::OldFiles;
 
 /// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
-/// that the store has applied. See [`Wal::open`] for `history_entries`.
+/// that the store has applied, and `members` is the size of its member list. See [`Wal::open`] for `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
     applied: (u64, u64),
+    members: u64,
     history_entries: u64,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
@@ -30,7 +31,7 @@ pub(super) fn open(
         Some(log) => log,
         None => match old_files.convert(settings, owner, applied.0)? {
             Some(log) => log,
-            None => create(settings, owner, applied)?,
+            None => create(settings, owner, applied, members)?,
         },
     };
     if log.term(applied.0) != Some(applied.1) {
@@ -43,7 +44,12 @@ pub(super) fn open(
     Ok(log)
 }
 
-fn create(settings: &WalSettings, owner: Metadata, applied: (u64, u64)) -> Result<Wal, WalError> {
+fn create(
+    settings: &WalSettings,
+    owner: Metadata,
+    applied: (u64, u64),
+    members: u64,
+) -> Result<Wal, WalError> {
     let (index, term) = applied;
     if index > FIRST_APPLIED.0 {
         return Err(WalError::NoLog(settings.dir.path().to_owned()));
@@ -55,13 +61,17 @@ fn create(settings: &WalSettings, owner: Metadata, applied: (u64, u64)) -> Resul
         commit: index,
         ..HardState::default()
     };
-    // `etcd-dump-logs` expects a new log to begin with entry 1.
-    let first = (index > 0).then(|| Entry {
+    // A founder that runs etcd starts with one committed entry per founder. The founders' logs must
+    // agree in indexes and terms, so this log has as many entries. They are empty, because the
+    // state already has the members.
+    let last = if index > 0 { members.max(index) } else { 0 };
+    let empty = |index| Entry {
         index,
         term,
         ..Entry::default()
-    });
-    Wal::create(settings, owner, (0, 0), &hard_state, first.as_slice())
+    };
+    let entries: Vec<Entry> = (1..=last).map(empty).collect();
+    Wal::create(settings, owner, (0, 0), &hard_state, &entries)
 }
 
 /// Empties a log that lacks the last applied entry.

@@ -25,7 +25,7 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
 }
 
 fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, ConsensusStartError> {
-    open(&WalSettings::on_disk(dir.path()), OWNER, applied, 0)
+    open(&WalSettings::on_disk(dir.path()), OWNER, applied, 1, 0)
 }
 
 /// A log with the entries 2 to 10 of term 2, committed up to 4, and a vote in term 3.
@@ -161,4 +161,20 @@ fn a_torn_end_of_an_old_log_is_dropped() {
     let entry = content.windows(8).position(|window| window == b"335 in 4");
     fs::write(last, &content[..entry.unwrap()]).unwrap();
     assert_eq!(open_at(&dir, OLD_BASE).unwrap().last_index(), 334);
+}
+
+/// A founder that runs etcd would panic if a leader replaced one of its founding entries.
+#[test]
+fn a_new_log_has_one_entry_per_founder() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(
+        &WalSettings::on_disk(dir.path()),
+        OWNER,
+        FIRST_APPLIED,
+        3,
+        0,
+    )
+    .unwrap();
+    assert_eq!((log.last_index(), log.term(3)), (3, Some(1)));
+    assert_eq!(log.hard_state().commit, 1);
 }

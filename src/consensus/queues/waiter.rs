@@ -12,7 +12,7 @@ pub(in crate::consensus) type Outcome = Result<Reply, ProposeError>;
 /// The caller of a proposal. It holds its permit until it gets the reply.
 pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) reply: oneshot::Sender<Outcome>,
-    /// See [`changes_data_only`](crate::machine::command::Command::changes_data_only).
+    /// See [`changes_data_only`](crate::machine::command::Body::changes_data_only).
     pub(in crate::consensus) changes_data_only: bool,
     pub(in crate::consensus) permit: Option<OwnedSemaphorePermit>,
 }

@@ -20,6 +20,7 @@
 //! - Messages that raft would drop only because of their timing are held for a while:
 //!   proposals during a leadership transfer, reads before the leader's first commit, and a
 //!   second membership change.
+//! - A proposal can be bound to the term of its leader. Raft would forward it to the next leader.
 //! - A failed candidate retries within one election timeout. Voters use different delays.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
@@ -38,14 +39,14 @@ mod writes;
 
 use std::collections::VecDeque;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
-use protobuf::Message as _;
-use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message};
+use raft::eraftpb::{Entry, EntryType, HardState, Message};
 use raft::{RawNode, StateRole};
 use rustc_hash::FxHashMap;
 
 use super::snapshot::SnapshotSource;
+use crate::entries::proposal_id;
 use crate::machine::Conf;
+use crate::machine::members::FIRST_APPLIED;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
 use members::PendingConf;
@@ -59,9 +60,6 @@ use writes::WriteNumbers;
 /// How many times in a row trimming may be postponed for a lagging peer. A trim is due every 32 MB
 /// or 32,768 entries.
 const MAX_POSTPONED_TRIMS: u32 = 16;
-
-/// The size of the buffer for entry contexts. It holds the ids of 512 proposals.
-const CONTEXT_BLOCK_BYTES: usize = 4096;
 
 /// A caller that waits for a reply.
 pub trait Cancellable {
@@ -91,21 +89,12 @@ pub struct ReplicaStart<L> {
 pub struct Proposal<W> {
     /// Unique among the proposals of all members.
     pub id: u64,
-    pub payload: Payload,
+    /// The encoded command, from which [`proposal_id`] reads `id`. A membership change may still be
+    /// refused, so raft does not act on its entry. It is given the machine's member list instead.
+    pub entry: Entry,
+    /// If set, the entry is appended only if this member leads that term, and is never forwarded.
+    pub leader_term: Option<u64>,
     pub waiter: W,
-}
-
-/// An encoded command.
-pub enum Payload {
-    Command(Bytes),
-    /// A membership change, which the machine may still refuse. `kind` and `member_id` are stored
-    /// in the entry for information only. Raft does not act on them: after the machine has applied
-    /// `command`, raft is given the machine's member list.
-    ConfChange {
-        kind: ConfChangeType,
-        member_id: u64,
-        command: Bytes,
-    },
 }
 
 /// What the leader knows of another member.
@@ -133,8 +122,10 @@ pub struct Replica<L: StoredLog, W, R> {
     /// Maps a proposal's id to its term and its caller. On a leader, a caller that has given up
     /// stays here and holds its permit until the command is applied or the leadership ends.
     waiters: FxHashMap<u64, (u64, W)>,
-    /// Entry contexts are split off this buffer, which saves one allocation per entry.
-    contexts: BytesMut,
+    /// Commands that only the leader of the given term may append.
+    queued_as_leader: Vec<(u64, Entry)>,
+    /// The callers of such commands, if this member does not lead that term.
+    deposed: Vec<W>,
     reads: ReadRounds<R>,
     /// Messages that raft cannot take yet, each with the tick of its arrival.
     held: VecDeque<(u64, Message)>,
@@ -193,7 +184,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             queued: Vec::new(),
             queued_confs: VecDeque::new(),
             waiters: FxHashMap::default(),
-            contexts: BytesMut::new(),
+            queued_as_leader: Vec::new(),
+            deposed: Vec::new(),
             reads: ReadRounds::new(id, start.run),
             held: VecDeque::new(),
             held_bytes: 0,
@@ -223,35 +215,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     pub fn propose(&mut self, proposal: Proposal<W>) {
-        if self.contexts.capacity() == 0 {
-            self.contexts = BytesMut::with_capacity(CONTEXT_BLOCK_BYTES);
-        }
-        self.contexts.put_u64(proposal.id);
-        let mut entry = Entry {
-            context: self.contexts.split().freeze(),
-            ..Entry::default()
-        };
-        match proposal.payload {
-            Payload::Command(command) => {
-                entry.data = command;
-                self.queued.push(entry);
-            }
-            Payload::ConfChange {
-                kind,
-                member_id,
-                command,
-            } => {
-                let change = ConfChange {
-                    change_type: kind,
-                    node_id: member_id,
-                    context: command,
-                    ..ConfChange::default()
-                };
-                let data = change.write_to_bytes();
-                entry.data = data.expect("all fields are set").into();
-                entry.set_entry_type(EntryType::EntryConfChange);
-                self.queued_confs.push_back(entry);
-            }
+        let entry = proposal.entry;
+        match proposal.leader_term {
+            Some(term) => self.queued_as_leader.push((term, entry)),
+            None if is_conf_change(&entry) => self.queued_confs.push_back(entry),
+            None => self.queued.push(entry),
         }
         let term = self.node.raft.term;
         self.waiters.insert(proposal.id, (term, proposal.waiter));
@@ -272,7 +240,16 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             .min(unknown.unwrap_or(u64::MAX));
         if index > log.applied {
             self.node.advance_apply_to(index);
-            self.node.mut_store().set_applied(index);
+            let view = self.node.mut_store();
+            view.set_applied(index);
+            // A member that joined from etcd's log has the first entry. Hide it, so that members
+            // that join through this one always get a snapshot. etcd cannot replay stele's log,
+            // where a quota may have refused some of the writes.
+            if view.truncated_index() == 0
+                && let Ok(term) = raft::Storage::term(view, FIRST_APPLIED.0)
+            {
+                view.truncate((FIRST_APPLIED.0, term));
+            }
         }
     }
 
@@ -440,9 +417,4 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
 fn is_conf_change(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
-}
-
-fn proposal_id(entry: &Entry) -> Option<u64> {
-    let context = entry.context.as_ref().try_into().ok()?;
-    Some(u64::from_be_bytes(context))
 }

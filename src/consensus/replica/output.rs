@@ -15,6 +15,8 @@ pub struct ReadyOutput<W, R> {
     pub apply: ApplyWork<W, R>,
     /// Readers that must fail because the leader changed while they waited for a read index.
     pub failed_reads: Vec<R>,
+    /// Callers whose proposals were bound to a term that this member does not lead.
+    pub deposed: Vec<W>,
     /// The new leader, role and term, if any of them has changed.
     pub role: Option<Role>,
     /// The commit index, if the hard state has changed.
@@ -32,6 +34,7 @@ impl<W, R> ReadyOutput<W, R> {
                 reads: Vec::new(),
             },
             failed_reads: Vec::new(),
+            deposed: Vec::new(),
             role: None,
             committed: None,
         }
@@ -73,7 +76,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             let messages = std::mem::take(&mut self.urgent);
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
-        if !self.node.has_ready() && self.urgent.is_empty() {
+        if !self.has_output() {
             return None;
         }
         let ready = self.node.ready();
@@ -82,7 +85,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Whether [`Replica::take_output`] would return something.
     pub fn has_output(&self) -> bool {
-        !self.urgent.is_empty() || (!self.is_installing() && self.node.has_ready())
+        let has_more = || self.node.has_ready() || !self.deposed.is_empty();
+        !self.urgent.is_empty() || (!self.is_installing() && has_more())
     }
 
     /// During a snapshot install, sends the latest heartbeat response although raft's other output
@@ -111,6 +115,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     fn take_ready(&mut self, mut ready: Ready) -> ReadyOutput<W, R> {
         self.writes.ready = ready.number();
         let mut output = ReadyOutput::sending(std::mem::take(&mut self.urgent));
+        output.deposed = std::mem::take(&mut self.deposed);
         self.take_role(&ready, &mut output);
         for state in ready.take_read_states() {
             if let Some(readers) = self.reads.answered(&state.request_ctx) {
@@ -209,7 +214,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                     decided: None,
                 });
             }
-            let waiter = proposal_id(&entry).and_then(|id| self.waiters.remove(&id));
+            let id = (!self.waiters.is_empty()).then(|| proposal_id(&entry));
+            let waiter = id.flatten().and_then(|id| self.waiters.remove(&id));
             (entry, waiter.map(|(_, waiter)| waiter))
         });
         let with_waiters = with_waiters.collect();

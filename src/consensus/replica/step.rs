@@ -1,14 +1,11 @@
 //! Raft's input: messages of peers, proposals and read index requests. Input that raft would
 //! drop at the moment is held until raft accepts it.
 
-use prost::Message as _;
-use protobuf::Message as _;
 use raft::SnapshotStatus;
-use raft::eraftpb::{ConfChange, Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{Cancellable, Replica, StoredLog, is_conf_change};
-use crate::machine::command::Command;
-use crate::machine::version;
+use crate::entries::{EntryDecoder, EntryError, proposal_id};
 
 /// Size limit for the commands forwarded to the leader in one message. Appends use the same value.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
@@ -26,7 +23,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.heard.insert(message.from, self.tick);
         if let Err(reason) = check_changes(&message) {
             let from = format_args!("{:x}", message.from);
-            tracing::warn!(from, reason, "dropped a proposal of another member");
+            tracing::warn!(from, %reason, "dropped a proposal of another member");
             return;
         }
         match message.get_msg_type() {
@@ -44,6 +41,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if !self.is_installing() {
             self.release_held();
             self.propose_queued();
+            self.propose_as_leader();
             self.begin_round();
         }
     }
@@ -106,7 +104,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Gives raft a message, or holds it if raft would drop it now.
     fn step_or_hold(&mut self, came_at: u64, message: Message) {
         if !self.must_hold(&message) {
-            self.step_raft(message);
+            match self.is_leader() && has_conf_change(&message) {
+                true => self.append_conf_change(message.entries.into_vec()),
+                false => self.step_raft(message),
+            }
             return;
         }
         let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
@@ -122,7 +123,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         match message.get_msg_type() {
             MessageType::MsgPropose if is_leader => {
                 raft.lead_transferee.is_some()
-                    || raft.has_pending_conf() && message.entries.iter().any(is_conf_change)
+                    || raft.has_pending_conf() && has_conf_change(message)
             }
             MessageType::MsgPropose => raft.leader_id == 0,
             MessageType::MsgReadIndex => is_leader && !raft.commit_to_current_term(),
@@ -176,7 +177,40 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         while !(self.is_leader() && self.node.raft.has_pending_conf())
             && let Some(entry) = self.queued_confs.pop_front()
         {
-            self.step_proposal(vec![entry]);
+            match self.is_leader() {
+                true => self.append_conf_change(vec![entry]),
+                false => self.step_proposal(vec![entry]),
+            }
+        }
+    }
+
+    /// Appends the commands that are bound to this leader's term, and fails those of other terms.
+    fn propose_as_leader(&mut self) {
+        let raft = &self.node.raft;
+        if self.queued_as_leader.is_empty() || raft.lead_transferee.is_some() {
+            return;
+        }
+        let led_term = self.is_leader().then_some(raft.term);
+        let mut entries = Vec::new();
+        for (term, entry) in std::mem::take(&mut self.queued_as_leader) {
+            if led_term == Some(term) {
+                entries.push(entry);
+            } else {
+                let waiter = proposal_id(&entry).and_then(|id| self.waiters.remove(&id));
+                self.deposed.extend(waiter.map(|(_, waiter)| waiter));
+            }
+        }
+        self.step_proposal(entries);
+    }
+
+    /// Appends one membership change on the leader, which must have no other one pending. Raft would
+    /// decode the change, and drop it if it has etcd's number for adding a learner.
+    fn append_conf_change(&mut self, mut entries: Vec<Entry>) {
+        let raft = &mut self.node.raft;
+        assert!(entries.len() == 1 && !raft.has_pending_conf());
+        if raft.append_entry(&mut entries) {
+            raft.pending_conf_index = raft.raft_log.last_index();
+            raft.bcast_append();
         }
     }
 
@@ -210,24 +244,15 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
 /// Checks the membership changes that a peer proposes. An undecodable change in the log
 /// would stop every member.
-fn check_changes(message: &Message) -> Result<(), String> {
-    if message.get_msg_type() != MessageType::MsgPropose {
-        return Ok(());
+fn check_changes(message: &Message) -> Result<(), EntryError> {
+    match message.entries.as_slice() {
+        _ if !has_conf_change(message) => Ok(()),
+        [change] => EntryDecoder::default().command(change).map(drop),
+        _ => Err(EntryError::JointChange),
     }
-    for entry in &message.entries {
-        match entry.get_entry_type() {
-            EntryType::EntryNormal => {}
-            EntryType::EntryConfChange => {
-                let change = ConfChange::parse_from_bytes(&entry.data);
-                let change = change.map_err(|error| error.to_string())?;
-                let command = Command::decode(change.context);
-                let command = command.map_err(|error| error.to_string())?;
-                version::read(&command).map_err(|error| error.to_string())?;
-            }
-            EntryType::EntryConfChangeV2 => {
-                return Err("a change of several members at once".to_owned());
-            }
-        }
-    }
-    Ok(())
+}
+
+/// Whether the message proposes a membership change.
+fn has_conf_change(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgPropose && message.entries.iter().any(is_conf_change)
 }

@@ -4,14 +4,17 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use prost::Message as _;
+use bytes::Bytes;
+use protobuf::Message as _;
 use raft::StorageError;
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::MessageType::*;
+use raft::eraftpb::{ConfChange, ConfChangeType};
 
 use super::*;
-use crate::consensus::tests::fixture::{AppliedSnapshot, message, with_entry};
-use crate::machine::command::{Command, MemberChange};
+use crate::consensus::tests::fixture::{AppliedSnapshot, member_of, message, with_entry};
+use crate::entries;
+use crate::machine::command::{Body, Header, MemberChange, MemberChangeKind};
 
 /// A caller that never gives up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +57,9 @@ struct Member {
     is_disk_fast: bool,
     /// If true, the machine accepts membership changes at once.
     is_conf_decided: bool,
-    undecided: VecDeque<(u64, ConfChange)>,
+    undecided: VecDeque<(u64, MemberChange)>,
+    /// The callers whose proposals were bound to another term.
+    deposed: Vec<Name>,
 }
 
 /// Members and the messages between them.
@@ -130,30 +135,49 @@ fn member(id: u64, conf: &Conf) -> Member {
         is_disk_fast: true,
         is_conf_decided: true,
         undecided: VecDeque::new(),
+        deposed: Vec::new(),
     }
 }
 
 impl Member {
     fn propose(&mut self, id: u64, text: &'static str) {
+        self.propose_in_term(id, text, None);
+    }
+
+    fn propose_in_term(&mut self, id: u64, text: &'static str, leader_term: Option<u64>) {
+        let entry = Entry {
+            data: Bytes::from_static(text.as_bytes()),
+            context: Bytes::copy_from_slice(&id.to_be_bytes()),
+            ..Entry::default()
+        };
         self.replica.propose(Proposal {
             id,
-            payload: Payload::Command(Bytes::from_static(text.as_bytes())),
+            entry,
+            leader_term,
             waiter: Name(id),
         });
     }
 
     fn propose_conf(&mut self, id: u64, kind: ConfChangeType, member_id: u64) {
-        let command = Command {
-            header: None,
-            body: Some(MemberChange::default().into()),
+        let kind = match kind {
+            AddNode => MemberChangeKind::Add,
+            AddLearnerNode => MemberChangeKind::AddLearner,
+            RemoveNode => MemberChangeKind::Remove,
         };
+        let change = MemberChange {
+            kind: kind.into(),
+            member: Some(member_of(member_id)),
+            max_learners: 1,
+        };
+        let header = Header {
+            id,
+            ..Header::default()
+        };
+        let entry = entries::encode(header, change.into(), || None);
         self.replica.propose(Proposal {
             id,
-            payload: Payload::ConfChange {
-                kind,
-                member_id,
-                command: command.encode_to_vec().into(),
-            },
+            entry,
+            leader_term: None,
             waiter: Name(id),
         });
     }
@@ -169,6 +193,7 @@ impl Member {
         while let Some(output) = self.next_output() {
             sent.extend(output.messages);
             self.failed_reads.extend(output.failed_reads);
+            self.deposed.extend(output.deposed);
             self.writes.extend(output.write);
             if let Some(snapshot) = output.apply.snapshot {
                 let metadata = snapshot.get_metadata();
@@ -180,7 +205,10 @@ impl Member {
                 assert_eq!(entry.index, self.applied + 1);
                 self.applied = entry.index;
                 if is_conf_change(&entry) {
-                    let change = ConfChange::parse_from_bytes(&entry.data).unwrap();
+                    let command = entries::EntryDecoder::default().command(&entry).unwrap();
+                    let Some(Body::MemberChange(change)) = command.unwrap().body else {
+                        panic!("not a membership change")
+                    };
                     self.undecided.push_back((entry.index, change));
                     self.commands.push((Bytes::from_static(b"change"), waiter));
                 } else if !entry.data.is_empty() {
@@ -204,14 +232,14 @@ impl Member {
     /// Accepts or refuses the next membership change.
     fn decide(&mut self, agrees: bool) {
         let (index, change) = self.undecided.pop_front().unwrap();
-        let id = change.node_id;
+        let id = change.member.as_ref().unwrap().id;
         if agrees {
             self.conf.voters.retain(|voter| *voter != id);
             self.conf.learners.retain(|learner| *learner != id);
-            match change.get_change_type() {
-                AddNode => self.conf.voters.push(id),
-                AddLearnerNode => self.conf.learners.push(id),
-                RemoveNode => {}
+            match change.kind() {
+                MemberChangeKind::Add => self.conf.voters.push(id),
+                MemberChangeKind::AddLearner => self.conf.learners.push(id),
+                _ => {}
             }
             self.conf.voters.sort_unstable();
         }
@@ -481,6 +509,35 @@ fn a_membership_change_waits_for_the_machine_and_the_disk() {
     assert!(saved.hard_state.as_ref().unwrap().commit >= index);
     group.at(1).sync();
     assert_eq!(group.at(1).voters(), [1, 2]);
+}
+
+/// etcd would apply a forwarded expiry, although the new leader has renewed the lease.
+#[test]
+fn a_proposal_for_one_term_is_never_forwarded() {
+    let mut group = Group::led(3);
+    group.at(1).propose_in_term(1, "in time", Some(2));
+    group.settle();
+    assert!(group.at(1).replica.transfer_leadership(2));
+    group
+        .at(1)
+        .propose_in_term(2, "during the transfer", Some(2));
+    group.settle();
+    assert!(group.at(2).replica.is_leader());
+    group.at(1).propose_in_term(3, "on a follower", Some(2));
+    group.at(2).propose_in_term(4, "in a later term", Some(2));
+    group.settle();
+    assert_eq!(group.at(2).texts(), ["in time"]);
+    assert_eq!(group.at(1).deposed, [Name(2), Name(3)]);
+    assert_eq!(group.at(2).deposed, [Name(4)]);
+}
+
+#[test]
+fn a_learner_is_added_through_a_follower() {
+    let mut group = Group::led(3);
+    group.at(2).propose_conf(9, AddLearnerNode, 4);
+    group.settle();
+    assert_eq!(group.at(1).conf.learners, [4]);
+    assert_eq!(group.at(2).answered(), [9]);
 }
 
 #[test]

@@ -28,11 +28,6 @@ impl Membership {
             removed: watch::Sender::new(false),
         };
         membership.set(conf, 0);
-        // An empty voter list means that this member is joining, not that it was removed.
-        if !conf.voters.is_empty() && !conf.voters.contains(&member_id) && !membership.is_learner()
-        {
-            membership.set_removed();
-        }
         membership
     }
 

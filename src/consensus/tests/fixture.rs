@@ -13,10 +13,13 @@ use raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+use crate::consensus::transport::BodyReader;
 use crate::consensus::transport::{
     SnapshotOutbox, SnapshotParts, SnapshotReceiver, SnapshotReplies,
 };
 use crate::consensus::*;
+use crate::entries::EntryDecoder;
+use crate::http::BoxFuture;
 use crate::machine::command::{Origin, Request};
 use crate::machine::members::{Identity, Start};
 use crate::machine::{Effects, LeaseChange, Machine};
@@ -94,6 +97,7 @@ pub(crate) fn settings(dir: &Path, member_id: u64) -> ConsensusSettings {
         is_forced_new: false,
         entries_per_flush: ENTRIES_PER_FLUSH,
         catch_up_entries: None,
+        decoder: EntryDecoder::default(),
     }
 }
 
@@ -278,6 +282,14 @@ impl SnapshotReceiver for NoSnapshots {
     fn receive(&self, from: u64, _: SnapshotParts) -> SnapshotReplies {
         panic!("unexpected snapshot from member {from}");
     }
+
+    fn receive_database(
+        &self,
+        message: Message,
+        _: BodyReader,
+    ) -> BoxFuture<'static, Result<(), tonic::Status>> {
+        panic!("unexpected database from member {}", message.from);
+    }
 }
 
 /// Offers a snapshot that has the applied index and contains no data.
@@ -297,5 +309,5 @@ struct Nowhere;
 impl Transport for Nowhere {
     fn send(&mut self, _messages: Vec<Message>) {}
 
-    fn set_peers(&mut self, _peers: &[Peer]) {}
+    fn set_peers(&mut self, _peers: &[Peer], _removed: &[u64]) {}
 }

@@ -81,7 +81,7 @@ impl Transport for Arc<Network> {
         }
     }
 
-    fn set_peers(&mut self, _peers: &[Peer]) {}
+    fn set_peers(&mut self, _peers: &[Peer], _removed: &[u64]) {}
 }
 
 impl SnapshotInstaller for Arc<Network> {

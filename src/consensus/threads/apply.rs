@@ -15,9 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fail::fail_point;
-use prost::Message as _;
-use protobuf::Message as _;
-use raft::eraftpb::{ConfChange, Entry, EntryType, Snapshot};
+use raft::eraftpb::{Entry, EntryType, Snapshot};
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -31,6 +29,7 @@ use crate::consensus::replica::ApplyWork;
 use crate::consensus::settings::ConsensusSettings;
 use crate::consensus::shared::SharedState;
 use crate::consensus::snapshot::SnapshotInstaller;
+use crate::entries::{EntryDecoder, EntryError};
 use crate::machine::command::{Body, Command};
 use crate::machine::members::FIRST_APPLIED;
 use crate::machine::{ApplyFault, Conf, Effects, Machine};
@@ -59,15 +58,7 @@ pub(super) enum ApplyFailure {
     #[error("entry {index} of the log cannot be applied: {source}")]
     Apply { index: u64, source: ApplyFault },
     #[error("entry {index} of the log cannot be read: {source}")]
-    Decode {
-        index: u64,
-        source: prost::DecodeError,
-    },
-    #[error("the change of the members in entry {index} of the log cannot be read: {source}")]
-    DecodeConfChange {
-        index: u64,
-        source: protobuf::ProtobufError,
-    },
+    Decode { index: u64, source: EntryError },
     #[error("putting a received state in place: {0}")]
     Install(#[source] StorageError),
     #[error("a received state is of {found:?}, not of {expected:?}")]
@@ -79,6 +70,7 @@ pub(super) enum ApplyFailure {
 
 pub(super) struct Applier {
     machine: Machine,
+    decoder: EntryDecoder,
     on_effects: Box<dyn FnMut(&Effects) + Send>,
     drive: Sender<DriveEvent>,
     installer: Box<dyn SnapshotInstaller>,
@@ -130,6 +122,7 @@ impl Applier {
             installer,
             flusher,
             shared,
+            decoder: settings.decoder.clone(),
             slow_apply: settings.slow_apply,
             times: ApplyTimes::new(),
             entries_per_flush: settings.entries_per_flush,
@@ -212,7 +205,7 @@ impl Applier {
             }
             self.entries_since_flush += 1;
             self.bytes_since_flush += entry.data.len();
-            self.apply_entry(entry, waiter)?;
+            self.apply_entry(&entry, waiter)?;
             if self.machine.staged_bytes() >= MAX_STAGED_BYTES {
                 self.commit()?;
                 self.times.restart_clock();
@@ -249,44 +242,33 @@ impl Applier {
         Ok(())
     }
 
-    fn apply_entry(&mut self, entry: Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
-        let index = entry.index;
+    fn apply_entry(&mut self, entry: &Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
+        let (index, term) = (entry.index, entry.term);
+        let command = self.decoder.command(entry);
+        match command.map_err(|source| ApplyFailure::Decode { index, source })? {
+            Some(command) => self.apply_command(index, term, &command, waiter)?,
+            None => self.machine.skip(index, term),
+        }
         if entry.entry_type != EntryType::EntryNormal {
-            return self.apply_conf_change(entry, waiter);
-        }
-        if entry.data.is_empty() {
-            self.machine.skip(index, entry.term);
-            self.opened_term = entry.term;
+            // The machine may have refused the change. Raft is given its member list either way.
+            let id = self.shared.membership.member_id();
+            self.is_removed = self.machine.published().is_removed(id);
+            self.confs.push((index, self.machine.conf()));
+        } else if entry.data.is_empty() {
+            self.opened_term = term;
             self.has_opened_term = true;
-            return Ok(());
         }
-        self.apply_command(entry, waiter)
-    }
-
-    /// Applies the command that is wrapped in a `ConfChange`. Raft is then given the machine's new
-    /// member list. The type and node id of the `ConfChange` itself are ignored.
-    fn apply_conf_change(
-        &mut self,
-        entry: Entry,
-        waiter: Option<Waiter>,
-    ) -> Result<(), ApplyFailure> {
-        let index = entry.index;
-        let change = ConfChange::parse_from_bytes(&entry.data)
-            .map_err(|source| ApplyFailure::DecodeConfChange { index, source })?;
-        let data = change.context;
-        self.apply_command(Entry { data, ..entry }, waiter)?;
-        let conf = self.machine.conf();
-        let id = self.shared.membership.member_id();
-        self.is_removed = !conf.voters.contains(&id) && !conf.learners.contains(&id);
-        self.confs.push((index, conf));
         Ok(())
     }
 
-    fn apply_command(&mut self, entry: Entry, waiter: Option<Waiter>) -> Result<(), ApplyFailure> {
-        let index = entry.index;
-        let command =
-            Command::decode(entry.data).map_err(|source| ApplyFailure::Decode { index, source })?;
-        let outcome = self.machine.apply(index, entry.term, &command);
+    fn apply_command(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &Command,
+        waiter: Option<Waiter>,
+    ) -> Result<(), ApplyFailure> {
+        let outcome = self.machine.apply(index, term, command);
         let outcome = outcome.map_err(|source| ApplyFailure::Apply { index, source })?;
         let spent = self.times.lap();
         if let Some(body) = &command.body {

@@ -70,13 +70,21 @@ pub fn open_log(
         cluster_id: Identity::load(engine)?.map_or(0, |identity| identity.cluster_id),
         is_stele: true,
     };
-    let history_entries = match machine.published().members().len() {
+    let members = machine.published().members().len();
+    let history_entries = match members {
         1 => 0,
         _ => settings
             .catch_up_entries
             .unwrap_or(settings.entries_per_flush),
     };
-    log::open(wal, owner, machine.applied(), history_entries).map(Arc::new)
+    log::open(
+        wal,
+        owner,
+        machine.applied(),
+        members as u64,
+        history_entries,
+    )
+    .map(Arc::new)
 }
 
 /// Connects the parts of a member. Nothing runs yet.
@@ -105,6 +113,9 @@ pub(in crate::consensus) fn assemble(
         &conf,
         queues,
     ));
+    if machine.published().is_removed(settings.member_id) {
+        shared.membership.set_removed();
+    }
     let replica = Replica::new(ReplicaStart {
         config,
         log: log.clone(),
@@ -176,10 +187,9 @@ fn initial_conf(
         tracing::warn!("this member is now a cluster of its own");
     }
     let mut conf = machine.conf();
-    if conf.voters.is_empty() && log.last_index() > 0 {
+    if conf.voters.is_empty() && log.last_index() > 0 && machine.published().members().len() <= 1 {
         // This is one of the earliest data directories, in which a single member added itself
-        // through a log entry. It cannot belong to a joining member, because a joining member has
-        // no entries before its first snapshot.
+        // through a log entry. A joining member may have entries too, but it knows of others.
         conf.voters.push(settings.member_id);
     }
     Ok(conf)

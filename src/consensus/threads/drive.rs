@@ -32,7 +32,7 @@ use crate::consensus::queues::waiter::{Reader, Waiter};
 use crate::consensus::replica::{LogWrite, Progress, ReadyOutput, Replica};
 use crate::consensus::shared::SharedState;
 use crate::consensus::transport::{Transport, peers_of};
-use crate::machine::Published;
+use crate::machine::{CommandError, Published};
 use crate::metrics;
 use crate::wal::Wal;
 
@@ -203,7 +203,9 @@ impl Drive {
     fn update_peers(&mut self) {
         let member_id = self.parts.shared.membership.member_id();
         let peers = peers_of(&self.parts.published, member_id);
-        self.parts.transport.set_peers(&peers);
+        self.parts
+            .transport
+            .set_peers(&peers, &self.parts.published.removed());
     }
 
     /// Takes the queued readers and proposals, and returns whether there were any. During
@@ -266,6 +268,12 @@ impl Drive {
         for reader in output.failed_reads {
             metrics::SERVER_READ_INDEXES_FAILED_TOTAL.inc();
             reader.fail(ProposeError::LeaderChanged);
+        }
+        for waiter in output.deposed {
+            // Sending fails if the caller has given up.
+            let _ = waiter
+                .reply
+                .send(Err(ProposeError::Rejected(CommandError::LeaderChanged)));
         }
         match output.write {
             None => self.apply(output.apply, is_inline),

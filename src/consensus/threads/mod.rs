@@ -30,11 +30,16 @@ use super::queues::channel::Sender;
 use super::queues::inbox::{DriveEvent, Events};
 use super::settings::ConsensusSettings;
 use super::shared::SharedState;
+use crate::entries::MAX_ENTRY_TXN_DEPTH;
 use crate::machine::{Effects, Machine};
 use crate::storage::Engine;
 use crate::wal::{Wal, WalSettings};
 use assembly::{Assembled, Links, MemberParts, assemble, open_log};
 use trim::Trimmer;
+
+/// Applying a transaction recurses once per level of nesting, and takes a few kilobytes per level.
+/// Only the used part of a stack occupies memory.
+const STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.
 pub struct Threads {
@@ -184,7 +189,8 @@ fn spawn<T: Send + 'static>(
             None
         }
     };
-    std::thread::Builder::new().name(name.into()).spawn(guarded)
+    let thread = std::thread::Builder::new().name(name.into());
+    thread.stack_size(STACK_BYTES).spawn(guarded)
 }
 
 fn join<T>(thread: Option<Thread<T>>) -> Option<T> {

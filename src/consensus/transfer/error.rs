@@ -1,12 +1,42 @@
-//! Errors in receiving a snapshot, and how they are reported to the sender.
+//! Errors in sending and receiving a snapshot, and how the receiver's are reported to the sender.
 
 use std::io;
 
 use thiserror::Error;
+use tokio::task::JoinError;
 use tonic::Status;
 
 use super::STALL_LIMIT;
+use crate::snapshot::{PeerSnapshotError, SaveError};
 use crate::storage::data_dir::FORMAT_VERSION;
+
+/// Why a snapshot was not delivered.
+#[derive(Debug, Error)]
+pub(super) enum SendError {
+    #[error("this member stops")]
+    Closing,
+    #[error("there is no way to other members yet")]
+    NotConnected,
+    #[error("the checkpoint that raft was told of is gone")]
+    Gone,
+    #[error("the leader or the members have changed since raft asked for a snapshot")]
+    Outdated,
+    #[error("reading the checkpoint: {0}")]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Database(#[from] PeerSnapshotError),
+    #[error(transparent)]
+    Save(#[from] SaveError),
+    /// The receiver refused the snapshot, or the connection broke.
+    #[error("{0}")]
+    Call(#[from] Status),
+    #[error("no answer within {} s", STALL_LIMIT.as_secs())]
+    Stalled,
+    #[error("the receiver has ended the call")]
+    Ended,
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
+}
 
 #[derive(Debug, Error)]
 pub(super) enum ReceiveError {
@@ -37,6 +67,8 @@ pub(super) enum ReceiveError {
     NoSpace,
     #[error("writing the state: {0}")]
     Write(io::Error),
+    #[error(transparent)]
+    Database(#[from] PeerSnapshotError),
     #[error("raft has no room for a message")]
     InboxFull,
     #[error("{0}")]
@@ -63,7 +95,9 @@ impl ReceiveError {
                 Status::aborted(text)
             }
             ReceiveError::Chunk { .. } => Status::data_loss(text),
-            ReceiveError::Write(_) | ReceiveError::Format(_) => Status::failed_precondition(text),
+            ReceiveError::Write(_) | ReceiveError::Format(_) | ReceiveError::Database(_) => {
+                Status::failed_precondition(text)
+            }
             ReceiveError::InboxFull => Status::unavailable(text),
             ReceiveError::Call(status) => status.clone(),
         }

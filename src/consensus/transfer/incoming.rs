@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use tokio::runtime::Handle;
@@ -24,11 +25,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::error::ReceiveError;
-use super::receiving::PartialSnapshot;
-use super::{STALL_LIMIT, TransferKey};
+use super::receiving::{PartialSnapshot, blocking};
+use super::{STALL_LIMIT, TransferKey, database};
 use crate::consensus::queues::inbox::PeerInbox;
 use crate::consensus::snapshot::SnapshotInstaller;
-use crate::consensus::transport::{SnapshotParts, SnapshotReceiver, SnapshotReplies, wire};
+use crate::consensus::transport::{
+    BodyReader, SnapshotParts, SnapshotReceiver, SnapshotReplies, wire,
+};
 use crate::machine::Machine;
 use crate::metrics;
 use crate::proto::peer::snapshot_part::Part;
@@ -47,12 +50,16 @@ const MAX_FILES: usize = 1 << 20;
 const INBOX_RETRY: Duration = Duration::from_millis(100);
 const INBOX_RETRIES: usize = 50;
 
+const NO_SNAPSHOT: &str = "the message of raft is about no state";
+
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
 /// Receives and installs snapshots. Cheap to clone.
 #[derive(Clone)]
 pub struct IncomingSnapshots {
     dir: PathBuf,
+    /// The store's setting, for the states that are made from etcd's databases.
+    large_value_bytes: usize,
     inbox: PeerInbox,
     /// Transfers run on this runtime, so they do not slow the runtime that carries raft's messages.
     runtime: Handle,
@@ -67,43 +74,23 @@ struct AdmittedCall {
 }
 
 impl IncomingSnapshots {
-    pub(super) fn new(dir: PathBuf, inbox: PeerInbox, runtime: Handle) -> IncomingSnapshots {
+    pub(super) fn new(
+        dir: PathBuf,
+        large_value_bytes: usize,
+        inbox: PeerInbox,
+        runtime: Handle,
+    ) -> IncomingSnapshots {
         IncomingSnapshots {
             dir,
+            large_value_bytes,
             inbox,
             runtime,
             latest: Arc::default(),
         }
     }
 
-    /// Serves a call, and records its outcome in the log and the metrics.
     async fn serve(&self, from: u64, mut parts: SnapshotParts, replies: ReplySender) {
-        let label = [format!("{from:x}")];
-        let in_flight = metrics::NETWORK_SNAPSHOT_RECEIVE_INFLIGHTS_TOTAL.with_label_values(&label);
-        in_flight.inc();
-        let began = Instant::now();
-        let taken = self.receive_files(from, &mut parts, &replies).await;
-        in_flight.dec();
-        let sender = tracing::field::display(&label[0]);
-        match &taken {
-            Ok(()) => {
-                let spent = began.elapsed();
-                metrics::NETWORK_SNAPSHOT_RECEIVE_SUCCESS
-                    .with_label_values(&label)
-                    .inc();
-                metrics::NETWORK_SNAPSHOT_RECEIVE_TOTAL_DURATION_SECONDS
-                    .with_label_values(&label)
-                    .observe(spent.as_secs_f64());
-                metrics::SNAP_DB_SAVE_TOTAL_DURATION_SECONDS.observe(spent.as_secs_f64());
-                tracing::info!(sender, ?spent, "received the state of a member");
-            }
-            Err(error) => {
-                metrics::NETWORK_SNAPSHOT_RECEIVE_FAILURES
-                    .with_label_values(&label)
-                    .inc();
-                tracing::warn!(sender, %error, "the state of a member was not received");
-            }
-        }
+        let taken = recorded(from, self.receive_files(from, &mut parts, &replies)).await;
         drop(parts);
         let last = taken.map(|()| reply(Reply::Done(SnapshotDone {})));
         // If the sender has disconnected, it will retry.
@@ -147,6 +134,27 @@ impl IncomingSnapshots {
         self.tell_raft(message).await
     }
 
+    async fn convert_database(
+        &self,
+        mut message: Message,
+        database: BodyReader,
+    ) -> Result<(), ReceiveError> {
+        if !is_snapshot(&message) {
+            return Err(ReceiveError::Header(NO_SNAPSHOT));
+        }
+        let ended = self.admit(message.term)?;
+        let _ending = ended.clone().drop_guard();
+        let receiving = database::receive(
+            &self.dir,
+            message.get_snapshot().clone(),
+            database,
+            self.large_value_bytes,
+        );
+        let dir = ended.run_until_cancelled(receiving).await;
+        message.mut_snapshot().data = Bytes::from_owner(dir.ok_or(ReceiveError::TakenOver)??);
+        self.tell_raft(message).await
+    }
+
     /// Admits a call if no other is running. A call with a higher term aborts the running call and
     /// replaces it. A call with an equal term is refused, because two calls could keep aborting
     /// each other.
@@ -182,16 +190,67 @@ impl SnapshotReceiver for IncomingSnapshots {
         self.runtime.spawn(serving);
         Box::pin(ReceiverStream::new(receiver))
     }
+
+    fn receive_database(
+        &self,
+        message: Message,
+        database: BodyReader,
+    ) -> BoxFuture<'static, Result<(), Status>> {
+        let incoming = self.clone();
+        let receiving = self.runtime.spawn(async move {
+            recorded(message.from, incoming.convert_database(message, database)).await
+        });
+        Box::pin(async move {
+            let received = receiving
+                .await
+                .map_err(|error| Status::internal(error.to_string()))?;
+            received.map_err(|error| error.to_status())
+        })
+    }
 }
 
 impl SnapshotInstaller for IncomingSnapshots {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        // Every snapshot reaches raft through `receive_files`, which stores its path in `data`.
+        // Every snapshot reaches raft through this file, which stores its path in `data`.
         let dir = Path::new(OsStr::from_bytes(&snapshot.data));
         assert_eq!(dir.parent(), Some(&*self.dir));
         let metadata = snapshot.get_metadata();
         machine.install(dir, (metadata.index, metadata.term))
     }
+}
+
+/// Runs a transfer, and records its outcome in the log and the metrics.
+async fn recorded(
+    from: u64,
+    receiving: impl Future<Output = Result<(), ReceiveError>>,
+) -> Result<(), ReceiveError> {
+    let label = [format!("{from:x}")];
+    let in_flight = metrics::NETWORK_SNAPSHOT_RECEIVE_INFLIGHTS_TOTAL.with_label_values(&label);
+    in_flight.inc();
+    let began = Instant::now();
+    let taken = receiving.await;
+    in_flight.dec();
+    let sender = tracing::field::display(&label[0]);
+    match &taken {
+        Ok(()) => {
+            let spent = began.elapsed();
+            metrics::NETWORK_SNAPSHOT_RECEIVE_SUCCESS
+                .with_label_values(&label)
+                .inc();
+            metrics::NETWORK_SNAPSHOT_RECEIVE_TOTAL_DURATION_SECONDS
+                .with_label_values(&label)
+                .observe(spent.as_secs_f64());
+            metrics::SNAP_DB_SAVE_TOTAL_DURATION_SECONDS.observe(spent.as_secs_f64());
+            tracing::info!(sender, ?spent, "received the state of a member");
+        }
+        Err(error) => {
+            metrics::NETWORK_SNAPSHOT_RECEIVE_FAILURES
+                .with_label_values(&label)
+                .inc();
+            tracing::warn!(sender, %error, "the state of a member was not received");
+        }
+    }
+    taken
 }
 
 /// Validates the header and returns its `MsgSnapshot`.
@@ -205,9 +264,7 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     let message = wire::from_wire(message)
         .map_err(|_| ReceiveError::Header("the message of raft is none"))?;
     let snapshot = message.get_snapshot();
-    let is_snapshot =
-        message.msg_type == MessageType::MsgSnapshot && snapshot.get_metadata().index > 0;
-    require(is_snapshot, "the message of raft is about no state")?;
+    require(is_snapshot(&message), NO_SNAPSHOT)?;
     let has_key = message.from == key.from && TransferKey::from_bytes(&snapshot.data) == Some(key);
     require(has_key, "the message of raft is about another state")?;
     let has_valid_count = (1..=MAX_FILES).contains(&header.files.len());
@@ -223,6 +280,10 @@ fn check(key: TransferKey, header: &SnapshotHeader) -> Result<Message, ReceiveEr
     let total = bytes.try_fold(0_u64, u64::checked_add);
     require(total.is_some(), "the sizes of the files make no sense")?;
     Ok(message)
+}
+
+fn is_snapshot(message: &Message) -> bool {
+    message.msg_type == MessageType::MsgSnapshot && message.get_snapshot().get_metadata().index > 0
 }
 
 /// Whether this is a simple file name, which cannot escape its directory.
@@ -244,13 +305,4 @@ async fn next(parts: &mut SnapshotParts) -> Result<Option<Part>, ReceiveError> {
         Some(Ok(SnapshotPart { part: Some(part) })) => Ok(Some(part)),
         Some(Ok(SnapshotPart { part: None })) => Err(ReceiveError::Header("an empty part")),
     }
-}
-
-/// Runs disk I/O on the blocking pool.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
-) -> Result<T, ReceiveError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    // If `work` panicked, the panic hook has already reported it.
-    done.unwrap_or_else(|error| Err(ReceiveError::Write(error.into())))
 }

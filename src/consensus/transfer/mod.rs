@@ -14,6 +14,9 @@
 //!                                             apply thread: Machine::install
 //! ```
 //!
+//! That is how members that run stele exchange RocksDB's files. If the other member runs etcd, the
+//! snapshot is etcd's database file instead, in one POST (`database`).
+//!
 //! Guarantees:
 //!
 //! - The `MsgSnapshot` describes exactly the data that was sent. It reaches the receiver's raft
@@ -25,6 +28,7 @@
 //! Transfers do not survive a restart: both directories are removed at startup.
 
 mod checkpoint;
+mod database;
 mod error;
 mod incoming;
 mod outgoing;
@@ -45,7 +49,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::queues::inbox::PeerInbox;
-use super::transport::{Peers, SnapshotReplies};
+use super::transport::{EtcdLink, Peers, SnapshotReplies};
+use crate::mvcc::Store;
 use crate::proto::peer::SnapshotPart;
 use crate::storage::{Engine, remove_dir};
 
@@ -95,6 +100,11 @@ type Calling = Pin<Box<dyn Future<Output = Result<SnapshotReplies, Status>> + Se
 trait SnapshotCalls: Send + Sync + 'static {
     /// Calls `Snapshot` on the given member. A slow connection applies backpressure to `parts`.
     fn snapshot(&self, to: u64, parts: mpsc::Receiver<SnapshotPart>) -> Calling;
+
+    /// The connection to a member, if it runs etcd.
+    fn etcd_link(&self, _to: u64) -> Option<Arc<EtcdLink>> {
+        None
+    }
 }
 
 impl SnapshotCalls for Peers {
@@ -106,6 +116,10 @@ impl SnapshotCalls for Peers {
             Ok(Box::pin(replies.into_inner()) as SnapshotReplies)
         })
     }
+
+    fn etcd_link(&self, to: u64) -> Option<Arc<EtcdLink>> {
+        Peers::etcd_link(self, to)
+    }
 }
 
 /// Creates a member's sender and receiver, and removes the leftovers of an earlier process.
@@ -113,6 +127,7 @@ impl SnapshotCalls for Peers {
 pub fn open(
     settings: TransferSettings,
     engine: Arc<Engine>,
+    store: Store,
     inbox: PeerInbox,
     runtime: Handle,
 ) -> io::Result<(OutgoingSnapshots, IncomingSnapshots)> {
@@ -120,7 +135,12 @@ pub fn open(
         remove_dir(dir)?;
     }
     let incoming_dir = settings.incoming_dir.clone();
-    let incoming = IncomingSnapshots::new(incoming_dir, inbox.clone(), runtime.clone());
-    let outgoing = OutgoingSnapshots::new(settings, engine, inbox, runtime);
+    let incoming = IncomingSnapshots::new(
+        incoming_dir,
+        engine.large_value_bytes(),
+        inbox.clone(),
+        runtime.clone(),
+    );
+    let outgoing = OutgoingSnapshots::new(settings, engine, store, inbox, runtime);
     Ok((outgoing, incoming))
 }

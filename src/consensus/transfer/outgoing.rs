@@ -2,7 +2,8 @@
 //!
 //! Raft's request for a snapshot must not block, but a checkpoint needs a flush. So the first
 //! request starts a checkpoint in the background and returns nothing, and raft asks again at the
-//! next heartbeat. A recent checkpoint is reused for all followers.
+//! next heartbeat. A recent checkpoint is reused for all followers. A follower that runs etcd needs no
+//! checkpoint, and is offered a snapshot at once.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -10,22 +11,25 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
-use thiserror::Error;
+
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::JoinError;
+
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::checkpoint::StateCheckpoint;
+use super::database;
+use super::error::SendError;
 use super::throttle::TransferThrottle;
 use super::{CHUNK_BYTES, STALL_LIMIT, SnapshotCalls, TransferKey, TransferSettings};
 use crate::consensus::queues::inbox::PeerInbox;
 use crate::consensus::snapshot::SnapshotSource;
 use crate::consensus::transport::{Peers, SnapshotOutbox, SnapshotReplies, wire};
 use crate::metrics;
+use crate::mvcc::Store;
 use crate::proto::peer::snapshot_part::Part;
 use crate::proto::peer::snapshot_reply::Reply;
 use crate::proto::peer::{
@@ -62,6 +66,7 @@ pub struct OutgoingSnapshots {
 struct OutgoingInner {
     settings: TransferSettings,
     engine: Arc<Engine>,
+    store: Store,
     inbox: PeerInbox,
     runtime: Handle,
     /// Each checkpoint on disk holds a clone, so the reference count shows how many there are.
@@ -96,32 +101,11 @@ impl OutgoingState {
     }
 }
 
-/// Why a snapshot was not delivered.
-#[derive(Debug, Error)]
-enum SendError {
-    #[error("this member stops")]
-    Closing,
-    #[error("there is no way to other members yet")]
-    NotConnected,
-    #[error("the checkpoint that raft was told of is gone")]
-    Gone,
-    #[error("reading the checkpoint: {0}")]
-    Read(#[from] std::io::Error),
-    /// The receiver refused the snapshot, or the connection broke.
-    #[error("{0}")]
-    Call(#[from] Status),
-    #[error("no answer within {} s", STALL_LIMIT.as_secs())]
-    Stalled,
-    #[error("the receiver has ended the call")]
-    Ended,
-    #[error(transparent)]
-    Panicked(#[from] JoinError),
-}
-
 impl OutgoingSnapshots {
     pub(super) fn new(
         settings: TransferSettings,
         engine: Arc<Engine>,
+        store: Store,
         inbox: PeerInbox,
         runtime: Handle,
     ) -> OutgoingSnapshots {
@@ -129,6 +113,7 @@ impl OutgoingSnapshots {
             inner: Arc::new(OutgoingInner {
                 settings,
                 engine,
+                store,
                 inbox,
                 runtime,
                 checkpoints: Arc::default(),
@@ -173,15 +158,14 @@ impl OutgoingSnapshots {
         in_flight.dec();
         let receiver = &label[0];
         match &sent {
-            Ok(checkpoint) => {
+            Ok((index, bytes)) => {
                 metrics::NETWORK_SNAPSHOT_SEND_SUCCESS
                     .with_label_values(&label)
                     .inc();
                 metrics::NETWORK_SNAPSHOT_SEND_TOTAL_DURATION_SECONDS
                     .with_label_values(&label)
                     .observe(began.elapsed().as_secs_f64());
-                let (index, bytes, spent) =
-                    (checkpoint.index(), checkpoint.bytes(), began.elapsed());
+                let spent = began.elapsed();
                 tracing::info!(receiver, index, bytes, ?spent, "sent the state to a member");
             }
             Err(error) => {
@@ -202,12 +186,17 @@ impl OutgoingSnapshots {
         }
     }
 
+    /// Returns the snapshot's index and size.
     async fn try_deliver(
         &self,
         mut message: Message,
         key: TransferKey,
-    ) -> Result<Arc<StateCheckpoint>, SendError> {
+    ) -> Result<(u64, u64), SendError> {
         let calls = self.inner.calls.get().ok_or(SendError::NotConnected)?;
+        if let Some(link) = calls.etcd_link(message.to) {
+            let (store, engine) = (self.inner.store.clone(), self.inner.engine.clone());
+            return database::send(&link, message, store, engine).await;
+        }
         let checkpoint = self.checkpoint_of(&message).ok_or(SendError::Gone)?;
         let transfer = Transfer {
             checkpoint: checkpoint.clone(),
@@ -222,7 +211,7 @@ impl OutgoingSnapshots {
             data_format: FORMAT_VERSION,
         };
         transfer.run(header, &**calls).await?;
-        Ok(checkpoint)
+        Ok((checkpoint.index(), checkpoint.bytes()))
     }
 
     /// The checkpoint that a `MsgSnapshot` refers to.
@@ -300,7 +289,17 @@ impl SnapshotOutbox for OutgoingSnapshots {
 }
 
 impl SnapshotSource for OutgoingSnapshots {
-    fn offer(&self, to: u64, _: &SnapshotMetadata, truncated: u64) -> Option<Snapshot> {
+    fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot> {
+        if self
+            .inner
+            .calls
+            .get()
+            .is_some_and(|calls| calls.etcd_link(to).is_some())
+        {
+            let mut snapshot = Snapshot::default();
+            snapshot.set_metadata(current.clone());
+            return Some(snapshot);
+        }
         let mut state = self.inner.state.lock();
         state.asked_at = Some(Instant::now());
         if let Some(latest) = &state.latest {

@@ -29,18 +29,14 @@ pub(super) struct PartialSnapshot {
 /// The directory of one transfer. It is removed on drop, unless an install has moved it. `as_ref`
 /// returns the bytes of its path.
 pub(super) struct ReceivedDir {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     runtime: Handle,
 }
 
 impl PartialSnapshot {
     /// Begins a transfer in a new directory below `parent`.
     pub(super) fn begin(parent: &Path, files: Vec<SnapshotFile>) -> io::Result<PartialSnapshot> {
-        let dir = ReceivedDir {
-            path: parent.join(format!("{:016x}", rand::random::<u64>())),
-            runtime: Handle::current(),
-        };
-        fs::create_dir_all(&dir.path)?;
+        let dir = ReceivedDir::create(parent)?;
         let mut receiving = PartialSnapshot {
             files,
             file: 0,
@@ -90,12 +86,7 @@ impl PartialSnapshot {
 
     /// Makes a complete snapshot durable.
     pub(super) fn finish(self) -> io::Result<ReceivedDir> {
-        let began = Instant::now();
-        // Sync the directory, then its parent.
-        for dir in self.dir.path.ancestors().take(2) {
-            sync_dir(dir)?;
-        }
-        metrics::SNAP_DB_FSYNC_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
+        self.dir.sync()?;
         Ok(self.dir)
     }
 
@@ -114,6 +105,28 @@ impl PartialSnapshot {
             self.file += 1;
             self.offset = 0;
         }
+        Ok(())
+    }
+}
+
+impl ReceivedDir {
+    /// Creates a new directory below `parent`.
+    pub(super) fn create(parent: &Path) -> io::Result<ReceivedDir> {
+        let dir = ReceivedDir {
+            path: parent.join(format!("{:016x}", rand::random::<u64>())),
+            runtime: Handle::current(),
+        };
+        fs::create_dir_all(&dir.path)?;
+        Ok(dir)
+    }
+
+    /// Syncs the directory, then its parent.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let began = Instant::now();
+        for dir in self.path.ancestors().take(2) {
+            sync_dir(dir)?;
+        }
+        metrics::SNAP_DB_FSYNC_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
         Ok(())
     }
 }
@@ -137,7 +150,16 @@ impl Drop for ReceivedDir {
     }
 }
 
-fn create(path: &Path) -> io::Result<File> {
+/// Runs disk I/O on the blocking pool.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
+) -> Result<T, ReceiveError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    // If `work` panicked, the panic hook has already reported it.
+    done.unwrap_or_else(|error| Err(ReceiveError::Write(error.into())))
+}
+
+pub(super) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .create_new(true)
         .write(true)

@@ -52,7 +52,8 @@ impl Member {
             incoming_dir: dir.path().join("incoming"),
             member_id: id,
         };
-        let (outgoing, incoming) = open(settings, engine, inbox, Handle::current()).unwrap();
+        let (outgoing, incoming) =
+            open(settings, engine, store.clone(), inbox, Handle::current()).unwrap();
         Member {
             machine,
             store,

@@ -1,34 +1,28 @@
 //! The public handle for calls to other members.
 //!
-//! Calls use the connection that carries raft's messages, so they need no new handshake and fail at
-//! once if the peer is disconnected. The peer's statuses are returned unchanged. Callers must set
+//! Calls go where raft's messages go, in the protocol that the peer speaks, and fail at once if the
+//! peer is disconnected. The peer's statuses are returned unchanged. Callers must set
 //! their own timeout: a call to a silent peer fails only when a ping times out, after five seconds
 //! or more.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::HeaderMap;
-use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tonic::{Response, Status};
 
+use super::etcd::{self, EtcdLink};
+use super::remote::OwnLink;
 use super::service::{PeerCalls, PeerService, SnapshotReceiver};
 use super::{PeerGroup, PeerLink};
-use crate::http::dial::{self, Dialer};
-use crate::http::tls::ClientTls;
-use crate::http::{Url, UrlError};
+use crate::http::GrpcChannel;
 use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, Member, MemberPromoteRequest,
 };
 use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
-use crate::proto::peer::{MembersRequest, ProgressRequest, VersionRequest, VersionResponse};
-
-/// How long a joining member waits for a response from each URL.
-const JOIN_LIMIT: Duration = Duration::from_secs(5);
+use crate::proto::peer::{ProgressRequest, VersionRequest, VersionResponse};
 
 /// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
 /// forwarded client request may list all keys of a lease.
@@ -44,8 +38,10 @@ impl Peers {
     /// Renews a lease on the leader. Returns its TTL in seconds, or 0 if it does not exist.
     pub async fn lease_keep_alive(&self, leader: u64, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
-        let response = self.client(leader)?.lease_keep_alive(request).await;
-        Ok(answered(response)?.ttl)
+        match self.link(leader)? {
+            OwnLink::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
+            OwnLink::Etcd(link) => link.lease_keep_alive(request).await,
+        }
     }
 
     pub async fn lease_time_to_live(
@@ -53,28 +49,62 @@ impl Peers {
         leader: u64,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        answered(self.client(leader)?.lease_time_to_live(request).await)
+        match self.link(leader)? {
+            OwnLink::Stele(link) => answered(client(link).lease_time_to_live(request).await),
+            OwnLink::Etcd(link) => link.lease_time_to_live(request).await,
+        }
     }
 
-    /// Asks the leader to promote a learner. Returns the member list after the promotion.
-    pub async fn member_promote(&self, leader: u64, id: u64) -> Result<Vec<Member>, Status> {
-        let request = MemberPromoteRequest { id };
-        let response = self.client(leader)?.member_promote(request).await;
-        Ok(answered(response)?.members)
+    /// Asks the leader to promote a learner. Returns the member list after the promotion. etcd
+    /// needs the caller's `token` while auth is on.
+    pub async fn member_promote(
+        &self,
+        leader: u64,
+        id: u64,
+        token: Option<&str>,
+    ) -> Result<Vec<Member>, Status> {
+        match self.link(leader)? {
+            OwnLink::Stele(link) => {
+                let response = client(link)
+                    .member_promote(MemberPromoteRequest { id })
+                    .await;
+                Ok(answered(response)?.members)
+            }
+            OwnLink::Etcd(link) => link.member_promote(id, token).await,
+        }
     }
 
     pub async fn hash_kv(&self, member: u64, revision: i64) -> Result<HashKvResponse, Status> {
-        let request = HashKvRequest { revision };
-        answered(self.client(member)?.hash_kv(request).await)
+        match self.link(member)? {
+            OwnLink::Stele(link) => {
+                answered(client(link).hash_kv(HashKvRequest { revision }).await)
+            }
+            OwnLink::Etcd(link) => link.hash_kv(revision).await,
+        }
     }
 
     pub async fn version(&self, member: u64) -> Result<VersionResponse, Status> {
-        answered(self.client(member)?.version(VersionRequest {}).await)
+        match self.link(member)? {
+            OwnLink::Stele(link) => answered(client(link).version(VersionRequest {}).await),
+            OwnLink::Etcd(link) => link.version().await,
+        }
     }
 
     pub async fn applied_index(&self, member: u64) -> Result<u64, Status> {
-        let response = self.client(member)?.progress(ProgressRequest {}).await;
-        Ok(answered(response)?.applied_index)
+        let OwnLink::Stele(link) = self.link(member)? else {
+            return Err(Status::unimplemented(
+                "etcd does not tell its peers its applied index",
+            ));
+        };
+        Ok(answered(client(link).progress(ProgressRequest {}).await)?.applied_index)
+    }
+
+    /// The connection to a peer, if the peer is connected and runs etcd.
+    pub fn etcd_link(&self, id: u64) -> Option<Arc<EtcdLink>> {
+        match self.group.remote(id)?.link()? {
+            OwnLink::Stele(_) => None,
+            OwnLink::Etcd(link) => Some(link),
+        }
     }
 
     /// How long the peer has been connected, or `None` if it is disconnected.
@@ -105,24 +135,30 @@ impl Peers {
         self.group.local.closing.cancel();
     }
 
-    /// The routes of the peer port.
+    /// The services of the peer port: the gRPC service, and etcd's protocol.
     pub fn routes(
         &self,
         calls: Arc<dyn PeerCalls>,
         snapshots: Arc<dyn SnapshotReceiver>,
-    ) -> Routes {
+    ) -> (Routes, GrpcChannel) {
         let service = PeerService::new(self.group.clone(), calls, snapshots);
-        let server =
-            PeerServer::new(service).max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
-        Routes::new(server).prepare()
+        let server = PeerServer::new(service.clone())
+            .max_decoding_message_size(super::lane::MAX_FRAME_BYTES);
+        (Routes::new(server).prepare(), etcd::service(service))
     }
 
-    fn client(&self, id: u64) -> Result<PeerClient<PeerLink>, Status> {
+    /// # Errors
+    /// Returns `Unavailable` if we have no connection of our own.
+    fn link(&self, id: u64) -> Result<OwnLink, Status> {
         let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
-        Ok(remote
-            .client()?
-            .max_decoding_message_size(MAX_RESPONSE_BYTES))
+        remote
+            .link()
+            .ok_or_else(|| Status::unavailable(format!("no connection to member {id:x}")))
     }
+}
+
+fn client(link: PeerLink) -> PeerClient<PeerLink> {
+    PeerClient::new(link).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 /// Unwraps a response and maps transport failures to `Unavailable`. Unlike a status that the peer
@@ -139,55 +175,4 @@ fn answered<T>(response: Result<Response<T>, Status>) -> Result<T, Status> {
 
 fn no_member(id: u64) -> Status {
     Status::unavailable(format!("member {id:x} is not known"))
-}
-
-/// Asks all `urls` for the cluster id and the member list, and returns the first response. Used by
-/// a joining member, which has no identity yet.
-///
-/// # Errors
-/// Fails if no URL responds. The error lists each failure.
-pub async fn members_of(
-    urls: &[String],
-    tls: Option<&ClientTls>,
-    local_address: Option<IpAddr>,
-) -> Result<(u64, Vec<Member>), String> {
-    let dialer = Dialer::new(dial::DialSettings {
-        tls: tls.cloned(),
-        local_address,
-        connect_limit: JOIN_LIMIT,
-        ping_interval: JOIN_LIMIT,
-        ping_timeout: JOIN_LIMIT,
-    });
-    // Ask concurrently, so that a silent URL does not delay the others.
-    let mut asking = JoinSet::new();
-    for url in urls {
-        let (dialer, url) = (dialer.clone(), url.clone());
-        asking.spawn(async move {
-            let answer = tokio::time::timeout(JOIN_LIMIT, ask_members(&dialer, &url)).await;
-            answer.unwrap_or_else(|_| Err(format!("{url} does not answer")))
-        });
-    }
-    let mut failures = Vec::new();
-    while let Some(asked) = asking.join_next().await {
-        match asked {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(failure)) => failures.push(failure),
-            // The panic has been reported by the panic hook.
-            Err(error) => failures.push(error.to_string()),
-        }
-    }
-    failures.sort();
-    Err(failures.join("; "))
-}
-
-async fn ask_members(dialer: &Dialer, url: &str) -> Result<(u64, Vec<Member>), String> {
-    let url: Url = url.parse().map_err(|error: UrlError| error.to_string())?;
-    let dialed = dialer.dial(&url, HeaderMap::new()).await;
-    let (link, connection) = dialed.map_err(|error| error.to_string())?;
-    // The task ends when the link is dropped.
-    tokio::spawn(connection);
-    let answer = PeerClient::new(link).members(MembersRequest {}).await;
-    let answer = answer.map_err(|status| format!("{url}: {}", status.message()))?;
-    let answer = answer.into_inner();
-    Ok((answer.cluster_id, answer.members))
 }

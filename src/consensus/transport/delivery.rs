@@ -54,6 +54,16 @@ impl Delivery {
         }
         Ok(())
     }
+
+    /// Like [`Delivery::take`], for a message that came in etcd's protocol.
+    pub(super) fn take_message(
+        &self,
+        group: &PeerGroup,
+        message: RaftMessage,
+    ) -> Result<(), Status> {
+        self.received_bytes.inc_by(message.encoded_len() as u64);
+        group.step(self.from, message)
+    }
 }
 
 /// Delivers the messages that a peer sends back on one of our calls, until the call ends.

@@ -3,6 +3,10 @@
 //! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
 //! the peer has answered a ping, which shows that it accepts our handshake.
 //!
+//! A peer is first asked in the protocol that it spoke last, at the start in stele's. If it accepts
+//! the connection but not that protocol, it is asked in the other. So a member can change its
+//! program and keep its address.
+//!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image).
 
@@ -13,7 +17,10 @@ use tokio::sync::watch;
 use tonic::{Code, Status};
 use tracing::{debug, error, info, warn};
 
-use super::remote::{PeerLink, Remote};
+use super::disconnect::{DialFailure, Disconnect};
+use super::etcd::{self, EtcdSession};
+use super::remote::{OwnLink, PeerLink, Remote};
+use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
 use crate::http::Url;
 use crate::http::dial::LinkDriver;
@@ -35,56 +42,43 @@ const PING_PERIOD: Duration = Duration::from_secs(3);
 /// difference does not affect leases, but it makes the members' logs hard to compare.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 
-/// Why a connection failed or ended.
-pub(super) enum Disconnect {
-    /// Contains the reason to log.
-    Failed(String),
-    /// The peer says that this member has been removed.
-    Removed,
-    /// The peer's URLs have changed.
-    Moved,
-}
-
-impl From<Status> for Disconnect {
-    fn from(status: Status) -> Disconnect {
-        if handshake::is_removal(&status) {
-            return Disconnect::Removed;
-        }
-        if handshake::is_of_other_cluster(&status) {
-            return Disconnect::Failed("cluster ID mismatch".to_owned());
-        }
-        Disconnect::Failed(format!("{:?}: {}", status.code(), status.message()))
-    }
-}
-
 /// A connection on which the peer has accepted our handshake.
 pub(super) struct Dialed {
     pub(super) url: Url,
-    pub(super) link: PeerLink,
-    pub(super) connection: LinkDriver,
+    pub(super) connection: PeerConnection,
+}
+
+pub(super) enum PeerConnection {
+    Stele(PeerLink, LinkDriver),
+    Etcd(EtcdSession),
 }
 
 pub(super) struct Dialing {
     local: Arc<LocalMember>,
     remote: Arc<Remote>,
     urls: watch::Receiver<Vec<Url>>,
+    calls: watch::Receiver<ReverseStreams>,
     /// The delay before the next round of dialing.
     delay: Duration,
     /// The current backoff. The next `delay` is a random value between 50% and 100% of it.
     pause: Duration,
     /// The last logged error. Repeats are not logged.
     last_error: String,
+    /// Whether the peer ran etcd when it was last connected.
+    was_etcd: bool,
 }
 
 impl Dialing {
     pub(super) fn new(local: Arc<LocalMember>, remote: Arc<Remote>) -> Dialing {
         Dialing {
             urls: remote.urls.subscribe(),
+            calls: remote.reverse_streams.subscribe(),
             local,
             remote,
             delay: Duration::ZERO,
             pause: FIRST_PAUSE,
             last_error: String::new(),
+            was_etcd: etcd::is_forced(),
         }
     }
 
@@ -92,17 +86,21 @@ impl Dialing {
     pub(super) async fn connect(&mut self) -> Dialed {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(self.delay) => {}
-                // The sender outlives the task, so waiting does not fail.
-                _ = self.urls.changed() => {}
-            }
+                            () = tokio::time::sleep(self.delay) => {}
+                            // The senders outlive the task, so waiting does not fail.
+            _ = self.urls.changed() => {}
+            // The peer has called us, so it is up.
+            _ = self.calls.changed() => {}
+                        }
             let urls = self.urls.borrow_and_update().clone();
             self.lengthen_pause();
             for url in urls {
                 match self.dial(&url).await {
                     Ok(dialed) => {
                         let member = format!("{:x}", self.remote.id);
-                        info!(member, %url, "established TCP streaming connection with remote peer");
+                        self.was_etcd = matches!(dialed.connection, PeerConnection::Etcd(_));
+                        let protocol = if self.was_etcd { "etcd" } else { "stele" };
+                        info!(member, %url, protocol, "established TCP streaming connection with remote peer");
                         self.last_error.clear();
                         return dialed;
                     }
@@ -119,19 +117,39 @@ impl Dialing {
     }
 
     async fn dial(&self, url: &Url) -> Result<Dialed, Disconnect> {
-        let headers = handshake::headers(&self.local.settings, self.remote.id);
-        let dialed = self.local.dialer.dial(url, headers).await;
-        let (link, mut connection) =
-            dialed.map_err(|error| Disconnect::Failed(error.to_string()))?;
-        tokio::select! {
-            ended = drive(&mut connection) => return Err(ended),
-            result = self.ping(&link) => result?,
+        let connection = match self.dial_as(self.was_etcd, url).await {
+            Ok(connection) => connection,
+            Err(DialFailure::Final(ended)) => return Err(ended),
+            Err(DialFailure::Protocol(first)) => match self.dial_as(!self.was_etcd, url).await {
+                Ok(connection) => connection,
+                Err(DialFailure::Final(ended)) => return Err(ended),
+                Err(DialFailure::Protocol(_)) => return Err(first),
+            },
+        };
+        let url = url.clone();
+        Ok(Dialed { url, connection })
+    }
+
+    async fn dial_as(&self, is_etcd: bool, url: &Url) -> Result<PeerConnection, DialFailure> {
+        if is_etcd {
+            let session = EtcdSession::open(&self.local, self.remote.id, url).await?;
+            return Ok(PeerConnection::Etcd(session));
         }
-        Ok(Dialed {
-            url: url.clone(),
-            link,
-            connection,
-        })
+        let headers = handshake::headers(&self.local.settings, self.remote.id);
+        let (link, mut connection) = self.local.dialer.dial(url, headers).await?;
+        let own = OwnLink::Stele(link.clone());
+        let pinged = tokio::select! {
+            ended = drive(&mut connection) => return Err(DialFailure::Protocol(ended)),
+            pinged = self.ping(&own) => pinged,
+        };
+        match pinged {
+            Ok(()) => Ok(PeerConnection::Stele(link, connection)),
+            // Only stele refuses a handshake. etcd 3.5 serves gRPC here too, but not this service.
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                Err(DialFailure::Final(status.into()))
+            }
+            Err(status) => Err(DialFailure::Protocol(status.into())),
+        }
     }
 
     /// Records the end of a connection. Resets the backoff if the connection had been stable.
@@ -171,7 +189,7 @@ impl Dialing {
     }
 
     /// Pings until the connection fails or `url` is removed from the peer's URLs.
-    pub(super) async fn watch(&self, url: &Url, link: &PeerLink) -> Disconnect {
+    pub(super) async fn watch(&self, url: &Url, link: &OwnLink) -> Disconnect {
         let mut urls = self.urls.clone();
         tokio::select! {
             // The sender outlives the task, so waiting does not fail.
@@ -180,11 +198,12 @@ impl Dialing {
         }
     }
 
-    async fn keep_pinging(&self, link: &PeerLink) -> Status {
+    async fn keep_pinging(&self, link: &OwnLink) -> Status {
         loop {
             tokio::time::sleep(PING_PERIOD).await;
             match self.ping(link).await {
-                // A slow ping is not a failure. HTTP/2 keep-alives detect a dead peer.
+                // A slow ping is not a failure. HTTP/2 keep-alives, or the heartbeats of
+                // etcd's streams, detect a dead peer.
                 Err(status) if status.code() != Code::DeadlineExceeded => return status,
                 _ => {}
             }
@@ -192,15 +211,23 @@ impl Dialing {
     }
 
     /// Checks that the peer accepts us, and measures the round trip and the clock difference.
-    async fn ping(&self, link: &PeerLink) -> Result<(), Status> {
+    async fn ping(&self, link: &OwnLink) -> Result<(), Status> {
         let limit = 2 * self.local.settings.election_timeout;
-        let mut client = PeerClient::new(link.clone());
+        let asking = async {
+            match link {
+                OwnLink::Stele(link) => {
+                    let answer = PeerClient::new(link.clone()).ping(PingRequest {}).await?;
+                    Ok(answer.get_ref().unix_nanos)
+                }
+                OwnLink::Etcd(link) => link.probe().await,
+            }
+        };
         let began = Instant::now();
-        let answer = tokio::time::timeout(limit, client.ping(PingRequest {})).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no answer to a ping"))??;
+        let answer = tokio::time::timeout(limit, asking).await;
+        let unix_nanos = answer.map_err(|_| Status::deadline_exceeded("no answer to a ping"))??;
         let spent = began.elapsed();
         self.remote.set_round_trip(spent);
-        let theirs = Duration::from_nanos(answer.get_ref().unix_nanos.try_into().unwrap_or(0));
+        let theirs = Duration::from_nanos(unix_nanos.try_into().unwrap_or(0));
         let ours = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();

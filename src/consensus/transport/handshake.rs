@@ -9,11 +9,13 @@
 //! | `stele-lane` | on a call for raft's messages: `fast` or `bulk` |
 //! | `stele-refusal` | in a response: `removed` or `other-cluster` |
 //!
+//! etcd's protocol has the same information in other headers ([`super::etcd`]).
+//!
 //! A wrong URL or a replaced data directory can send a call to the wrong cluster or member.
 //! Accepting its messages would mix two raft groups (see `checkClusterCompatibility` in etcd's
 //! server/etcdserver/api/rafthttp).
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use thiserror::Error;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -91,22 +93,24 @@ fn is_refusal(status: &Status, kind: &str) -> bool {
 
 /// The headers for every call to the member with id `to`.
 pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    let urls = settings.peer_urls.join(",");
-    let values = [
+    header_map([
         (CLUSTER_ID, format!("{:x}", settings.cluster_id)),
         (FROM, format!("{:x}", settings.member_id)),
         (TO, format!("{to:x}")),
         (PEER_VERSION, VERSION.to_string()),
-        (PEER_URLS, urls),
-    ];
-    for (name, value) in values {
-        // Omit URLs that are not a valid header value. A peer that knows us does not need them.
-        if let Ok(value) = HeaderValue::try_from(value) {
-            headers.insert(name, value);
-        }
-    }
-    headers
+        (PEER_URLS, settings.peer_urls.join(",")),
+    ])
+}
+
+/// Omits URLs that are not a valid header value. A peer that knows us does not need them.
+pub(super) fn header_map(values: impl IntoIterator<Item = (&'static str, String)>) -> HeaderMap {
+    let header = |(name, value)| {
+        Some((
+            HeaderName::from_static(name),
+            HeaderValue::try_from(value).ok()?,
+        ))
+    };
+    values.into_iter().filter_map(header).collect()
 }
 
 /// Says which lane a call is for.
@@ -135,24 +139,50 @@ pub(super) fn check(
     if version != VERSION {
         return Err(HandshakeRefusal::Version(version));
     }
-    let (theirs, ours) = (number(metadata, CLUSTER_ID)?, settings.cluster_id);
-    if theirs != ours {
-        return Err(HandshakeRefusal::Cluster { theirs, ours });
+    let handshake = Handshake {
+        cluster_id: number(metadata, CLUSTER_ID)?,
+        to: Some(number(metadata, TO)?),
+        from: number(metadata, FROM)?,
+        urls: text(metadata, PEER_URLS).unwrap_or_default(),
+    };
+    handshake.check(settings)
+}
+
+/// What a caller says about both sides of its call, in either protocol.
+pub(super) struct Handshake<'a> {
+    pub(super) cluster_id: u64,
+    /// etcd names the receiver only when it opens a stream.
+    pub(super) to: Option<u64>,
+    pub(super) from: u64,
+    /// The caller's peer URLs, separated by commas.
+    pub(super) urls: &'a str,
+}
+
+impl Handshake<'_> {
+    pub(super) fn check(
+        &self,
+        settings: &TransportSettings,
+    ) -> Result<CallingPeer, HandshakeRefusal> {
+        let (theirs, ours) = (self.cluster_id, settings.cluster_id);
+        if theirs != ours {
+            return Err(HandshakeRefusal::Cluster { theirs, ours });
+        }
+        let ours = settings.member_id;
+        if let Some(theirs) = self.to.filter(|to| *to != ours) {
+            return Err(HandshakeRefusal::Receiver { theirs, ours });
+        }
+        if self.from == 0 || self.from == ours {
+            return Err(HandshakeRefusal::NoHandshake("member id"));
+        }
+        let urls = self
+            .urls
+            .split(',')
+            .filter(|url| url.parse::<Url>().is_ok());
+        Ok(CallingPeer {
+            id: self.from,
+            urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
+        })
     }
-    let (theirs, ours) = (number(metadata, TO)?, settings.member_id);
-    if theirs != ours {
-        return Err(HandshakeRefusal::Receiver { theirs, ours });
-    }
-    let id = number(metadata, FROM)?;
-    if id == 0 || id == settings.member_id {
-        return Err(HandshakeRefusal::NoHandshake(FROM));
-    }
-    let urls = text(metadata, PEER_URLS).unwrap_or_default().split(',');
-    let urls = urls.filter(|url| url.parse::<Url>().is_ok());
-    Ok(CallingPeer {
-        id,
-        urls: urls.take(MAX_URLS).map(str::to_owned).collect(),
-    })
 }
 
 fn text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<&'a str, HandshakeRefusal> {

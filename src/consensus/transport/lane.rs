@@ -36,8 +36,8 @@ const WHOLE_BYTES: usize = 2 << 20;
 pub(super) const MAX_FRAME_BYTES: usize = FRAME_BYTES + WHOLE_BYTES + (1 << 20);
 
 /// Limit on a reassembled message. An entry must fit in one message, so this is also the largest
-/// usable `--max-request-bytes`.
-const MAX_MESSAGE_BYTES: usize = 512 << 20;
+/// usable `--max-request-bytes`. etcd has the same limit.
+pub(super) const MAX_MESSAGE_BYTES: usize = 512 << 20;
 
 /// Approximate size of an entry without its data.
 const ENTRY_OVERHEAD: usize = 64;
@@ -105,31 +105,34 @@ impl LaneSender {
 }
 
 impl LaneReceiver {
-    /// Waits for messages and packs them into one frame. If a message is too large, it is split
-    /// into further frames that follow the first. Returns `None` once the lane is closed.
-    pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
+    /// Waits for messages and takes about one frame's worth. Only the last one can be larger than a
+    /// frame. Returns `None` once the lane is closed. Cancel safe.
+    pub(super) async fn next_messages(&mut self) -> Option<Vec<RaftMessage>> {
         let mut next = Some(self.messages.recv().await?);
-        let mut frames = Vec::new();
-        let mut frame = RaftFrame::default();
-        let mut frame_bytes = 0;
+        let (mut messages, mut bytes) = (Vec::new(), 0);
         while let Some(message) = next {
-            self.bytes.fetch_sub(weight(&message), Ordering::Relaxed);
-            let message = to_wire(message);
-            let bytes = message.encoded_len();
-            if bytes > WHOLE_BYTES {
-                // Send the earlier messages first, to keep the order.
-                frames.push(std::mem::take(&mut frame));
-                frames.extend(pieces(&message));
-                return Some(frames);
-            }
-            frame.messages.push(message);
-            frame_bytes += bytes;
-            if frame_bytes >= FRAME_BYTES {
+            let weight = weight(&message);
+            self.bytes.fetch_sub(weight, Ordering::Relaxed);
+            messages.push(to_wire(message));
+            bytes += weight;
+            if bytes >= FRAME_BYTES {
                 break;
             }
             next = self.messages.try_recv().ok();
         }
-        frames.push(frame);
+        Some(messages)
+    }
+
+    /// Waits for messages and packs them into one frame. If a message is too large, it is split
+    /// into further frames that follow the first. Returns `None` once the lane is closed.
+    pub(super) async fn next(&mut self) -> Option<Vec<RaftFrame>> {
+        let mut messages = self.next_messages().await?;
+        let large = messages.pop_if(|last| last.encoded_len() > WHOLE_BYTES);
+        let mut frames = vec![RaftFrame {
+            messages,
+            ..RaftFrame::default()
+        }];
+        frames.extend(large.iter().flat_map(pieces));
         Some(frames)
     }
 

@@ -5,12 +5,16 @@
 //! another cluster or at the wrong member. Sending never blocks: queues are bounded, and raft is
 //! told when messages are dropped.
 //!
+//! A member speaks gRPC to peers that run stele, and etcd's HTTP protocol to peers that run etcd.
+//! Each new connection finds out which of the two the peer runs.
+//!
 //! | file | owns |
 //! |---|---|
 //! | `outbox` | the drive loop's interface for sending |
 //! | `remote` | one peer: its URLs, queues and reachability |
 //! | `sending` | the task that sends to one peer |
 //! | `dialing` | connecting to a peer and monitoring the connection |
+//! | `disconnect` | why a connection failed |
 //! | `reverse` | sending over the calls that the peer has opened |
 //! | `lane` | outgoing queues and framing |
 //! | `delivery` | checking received messages |
@@ -18,12 +22,15 @@
 //! | `handshake` | cluster, member and version checks |
 //! | `wire` | the encoding of raft's messages |
 //! | `calls` | calls to peers other than raft's messages |
+//! | `etcd/` | etcd's protocol, in both directions |
 //!
 //! `rpc` implements those other calls, and `transfer` handles the data of snapshots.
 
 mod calls;
 mod delivery;
 mod dialing;
+mod disconnect;
+mod etcd;
 mod handshake;
 mod lane;
 mod outbox;
@@ -50,7 +57,8 @@ use super::queues::inbox::PeerInbox;
 use crate::http::dial::{self, Dialer};
 use crate::http::tls::ClientTls;
 use crate::http::{Url, listener};
-pub use calls::{Peers, members_of};
+pub use calls::Peers;
+pub use etcd::{BodyReader, EtcdLink, members_of};
 pub(super) use lane::MAX_WAITING_BYTES;
 pub(super) use outbox::peers_of;
 pub use outbox::{Peer, Transport};
@@ -114,7 +122,7 @@ struct Remotes {
     known: HashMap<u64, Arc<Remote>>,
     /// The peers in `known` that have contacted us but are not in the member list.
     unlisted: HashSet<u64>,
-    /// Members removed since this process started.
+    /// The members that have been removed.
     removed: HashSet<u64>,
 }
 
@@ -174,8 +182,8 @@ impl Transport for PeerTransport {
         }
     }
 
-    fn set_peers(&mut self, peers: &[Peer]) {
-        self.group.set_peers(peers);
+    fn set_peers(&mut self, peers: &[Peer], removed: &[u64]) {
+        self.group.set_peers(peers, removed);
     }
 }
 
@@ -192,16 +200,15 @@ impl PeerGroup {
         self.remotes.read().removed.contains(&id)
     }
 
-    fn set_peers(self: &Arc<Self>, peers: &[Peer]) {
+    fn set_peers(self: &Arc<Self>, peers: &[Peer], removed_ids: &[u64]) {
         let Remotes {
             known,
             unlisted,
             removed,
         } = &mut *self.remotes.write();
-        // Keep unlisted callers: our member list may still be out of date.
-        let stays = |id: &u64| unlisted.contains(id) || peers.iter().any(|peer| peer.id == *id);
-        for (id, remote) in known.extract_if(|id, _| !stays(id)) {
-            removed.insert(id);
+        *removed = removed_ids.iter().copied().collect();
+        for (id, remote) in known.extract_if(|id, _| removed.contains(id)) {
+            unlisted.remove(&id);
             self.local.runtime.spawn(async move {
                 tokio::time::sleep(LINGER).await;
                 remote.close();
@@ -212,7 +219,7 @@ impl PeerGroup {
                 continue;
             }
             unlisted.remove(&peer.id);
-            removed.remove(&peer.id);
+
             let urls = parse_urls(peer.id, &peer.urls);
             match known.get(&peer.id) {
                 Some(remote) => remote.set_urls(urls),

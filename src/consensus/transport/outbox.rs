@@ -33,6 +33,8 @@ pub trait Transport: Send {
     /// [`SnapshotSource`](crate::consensus::SnapshotSource).
     fn send(&mut self, messages: Vec<Message>);
 
-    /// Sets the list of other members. Called at startup and after each membership change.
-    fn set_peers(&mut self, peers: &[Peer]);
+    /// Sets the other members and the ids of the removed ones. Called at startup and after each
+    /// membership change. A peer that is in neither list stays connected: a member that replays
+    /// etcd's log has lists from long ago, which may lack the leader.
+    fn set_peers(&mut self, peers: &[Peer], removed: &[u64]);
 }

@@ -1,5 +1,6 @@
 //! One peer: its URLs, its queues, and whether it is reachable.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -9,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::etcd::EtcdLink;
 use super::lane::{LaneKind, LaneReceiver, LaneSender};
 use super::reverse::ReverseStreams;
 use super::{LocalMember, handshake};
@@ -44,8 +46,15 @@ pub(super) struct Remote {
 struct PeerRoute {
     /// Our own connection to the peer. `None` while we send over calls that the peer opened, which
     /// can carry only raft's messages.
-    link: Option<PeerLink>,
+    link: Option<OwnLink>,
     since: Instant,
+}
+
+/// Our own connection to a peer, by the program that the peer runs.
+#[derive(Clone)]
+pub(super) enum OwnLink {
+    Stele(PeerLink),
+    Etcd(Arc<EtcdLink>),
 }
 
 pub(super) struct PeerMetrics {
@@ -118,9 +127,13 @@ impl Remote {
             LaneKind::Fast => &self.fast,
             LaneKind::Bulk => &self.bulk,
         };
-        if self.live.read().is_some() && lane.push(message) {
-            return;
+        if self.live.read().is_none() || !lane.push(message) {
+            self.report_dropped();
         }
+    }
+
+    /// Records that a message to this peer was dropped, and tells raft.
+    pub(super) fn report_dropped(&self) {
         self.metrics.sent_failures.inc();
         let now = Instant::now();
         let mut last_report = self.last_report.lock();
@@ -134,18 +147,12 @@ impl Remote {
         self.live.read().as_ref().map(|live| live.since)
     }
 
-    /// # Errors
-    /// Returns `Unavailable` if we have no connection of our own.
-    pub(super) fn client(&self) -> Result<PeerClient<PeerLink>, Status> {
-        let live = self.live.read();
-        let link = live.as_ref().and_then(|live| live.link.clone());
-        let link = link
-            .ok_or_else(|| Status::unavailable(format!("no connection to member {:x}", self.id)))?;
-        Ok(PeerClient::new(link))
+    pub(super) fn link(&self) -> Option<OwnLink> {
+        self.live.read().as_ref()?.link.clone()
     }
 
     /// Marks the peer as reachable. If `link` is `None`, we send over calls that the peer opened.
-    pub(super) fn set_live(&self, link: Option<PeerLink>) {
+    pub(super) fn set_live(&self, link: Option<OwnLink>) {
         let mut live = self.live.write();
         let since = match &*live {
             // The peer was already reachable by another route.

@@ -1,18 +1,26 @@
-//! The fallback route to a peer: the response streams of the calls that the peer has opened.
+//! Sends messages over the response streams of the calls that a peer has opened.
 //!
-//! The peer treats messages on these streams like messages on a connection that we have dialed.
+//! For a peer that runs stele this is the fallback route, and the peer treats the messages like
+//! those on a connection that we have dialed. For a peer that runs etcd it is the usual route.
 
 use prometheus::IntCounter;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::etcd::EtcdStream;
 use super::lane::{LaneKind, LaneReceiver};
 use crate::proto::peer::RaftFrame;
 
-/// The response stream of one call. Sending an error ends the call.
+/// Sending an error ends the call.
+type FrameSender = mpsc::Sender<Result<RaftFrame, Status>>;
+
+/// The response stream of one call.
 #[derive(Clone)]
-pub(super) struct ReverseStream(pub(super) mpsc::Sender<Result<RaftFrame, Status>>);
+pub(super) enum ReverseStream {
+    Grpc(FrameSender),
+    Etcd(EtcdStream),
+}
 
 /// The peer's latest call for each lane.
 #[derive(Default)]
@@ -23,18 +31,32 @@ pub(super) struct ReverseStreams {
 
 impl ReverseStreams {
     pub(super) fn set(&mut self, kind: LaneKind, way: ReverseStream) {
-        match kind {
-            LaneKind::Fast => self.fast = Some(way),
-            LaneKind::Bulk => self.bulk = Some(way),
+        let before = match kind {
+            LaneKind::Fast => self.fast.replace(way),
+            LaneKind::Bulk => self.bulk.replace(way),
+        };
+        // etcd opens a stream only after it has given up on the previous one.
+        if let Some(ReverseStream::Etcd(before)) = before {
+            before.close();
         }
+    }
+
+    /// Returns a lane's stream if it is open.
+    pub(super) fn of_lane(&self, kind: LaneKind) -> Option<ReverseStream> {
+        let way = match kind {
+            LaneKind::Fast => &self.fast,
+            LaneKind::Bulk => &self.bulk,
+        };
+        way.clone().filter(|way| match way {
+            ReverseStream::Grpc(frames) => !frames.is_closed(),
+            ReverseStream::Etcd(stream) => !stream.is_closed(),
+        })
     }
 
     /// Returns both streams if both are open.
     pub(super) fn open(&self) -> Option<(ReverseStream, ReverseStream)> {
-        let is_open = |way: &&ReverseStream| !way.0.is_closed();
-        let fast = self.fast.as_ref().filter(is_open)?;
-        let bulk = self.bulk.as_ref().filter(is_open)?;
-        Some((fast.clone(), bulk.clone()))
+        self.of_lane(LaneKind::Fast)
+            .zip(self.of_lane(LaneKind::Bulk))
     }
 }
 
@@ -42,24 +64,31 @@ impl ReverseStream {
     /// Sends a lane's messages until the call ends. Dropping the future loses at most the remaining
     /// pieces of a split message.
     pub(super) async fn feed(&self, queue: &mut LaneReceiver, sent_bytes: &IntCounter) {
-        loop {
-            // Reserve capacity first, so that cancellation cannot lose a dequeued message.
-            let Ok(place) = self.0.reserve().await else {
-                return;
-            };
-            let frames = tokio::select! {
-                frames = queue.next() => frames,
-                () = self.0.closed() => return,
-            };
-            let Some(frames) = frames else { return };
-            let mut place = Some(place);
-            for frame in frames {
-                sent_bytes.inc_by(frame.encoded_len() as u64);
-                match place.take() {
-                    Some(place) => place.send(Ok(frame)),
-                    None if self.0.send(Ok(frame)).await.is_err() => return,
-                    None => {}
-                }
+        match self {
+            ReverseStream::Grpc(call) => feed_call(call, queue, sent_bytes).await,
+            ReverseStream::Etcd(stream) => stream.feed(queue, sent_bytes).await,
+        }
+    }
+}
+
+async fn feed_call(call: &FrameSender, queue: &mut LaneReceiver, sent_bytes: &IntCounter) {
+    loop {
+        // Reserve capacity first, so that cancellation cannot lose a dequeued message.
+        let Ok(place) = call.reserve().await else {
+            return;
+        };
+        let frames = tokio::select! {
+            frames = queue.next() => frames,
+            () = call.closed() => return,
+        };
+        let Some(frames) = frames else { return };
+        let mut place = Some(place);
+        for frame in frames {
+            sent_bytes.inc_by(frame.encoded_len() as u64);
+            match place.take() {
+                Some(place) => place.send(Ok(frame)),
+                None if call.send(Ok(frame)).await.is_err() => return,
+                None => {}
             }
         }
     }

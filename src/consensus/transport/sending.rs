@@ -2,7 +2,7 @@
 //!
 //! Messages normally go over our own connection (`dialing`), with one call per lane. We may have no
 //! working URL for the peer, or it may refuse our source address. Messages then go back over the
-//! calls that the peer has opened (`reverse`).
+//! calls that the peer has opened (`reverse`). A connection to etcd is run by `etcd/session`.
 //!
 //! With neither route, messages are dropped: they would go stale, and raft resends the important
 //! ones. Messages in flight on a broken connection are never resent, so none arrives twice.
@@ -17,9 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::delivery::take_all;
-use super::dialing::{Dialed, Dialing, drive};
+use super::dialing::{Dialed, Dialing, PeerConnection, drive};
 use super::lane::{LaneKind, LaneReceiver, MAX_FRAME_BYTES, lane};
-use super::remote::{PeerLink, Remote};
+use super::remote::{OwnLink, PeerLink, Remote};
 use super::{PeerGroup, handshake};
 use crate::http::Url;
 use crate::proto::peer::RaftFrame;
@@ -49,22 +49,30 @@ async fn keep_sending(
     lanes: &mut [LaneReceiver; 2],
 ) -> Infallible {
     loop {
-        let Dialed {
-            url,
-            link,
-            mut connection,
-        } = tokio::select! {
+        let Dialed { url, connection } = tokio::select! {
             dialed = dialing.connect() => dialed,
             never = send_back(remote, lanes) => match never {},
         };
         let began = Instant::now();
-        remote.set_live(Some(link.clone()));
+        let own = match &connection {
+            PeerConnection::Stele(link, _) => OwnLink::Stele(link.clone()),
+            PeerConnection::Etcd(session) => OwnLink::Etcd(session.link()),
+        };
+        remote.set_live(Some(own.clone()));
         let [fast, bulk] = lanes;
+        let sending = async {
+            match connection {
+                PeerConnection::Stele(link, mut connection) => tokio::select! {
+                    ended = drive(&mut connection) => ended,
+                    status = send_lane(&link, LaneKind::Fast, fast, group, remote) => status.into(),
+                    status = send_lane(&link, LaneKind::Bulk, bulk, group, remote) => status.into(),
+                },
+                PeerConnection::Etcd(session) => session.run(group, remote, fast, bulk).await,
+            }
+        };
         let ended = tokio::select! {
-            ended = drive(&mut connection) => ended,
-            status = send_lane(&link, LaneKind::Fast, fast, group, remote) => status.into(),
-            status = send_lane(&link, LaneKind::Bulk, bulk, group, remote) => status.into(),
-            ended = dialing.watch(&url, &link) => ended,
+            ended = sending => ended,
+            ended = dialing.watch(&url, &own) => ended,
         };
         remote.set_lost(lanes);
         dialing.ended(&url, ended, began.elapsed());

@@ -8,7 +8,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raft::eraftpb::Message;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,7 +20,8 @@ use tracing::warn;
 
 use super::PeerGroup;
 use super::delivery::Delivery;
-use super::handshake::{self, HandshakeRefusal};
+use super::etcd::BodyReader;
+use super::handshake::{self, CallingPeer, HandshakeRefusal};
 use super::reverse::ReverseStream;
 use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -56,11 +59,8 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     fn version(&self) -> VersionResponse;
 
-    /// Whether the member has been removed. The transport remembers the removals since this process
-    /// started, and needs this method for earlier removals.
-    fn is_removed(&self, _id: u64) -> bool {
-        false
-    }
+    /// Whether a downgrade is enabled.
+    fn is_downgrading(&self) -> bool;
 }
 
 /// The two directions of a `Snapshot` call.
@@ -70,13 +70,21 @@ pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotReply, Statu
 /// Receives snapshots from other members.
 pub trait SnapshotReceiver: Send + Sync + 'static {
     fn receive(&self, from: u64, parts: SnapshotParts) -> SnapshotReplies;
+
+    /// Receives a snapshot in etcd's format: raft's message, and then a database file. Resolves
+    /// when raft has the message.
+    fn receive_database(
+        &self,
+        message: Message,
+        database: BodyReader,
+    ) -> BoxFuture<'static, Result<(), Status>>;
 }
 
 #[derive(Clone)]
 pub(super) struct PeerService {
-    group: Arc<PeerGroup>,
-    calls: Arc<dyn PeerCalls>,
-    snapshots: Arc<dyn SnapshotReceiver>,
+    pub(super) group: Arc<PeerGroup>,
+    pub(super) calls: Arc<dyn PeerCalls>,
+    pub(super) snapshots: Arc<dyn SnapshotReceiver>,
     /// The last refusal of each caller.
     refused: Arc<Mutex<HashMap<u64, HandshakeRefusal>>>,
 }
@@ -95,27 +103,34 @@ impl PeerService {
         }
     }
 
-    /// Checks the handshake and returns the caller's id.
+    /// Checks the handshake of a gRPC call and returns the caller's id.
+    fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
+        Ok(self.admit_caller(handshake::check(&self.group.local.settings, metadata))?)
+    }
+
+    /// Takes the result of a handshake in either protocol, and returns the caller's id.
     ///
     /// An unknown caller is admitted, because it may be a new leader that is missing from our
     /// outdated member list. The handshake contains its URLs, so we can respond.
-    fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
-        let caller = handshake::check(&self.group.local.settings, metadata);
+    pub(super) fn admit_caller(
+        &self,
+        caller: Result<CallingPeer, HandshakeRefusal>,
+    ) -> Result<u64, HandshakeRefusal> {
         let caller = caller.map_err(|refusal| self.refuse(0, refusal))?;
         self.check_removed(caller.id)?;
         self.group.add_unlisted(caller.id, &caller.urls);
         Ok(caller.id)
     }
 
-    fn check_removed(&self, id: u64) -> Result<(), Status> {
-        if self.group.is_removed(id) || (!self.group.knows(id) && self.calls.is_removed(id)) {
+    fn check_removed(&self, id: u64) -> Result<(), HandshakeRefusal> {
+        if self.group.is_removed(id) {
             return Err(self.refuse(id, HandshakeRefusal::Removed(id)));
         }
         Ok(())
     }
 
     /// Logs a refusal unless it repeats the caller's previous one.
-    fn refuse(&self, caller: u64, refusal: HandshakeRefusal) -> Status {
+    fn refuse(&self, caller: u64, refusal: HandshakeRefusal) -> HandshakeRefusal {
         let mut refused = self.refused.lock();
         if refused.get(&caller) != Some(&refusal) {
             if refused.len() >= MAX_REFUSED {
@@ -130,7 +145,7 @@ impl PeerService {
             }
             refused.insert(caller, refusal.clone());
         }
-        refusal.into()
+        refusal
     }
 
     /// Delivers raft's messages until the call ends or fails.
@@ -147,6 +162,7 @@ impl PeerService {
                 // The caller may have been removed since the handshake.
                 Ok(Some(frame)) => self
                     .check_removed(from)
+                    .map_err(Status::from)
                     .and_then(|()| delivery.take(&self.group, frame)),
                 Err(status) => Err(status),
             };
@@ -171,7 +187,7 @@ impl Peer for PeerService {
         // Buffer one frame while another is being sent.
         let (answers, stream) = mpsc::channel(1);
         if let Some(remote) = self.group.remote(from) {
-            let way = ReverseStream(answers.clone());
+            let way = ReverseStream::Grpc(answers.clone());
             remote
                 .reverse_streams
                 .send_modify(|ways| ways.set(lane, way));

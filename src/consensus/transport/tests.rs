@@ -76,6 +76,10 @@ impl PeerCalls for Calls {
         0
     }
 
+    fn is_downgrading(&self) -> bool {
+        false
+    }
+
     fn members(&self) -> (u64, Vec<Member>) {
         (CLUSTER, vec![member_of(self.member_id)])
     }
@@ -130,10 +134,18 @@ fn serve(
     shutdown: &CancellationToken,
 ) -> JoinHandle<()> {
     let member_id = peers.group.local.settings.member_id;
-    let grpc = peers.routes(Arc::new(Calls { member_id }), Arc::new(NoSnapshots));
+    let (grpc, for_etcd) = peers.routes(Arc::new(Calls { member_id }), Arc::new(NoSnapshots));
+    let members = format!(r#"[{{"id":{member_id}}}]"#);
+    let members = async || ([("x-etcd-cluster-id", format!("{CLUSTER:x}"))], members);
+    let for_etcd = tower::ServiceExt::map_request(for_etcd, |request: axum::extract::Request| {
+        request.map(tonic::body::Body::new)
+    });
+    let routes = axum::Router::new()
+        .route("/members", axum::routing::get(members))
+        .fallback_service(for_etcd);
     tokio::spawn(listener::serve(
         vec![socket],
-        PortServices::from_router(grpc.into_axum_router()),
+        PortServices::new(grpc.into_axum_router(), routes),
         tls,
         listener::PortSettings::for_peers(Duration::from_secs(2)),
         shutdown.clone(),
@@ -184,7 +196,7 @@ impl Endpoint {
     /// Makes `peer` the only peer, and waits for a connection to it.
     async fn connect(&mut self, peer: Peer) {
         let id = peer.id;
-        self.transport.set_peers(&[peer]);
+        self.transport.set_peers(&[peer], &[]);
         self.connected(id).await;
     }
 
@@ -228,7 +240,7 @@ impl Endpoint {
     /// Whether this endpoint has its own connection to the peer.
     fn has_connection(&self, id: u64) -> bool {
         let remote = self.transport.group.remote(id);
-        remote.is_some_and(|remote| remote.client().is_ok())
+        remote.is_some_and(|remote| remote.link().is_some())
     }
 
     async fn connected(&self, id: u64) {
@@ -294,7 +306,7 @@ async fn a_message_larger_than_any_frame_arrives_whole() {
 async fn a_forwarded_proposal_or_read_keeps_its_original_sender() {
     let (mut one, mut two) = pair().await;
     let three = start(3);
-    two.transport.set_peers(&[one.peer(), three.peer()]);
+    two.transport.set_peers(&[one.peer(), three.peer()], &[]);
     for kind in [MsgPropose, MsgReadIndex] {
         one.send(with_entry(message(kind, 3, 2, 0), "x"));
         let heard = two.receive().await;
@@ -314,8 +326,8 @@ async fn a_forwarded_proposal_or_read_keeps_its_original_sender() {
 async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     let (mut one, mut two) = (start(1), start(2));
     let (_socket, closed) = closed_port();
-    one.transport.set_peers(&[peer(2, &closed)]);
-    two.transport.set_peers(&[one.peer()]);
+    one.transport.set_peers(&[peer(2, &closed)], &[]);
+    two.transport.set_peers(&[one.peer()], &[]);
     until("a route", || one.has_route(2)).await;
     for index in 0..500 {
         one.send(message(MsgHeartbeat, 1, 2, index));
@@ -329,7 +341,7 @@ async fn a_peer_that_cannot_be_dialed_is_answered_over_its_own_calls() {
     two.stop().await;
     until("the loss of the route", || !one.has_route(2)).await;
     let mut two = start(2);
-    two.transport.set_peers(&[one.peer()]);
+    two.transport.set_peers(&[one.peer()], &[]);
     until("a route", || one.has_route(2)).await;
     one.assert_reaches(&two).await;
     // With the right URL, the peer is dialed directly.
@@ -363,7 +375,7 @@ async fn another_cluster_and_another_member_are_refused() {
         let mut settings = settings(1);
         settings.cluster_id = cluster_id;
         let mut one = Endpoint::start(settings, LOOPBACK, None);
-        one.transport.set_peers(&[peer(to, &two.url)]);
+        one.transport.set_peers(&[peer(to, &two.url)], &[]);
         assert_eq!(refusal(&one, to).await.message(), reason);
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(!one.has_route(to));
@@ -388,7 +400,7 @@ async fn refusal(from: &Endpoint, to: u64) -> Status {
 async fn a_removed_member_is_told_so() {
     let (mut one, mut two) = pair().await;
     let peers = one.transport.peers();
-    two.transport.set_peers(&[]);
+    two.transport.set_peers(&[], &[1]);
     // The member learns of its removal as soon as it sends a message.
     let is_told = || {
         one.send(message(MsgRequestPreVote, 1, 2, 1));
@@ -399,10 +411,119 @@ async fn a_removed_member_is_told_so() {
     assert_eq!(told.message(), "member 1 has been removed from the cluster");
 }
 
+/// A member that replays etcd's log has old member lists, which may lack its leader.
+#[tokio::test]
+async fn a_peer_that_is_missing_from_the_list_is_not_taken_for_removed() {
+    let (mut one, mut two) = pair().await;
+    two.transport.set_peers(&[], &[7]);
+    one.assert_reaches(&two).await;
+    two.assert_reaches(&one).await;
+}
+
+/// Requests as etcd makes them. tests/mixed sends them from real etcd.
+#[tokio::test]
+async fn etcds_requests_get_etcds_answers() {
+    let mut two = start(2);
+    two.transport.set_peers(&[], &[5]);
+    let address = two.url.strip_prefix("http://").unwrap().to_owned();
+    let ask = async |request: &str, headers: &str, body: &[u8]| {
+        let mut stream = TcpStream::connect(&address).await.unwrap();
+        let head = format!(
+            "{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n",
+            body.len()
+        );
+        stream
+            .write_all(&[head.as_bytes(), body].concat())
+            .await
+            .unwrap();
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.unwrap();
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        format!("{} {}", &head[9..12], body.trim_end())
+    };
+    let of_cluster = "X-Etcd-Cluster-ID: c1\r\n";
+    let (from_one, from_removed) = (
+        "X-Etcd-Cluster-ID: c1\r\nX-Server-From: 1\r\n",
+        "X-Etcd-Cluster-ID: c1\r\nX-Server-From: 5\r\n",
+    );
+    let heartbeat = wire::to_wire(message(MsgHeartbeat, 1, 2, 0)).encode_to_vec();
+    let misdirected = wire::to_wire(message(MsgHeartbeat, 1, 3, 0)).encode_to_vec();
+    let cases: [(&str, &str, &[u8], &str); 14] = [
+        (
+            "GET /raft/stream/message/1",
+            "X-Etcd-Cluster-ID: c2\r\n",
+            b"",
+            "412 cluster ID mismatch",
+        ),
+        (
+            "GET /raft/stream/message/1",
+            "X-Etcd-Cluster-ID: c1\r\nX-Raft-To: 3\r\n",
+            b"",
+            "412 to field mismatch",
+        ),
+        (
+            "GET /raft/stream/message/1",
+            of_cluster,
+            b"",
+            "404 error sender not found",
+        ),
+        (
+            "GET /raft/stream/msgapp/5",
+            of_cluster,
+            b"",
+            "410 removed member",
+        ),
+        (
+            "GET /raft/stream/other/1",
+            of_cluster,
+            b"",
+            "404 404 page not found",
+        ),
+        ("GET /raft", from_one, b"", "405 Method Not Allowed"),
+        ("POST /raft", from_removed, &heartbeat, "403 removed member"),
+        (
+            "POST /raft",
+            from_one,
+            &misdirected,
+            "400 a message from 1 to 3 in a call between 1 and 2",
+        ),
+        ("POST /raft", from_one, &heartbeat, "204 "),
+        ("POST /leases", "", &[8, 64], "200 \x10@\x18A"),
+        (
+            "POST /members/promote/x",
+            "",
+            b"",
+            "404 member x not found in cluster",
+        ),
+        (
+            "GET /members/hashkv",
+            "",
+            br#"{"revision":30}"#,
+            r#"200 {"header":{"revision":0},"hash":2,"compact_revision":0,"hash_revision":30}"#,
+        ),
+        (
+            "GET /members/hashkv",
+            "",
+            b"30",
+            "400 error unmarshalling request",
+        ),
+        ("GET /downgrade/enabled", "", b"", "200 false"),
+    ];
+    for (request, headers, body, expected) in cases {
+        assert_eq!(
+            ask(request, headers, body).await,
+            expected,
+            "{request} {headers}"
+        );
+    }
+    assert_eq!(two.receive().await.msg_type, MsgHeartbeat);
+}
+
 #[tokio::test]
 async fn a_leader_that_is_not_known_yet_is_heard_and_answered() {
     let (mut one, mut behind) = (start(1), start(2));
-    behind.transport.set_peers(&[]);
+    behind.transport.set_peers(&[], &[]);
     one.connect(behind.peer()).await;
     one.assert_reaches(&behind).await;
     behind.connected(1).await;
@@ -475,11 +596,11 @@ async fn a_peer_is_dialed_again_only_if_the_url_in_use_is_removed() {
     let remote = one.transport.group.remote(2).unwrap();
     let since = remote.connected_since();
     let urls = vec![url.clone(), two.url.clone()];
-    one.transport.set_peers(&[Peer { id: 2, urls }]);
+    one.transport.set_peers(&[Peer { id: 2, urls }], &[]);
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(remote.connected_since(), since);
 
-    one.transport.set_peers(&[peer(2, &url)]);
+    one.transport.set_peers(&[peer(2, &url)], &[]);
     until("a new connection", || remote.connected_since() > since).await;
     one.assert_reaches(&two).await;
 }
@@ -494,7 +615,7 @@ async fn calls_reach_the_leader_and_their_statuses_come_back() {
     assert_eq!(refused.message(), "etcdserver: requested lease not found");
     let request = LeaseTimeToLiveRequest { id: 9, keys: true };
     assert_eq!(peers.lease_time_to_live(2, request).await.unwrap().id, 9);
-    assert_eq!(peers.member_promote(2, 5).await.unwrap()[0].id, 5);
+    assert_eq!(peers.member_promote(2, 5, None).await.unwrap()[0].id, 5);
     assert_eq!(peers.hash_kv(2, 4).await.unwrap().hash, 2);
     assert_eq!(peers.version(2).await.unwrap().server, "3.7.3");
     let nobody = peers.lease_keep_alive(3, 6).await.unwrap_err();
@@ -758,7 +879,7 @@ async fn certificates_decide_who_is_a_member() {
         let members = members_of(&two.peer().urls, tls.as_ref(), None).await;
         assert_eq!(members.is_ok(), is_admitted, "{tls:?}");
         let mut one = Endpoint::start(TransportSettings { tls, ..settings(1) }, LOOPBACK, None);
-        one.transport.set_peers(&[two.peer()]);
+        one.transport.set_peers(&[two.peer()], &[]);
         if is_admitted {
             one.connected(2).await;
             one.send(append(1, 2, 1, 3 << 20));

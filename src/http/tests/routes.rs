@@ -129,7 +129,7 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
             },
         ],
     };
-    let router = peer_router(state(&fake));
+    let router = peer_router(state(&fake), no_members());
     let (status, headers, body) = ask(&router, "GET", "/members", &[]).await;
     let expected = concat!(
         r#"[{"id":14483362809049966137,"peerURLs":["http://127.0.0.1:31980"],"name":"n1","#,
@@ -142,6 +142,13 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     check(&router, "/version", 200, version).await;
     assert_eq!(get(&router, "/health").await.0, 404);
+}
+
+/// Stands in for etcd's protocol between members, and knows no path.
+fn no_members() -> GrpcChannel {
+    GrpcChannel::new(tower::service_fn(async |_| {
+        Ok(response::not_found().map(tonic::body::Body::new))
+    }))
 }
 
 #[tokio::test]
@@ -334,5 +341,10 @@ async fn paths_with_dots_or_empty_segments_are_redirected() {
         check(&router, &format!("/{path}"), 404, NOT_FOUND).await;
     }
     assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
-    assert_eq!(get(&peer_router(state(&fake)), "//members").await.0, 307);
+    assert_eq!(
+        get(&peer_router(state(&fake), no_members()), "//members")
+            .await
+            .0,
+        307
+    );
 }

@@ -78,11 +78,13 @@ impl ClientTls {
     pub(in crate::http) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         host: &str,
+        protocol: &[u8],
         stream: S,
     ) -> Result<TlsStream<S>, TlsError> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let read = tokio::task::spawn_blocking(move || self.client_config());
-        let config = read.await.map_err(io::Error::other)??;
+        let mut config = read.await.map_err(io::Error::other)??;
+        config.alpn_protocols = vec![protocol.to_vec()];
         let connector = TlsConnector::from(Arc::new(config));
         Ok(connector.connect(name, stream).await?)
     }
@@ -110,7 +112,7 @@ impl ClientTls {
             }
             None => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
+
         // Disable resumption, because a resumed session would ignore changes to the TLS files.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)

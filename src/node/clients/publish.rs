@@ -51,7 +51,13 @@ pub(super) async fn at_start(
                     tokio::time::sleep(PUBLISH_RETRY).await;
                 }
             };
-            let proposing = tokio::time::timeout(PUBLISH_LIMIT, propose(consensus, member));
+            let proposing = async {
+                // Catch up first. The members' versions decide the format of the entry, and a
+                // member stops on an entry in a format that it does not know.
+                consensus.read_barrier().await?;
+                propose(consensus, member).await
+            };
+            let proposing = tokio::time::timeout(PUBLISH_LIMIT, proposing);
             let began = Instant::now();
             let outcome = tokio::select! {
                 outcome = proposing => outcome.unwrap_or(Err(ProposeError::Timeout)),
@@ -76,18 +82,18 @@ pub(super) async fn at_start(
     }
 }
 
-/// Publishes this member again whenever any member's version changes, and once at the start in case
-/// a change was missed. This is needed because stele's first release does not store its peers'
-/// versions: a member upgraded from that release must be told them again.
+/// Publishes this member again whenever the members or their versions change, and once at the start
+/// in case a change was missed. A peer may not know this member's version, because stele's first
+/// release does not store versions and a snapshot from etcd has none.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,
     published: &Published,
 ) -> Infallible {
-    let mut known = vec![(member.id, Version::OWN)];
+    let mut known = vec![(member.id, Some(Version::OWN))];
     loop {
-        let version = |each: &Member| Some((each.id, published.version_of(each.id)?));
-        let versions: Vec<_> = published.members().iter().filter_map(version).collect();
+        let version = |each: &Member| (each.id, published.version_of(each.id));
+        let versions: Vec<_> = published.members().iter().map(version).collect();
         if versions != known {
             match propose(consensus, member).await {
                 Ok(()) => known = versions,

@@ -6,7 +6,7 @@ use super::*;
 async fn is_trusted(server: &ServerTls, trust: &Trust, name: &str) -> bool {
     let (near, far) = tokio::io::duplex(1 << 20);
     let serving = Arc::new(server.clone()).accept(far, None);
-    let dialing = ClientTls::new(None, trust.clone()).connect(name, near);
+    let dialing = ClientTls::new(None, trust.clone()).connect(name, b"h2", near);
     tokio::join!(serving, dialing).1.is_ok()
 }
 
@@ -45,7 +45,7 @@ async fn without_verification_the_server_still_needs_its_key() {
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(thief)));
     let serving = TlsAcceptor::from(Arc::new(config)).accept(far);
-    let dialing = ClientTls::new(None, Trust::Anybody).connect("localhost", near);
+    let dialing = ClientTls::new(None, Trust::Anybody).connect("localhost", b"h2", near);
     assert!(tokio::join!(serving, dialing).1.is_err());
 }
 

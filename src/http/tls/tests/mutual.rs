@@ -21,7 +21,7 @@ async fn handshake(
     let dialing = ClientTls::new(Some(own), Trust::Authorities(trusted.file("ca.pem")));
     let (near, far) = tokio::io::duplex(1 << 20);
     let accepting = Arc::new(accepting).accept(far, None);
-    match tokio::join!(dialing.connect(host, near), accepting) {
+    match tokio::join!(dialing.connect(host, b"h2", near), accepting) {
         (Err(error), _) => Err(format!("client: {error}")),
         (_, Err(error)) => Err(format!("server: {error}")),
         _ => Ok(()),

@@ -1,0 +1,115 @@
+//! Sets the cluster version while some members run etcd.
+//!
+//! etcd's members wait for their leader to set it, and choose their storage schema by it. So a
+//! leader that runs stele does what etcd's leader does (etcd's server/etcdserver/version/monitor.go).
+//! Only the members that run etcd count: replacing etcd 3.5 with stele must not raise the version,
+//! or etcd 3.5 could not come back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Rounds;
+use crate::consensus::{Consensus, Peers};
+use crate::machine::Published;
+use crate::machine::command::Version;
+use crate::snapshot::parse_version;
+
+/// Until a version is set, etcd reports it as not decided, and refuses members that want to join.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a member may take to tell its version.
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+
+/// Runs until consensus stops.
+pub async fn run(consensus: Consensus, peers: Peers, published: Arc<Published>) {
+    let mut rounds = Rounds::every(INTERVAL);
+    while rounds.next(&consensus).await {
+        if !consensus.status().is_leader
+            || published.is_stele_only()
+            || !published.uses_etcd_format()
+        {
+            continue;
+        }
+        let Some(lowest) = lowest_of_etcd(&peers, &published).await else {
+            continue;
+        };
+        let Some(version) =
+            next_version(published.decided_version(), published.downgrade(), lowest)
+        else {
+            continue;
+        };
+        match consensus.propose_first(version).await {
+            Ok(()) => tracing::info!(to = version.text(), "updated cluster version"),
+            Err(error) => tracing::warn!(%error, "the cluster version was not updated, will retry"),
+        }
+    }
+}
+
+/// The lowest version of the members that run etcd. `None` if there is no such member, or if a
+/// member that may run etcd does not answer.
+async fn lowest_of_etcd(peers: &Peers, published: &Published) -> Option<Version> {
+    let mut versions = Vec::new();
+    for member in published.members().iter() {
+        if published.version_of(member.id).is_some() {
+            continue;
+        }
+        let answer = tokio::time::timeout(ANSWER_LIMIT, peers.version(member.id)).await;
+        let answer = answer.ok()?.ok()?;
+        if peers.etcd_link(member.id).is_some() {
+            versions.push(parse_version(&answer.server).ok()?);
+        }
+    }
+    versions.into_iter().min_by_key(Version::release)
+}
+
+/// The version to propose, if it differs from the current one. It is never above this member's.
+fn next_version(
+    current: Option<Version>,
+    downgrade: Option<Version>,
+    lowest: Version,
+) -> Option<Version> {
+    let current = current.map(|current| current.release());
+    let wanted = match downgrade {
+        Some(target) => target.release(),
+        None => lowest
+            .release()
+            .min(Version::OWN.release())
+            .max(current.unwrap_or_default()),
+    };
+    let (major, minor) = wanted;
+    (Some(wanted) != current).then_some(Version {
+        major,
+        minor,
+        commands: 0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_follows_etcd_upwards_and_a_downgrade_downwards() {
+        let of = |minor| Version {
+            major: 3,
+            minor,
+            commands: 0,
+        };
+        for (current, downgrade, lowest, expected) in [
+            (None, None, 5, Some(5)),
+            (Some(5), None, 5, None),
+            (Some(5), None, 6, Some(6)),
+            (Some(6), None, 5, None),
+            (Some(6), None, 8, Some(7)),
+            (Some(7), Some(6), 7, Some(6)),
+            (Some(6), Some(6), 7, None),
+        ] {
+            let found = next_version(current.map(of), downgrade.map(of), of(lowest));
+            assert_eq!(
+                found,
+                expected.map(of),
+                "{current:?} {downgrade:?} {lowest}"
+            );
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! While some members run etcd, checks that this member has the same keys as they have.
+//!
+//! Two programs apply the same entries there, so a bug in either would make their data drift apart.
+//! The cluster was etcd's first, so etcd's data counts as right. A member that differs from it must
+//! leave before it votes for more writes or sends its state to others.
+//!
+//! The member stays if it agrees with one voter that runs etcd, or with a majority of all voters.
+//! Otherwise one damaged etcd could stop the whole cluster. It then only logs the difference.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use thiserror::Error;
+use tracing::{error, info, warn};
+
+use super::check_hash::{Subject, ask_others, own_answer};
+use crate::consensus::Consensus;
+
+/// The pause before the first comparison, and after one that has no result or found a difference.
+const SHORT_PAUSE: Duration = Duration::from_secs(2);
+
+/// The pause after a comparison that found the data equal.
+const LONG_PAUSE: Duration = Duration::from_secs(60);
+
+/// Each member reads all its keys for a hash. The pause is at least this many times the duration of
+/// the last comparison, so that a large store is not read most of the time.
+const PAUSE_FACTOR: u32 = 30;
+
+/// How long the other members get to apply the revision that this member has hashed.
+const LAG: Duration = Duration::from_millis(200);
+
+/// This member's keys differ from those of the members that run etcd.
+#[derive(Debug, Error)]
+#[error(
+    "at revision {revision} this member's keys differ from those of etcd (member {etcd_member:x}); \
+     one known cause is a bug of etcd, whose compaction loses a key that one transaction has \
+     deleted and put again"
+)]
+pub struct Divergence {
+    revision: i64,
+    etcd_member: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// No voter that runs etcd gave a comparable hash.
+    Unknown,
+    Equal,
+    /// This member's data is confirmed, and the given member differs.
+    OtherDiffers(u64),
+    DiffersFrom(u64),
+}
+
+/// Returns when two comparisons in a row have found this member different, or with `None` when
+/// consensus stops.
+pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
+    let (mut pause, mut last) = (SHORT_PAUSE, Verdict::Unknown);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = consensus.stopped() => return None,
+        }
+        pause = SHORT_PAUSE;
+        let has_etcd = subject
+            .others()
+            .any(|id| subject.peers.etcd_link(id).is_some());
+        if !has_etcd || consensus.read_barrier().await.is_err() {
+            continue;
+        }
+        let began = Instant::now();
+        let (revision, verdict) = compare(&subject).await;
+        let rest = PAUSE_FACTOR * began.elapsed().saturating_sub(LAG);
+        match (&verdict, &last) {
+            (Verdict::Unknown, _) => {
+                pause = rest.max(SHORT_PAUSE);
+                continue;
+            }
+            (&Verdict::DiffersFrom(etcd_member), Verdict::DiffersFrom(_)) => {
+                return Some(Divergence {
+                    revision,
+                    etcd_member,
+                });
+            }
+            (Verdict::DiffersFrom(_), _) => {}
+            (Verdict::OtherDiffers(id), _) => {
+                error!(
+                    member = format!("{id:x}"),
+                    revision, "the member's data differ from those of the others"
+                );
+                pause = rest.max(LONG_PAUSE);
+            }
+            (Verdict::Equal, _) => {
+                if last != Verdict::Equal {
+                    info!(revision, "this member has the same keys as etcd");
+                }
+                pause = rest.max(LONG_PAUSE);
+            }
+        }
+        last = verdict;
+    }
+}
+
+/// Returns the revision that was compared, and the result.
+async fn compare(subject: &Subject) -> (i64, Verdict) {
+    let (revision, own) = match own_answer(&subject.store).await {
+        Ok(found) => found,
+        Err(error) => {
+            warn!(%error, "the keys were not compared with etcd's");
+            return (0, Verdict::Unknown);
+        }
+    };
+    tokio::time::sleep(LAG).await;
+    let mut answers = ask_others(subject, revision).await;
+    answers.retain(|_, answer| answer.compact_revision == own.compact_revision);
+    let mut is_equal: BTreeMap<u64, bool> = answers
+        .iter()
+        .map(|(id, answer)| (*id, answer.hash == own.hash))
+        .collect();
+    is_equal.insert(subject.member_id, true);
+    let members = subject.published.members();
+    let voters = members
+        .iter()
+        .filter(|member| !member.is_learner)
+        .map(|member| Voter {
+            id: member.id,
+            is_etcd: subject.peers.etcd_link(member.id).is_some(),
+            is_equal: is_equal.get(&member.id).copied(),
+        });
+    (revision, judge(&voters.collect::<Vec<_>>()))
+}
+
+struct Voter {
+    id: u64,
+    is_etcd: bool,
+    /// Whether its hash equals this member's. `None` if it gave no comparable hash.
+    is_equal: Option<bool>,
+}
+
+fn judge(voters: &[Voter]) -> Verdict {
+    let of_etcd = |is_equal| {
+        voters
+            .iter()
+            .find(|each| each.is_etcd && each.is_equal == Some(is_equal))
+    };
+    let equal = voters
+        .iter()
+        .filter(|each| each.is_equal == Some(true))
+        .count();
+    match (of_etcd(true), of_etcd(false)) {
+        (None, None) => Verdict::Unknown,
+        (Some(_), None) => Verdict::Equal,
+        (None, Some(other)) if equal <= voters.len() / 2 => Verdict::DiffersFrom(other.id),
+        (_, Some(other)) => Verdict::OtherDiffers(other.id),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One letter per voter: `E` for etcd and `S` for stele. It is a capital if the voter's hash is
+    /// equal, and `?` is an etcd without an answer.
+    fn verdict(voters: &str) -> Verdict {
+        let voter = |(id, letter): (u64, char)| Voter {
+            id,
+            is_etcd: "Ee?".contains(letter),
+            is_equal: (letter != '?').then(|| letter.is_uppercase()),
+        };
+        judge(&(1..).zip(voters.chars()).map(voter).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_member_leaves_unless_an_etcd_or_a_majority_confirms_it() {
+        assert_eq!(verdict("EEE"), Verdict::Equal);
+        assert_eq!(verdict("S??"), Verdict::Unknown);
+        assert_eq!(verdict("eee"), Verdict::DiffersFrom(1));
+        assert_eq!(verdict("S?e"), Verdict::DiffersFrom(3));
+        assert_eq!(verdict("Sse"), Verdict::DiffersFrom(3));
+        assert_eq!(verdict("SEe"), Verdict::OtherDiffers(3));
+        assert_eq!(verdict("SSe"), Verdict::OtherDiffers(3));
+    }
+}

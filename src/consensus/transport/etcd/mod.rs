@@ -1,0 +1,78 @@
+//! etcd's protocol between members (etcd's server/etcdserver/api/rafthttp), for 3.5 to 3.7.
+//!
+//! It is HTTP/1.1 on the peer port. The *receiver* of messages opens the streams: it sends a GET,
+//! and reads messages from a response that never ends. Without a stream, each message is a POST.
+//!
+//! ```text
+//!  this member                                        etcd
+//!  session   ── GET /raft/stream/{message,msgapp} ──>
+//!            <── etcd's messages ─────────────────────
+//!  endpoint  <── GET /raft/stream/{message,msgapp} ───
+//!  stream    ── our messages ────────────────────────>
+//!  session   ── POST /raft, while there is no stream ─>
+//! ```
+//!
+//! The stream `message` carries the fast lane, and `msgapp` the bulk lane.
+//!
+//! | file | owns |
+//! |---|---|
+//! | `link` | requests to one peer, and the connections that they use |
+//! | `calls` | the requests besides raft's messages: leases, promotion, hashes, snapshots |
+//! | `session` | reading a peer's streams, and sending to it |
+//! | `endpoint` | the paths that peers request from this member |
+//! | `stream` | a stream that a peer has opened to this member |
+//! | `codec` | the encoding of messages in streams |
+//! | `body` | reading a body in parts |
+//! | `bodies` | the JSON and protobuf bodies of calls |
+//! | `joining` | asking for the members before this member has an id |
+
+mod bodies;
+mod body;
+mod calls;
+mod codec;
+mod endpoint;
+mod joining;
+mod link;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use body::BodyReader;
+pub(super) use endpoint::service;
+pub use joining::members_of;
+pub use link::EtcdLink;
+pub(super) use session::EtcdSession;
+pub(super) use stream::EtcdStream;
+
+/// etcd gives up on a stream or a request after this much silence, and so do we.
+const SILENCE_LIMIT: Duration = Duration::from_secs(5);
+
+/// The names of the headers. Ids are hexadecimal.
+mod header {
+    pub(super) const CLUSTER_ID: &str = "x-etcd-cluster-id";
+    pub(super) const FROM: &str = "x-server-from";
+    pub(super) const TO: &str = "x-raft-to";
+    pub(super) const PEER_URLS: &str = "x-peerurls";
+    pub(super) const VERSION: &str = "x-server-version";
+    pub(super) const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
+    /// stele's own. It marks the responses of a member that also speaks gRPC.
+    pub(super) const STELE: &str = "x-stele-peer-version";
+
+    pub(super) fn text<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {
+        headers.get(name)?.to_str().ok()
+    }
+
+    pub(super) fn id(headers: &http::HeaderMap, name: &str) -> Option<u64> {
+        u64::from_str_radix(text(headers, name)?, 16).ok()
+    }
+}
+
+/// Whether peers that run stele are treated like etcd. Tests and benchmarks turn this on with the
+/// failpoint `peers_speak_etcd`.
+pub(super) fn is_forced() -> bool {
+    fail::fail_point!("peers_speak_etcd", |_| true);
+    false
+}

@@ -1,0 +1,193 @@
+//! One connection to a peer that runs etcd: reads the peer's two streams, and sends it our lanes.
+//!
+//! The session ends when a stream breaks or stays silent, and the peer is then dialed again.
+//!
+//! etcd opens and serves streams only for the members in its list. While its list is out of date,
+//! both sides send their messages as POSTs.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tracing::debug;
+
+use super::codec::{self, StreamDecoder};
+use super::link::{full, refusal_text};
+use super::{BodyReader, EtcdLink, SILENCE_LIMIT};
+use crate::consensus::transport::delivery::Delivery;
+use crate::consensus::transport::disconnect::{DialFailure, Disconnect};
+use crate::consensus::transport::lane::{LaneKind, LaneReceiver};
+use crate::consensus::transport::remote::Remote;
+use crate::consensus::transport::{LocalMember, PeerGroup};
+use crate::http::Url;
+use crate::proto::peer::RaftMessage;
+
+/// The pause before asking again for a stream that etcd has refused. etcd waits as long.
+const STREAM_RETRY: Duration = Duration::from_millis(100);
+
+pub(in crate::consensus::transport) struct EtcdSession {
+    link: Arc<EtcdLink>,
+    own_id: u64,
+    /// The stream of the fast lane, if the peer has accepted it.
+    first: Option<BodyReader>,
+}
+
+impl EtcdSession {
+    /// Connects, and checks that the peer runs etcd and does not refuse this member.
+    pub(in crate::consensus::transport) async fn open(
+        local: &LocalMember,
+        to: u64,
+        url: &Url,
+    ) -> Result<EtcdSession, DialFailure> {
+        let link = Arc::new(EtcdLink::new(local, to, url.clone()));
+        link.connect().await?;
+        let probed = timeout(2 * local.settings.election_timeout, link.probe()).await;
+        let silent = |_| DialFailure::Final(Disconnect::Failed("no answer to a probe".to_owned()));
+        probed
+            .map_err(silent)?
+            .map_err(|status| DialFailure::Protocol(status.into()))?;
+        let mut session = EtcdSession {
+            link,
+            own_id: local.settings.member_id,
+            first: None,
+        };
+        session.first = open_stream(&session.link, session.own_id, LaneKind::Fast)
+            .await
+            .map_err(DialFailure::Final)?;
+        Ok(session)
+    }
+
+    pub(in crate::consensus::transport) fn link(&self) -> Arc<EtcdLink> {
+        self.link.clone()
+    }
+
+    /// Exchanges messages until the connection fails.
+    pub(in crate::consensus::transport) async fn run(
+        self,
+        group: &Weak<PeerGroup>,
+        remote: &Remote,
+        fast: &mut LaneReceiver,
+        bulk: &mut LaneReceiver,
+    ) -> Disconnect {
+        let EtcdSession {
+            link,
+            own_id,
+            first,
+        } = self;
+        let read = async |kind, mut opened: Option<BodyReader>| loop {
+            match opened {
+                Some(body) => {
+                    return deliver(StreamDecoder::new(kind, body), group, remote.id).await;
+                }
+                None => {
+                    opened = match open_stream(&link, own_id, kind).await {
+                        Ok(opened) => opened,
+                        Err(ended) => return ended,
+                    }
+                }
+            }
+            if opened.is_none() {
+                sleep(STREAM_RETRY).await;
+            }
+        };
+        tokio::select! {
+            ended = read(LaneKind::Fast, first) => ended,
+            ended = read(LaneKind::Bulk, None) => ended,
+            ended = send(&link, LaneKind::Fast, fast, remote) => ended,
+            ended = send(&link, LaneKind::Bulk, bulk, remote) => ended,
+        }
+    }
+}
+
+/// Asks the peer for a stream. Returns `None` if the peer does not know this member yet.
+async fn open_stream(
+    link: &EtcdLink,
+    own_id: u64,
+    kind: LaneKind,
+) -> Result<Option<BodyReader>, Disconnect> {
+    let path = format!("/raft/stream/{}/{own_id:x}", codec::stream_name(kind));
+    let opened = timeout(
+        SILENCE_LIMIT,
+        link.open(link.request(Method::GET, &path, Body::empty())),
+    )
+    .await;
+    match opened
+        .map_err(|_| Disconnect::Failed("no answer to a request for a stream".to_owned()))??
+    {
+        (StatusCode::OK, body) => Ok(Some(body)),
+        (StatusCode::NOT_FOUND, _) => Ok(None),
+        (StatusCode::GONE, _) => Err(Disconnect::Removed),
+        (status, body) => Err(Disconnect::Failed(refusal_text(status, body).await)),
+    }
+}
+
+async fn deliver(mut stream: StreamDecoder, group: &Weak<PeerGroup>, from: u64) -> Disconnect {
+    let mut delivery = None;
+    loop {
+        let message = stream.next().await;
+        let Some(group) = group.upgrade() else {
+            return Disconnect::Failed("this member stops".to_owned());
+        };
+        let delivery = delivery.get_or_insert_with(|| Delivery::new(&group, from));
+        if let Err(status) = message.and_then(|message| delivery.take_message(&group, message)) {
+            group.count_failure(from);
+            return status.into();
+        }
+    }
+}
+
+/// Sends a lane's messages over the stream that the peer has opened, or else as POSTs.
+async fn send(
+    link: &EtcdLink,
+    kind: LaneKind,
+    queue: &mut LaneReceiver,
+    remote: &Remote,
+) -> Disconnect {
+    let mut streams = remote.reverse_streams.subscribe();
+    loop {
+        let stream = streams.borrow_and_update().of_lane(kind);
+        if let Some(stream) = stream {
+            stream.feed(queue, &remote.metrics.sent_bytes).await;
+            // The last messages on that stream may not have arrived.
+            remote.report_dropped();
+            continue;
+        }
+        let messages = tokio::select! {
+            // This cannot fail, because `remote` owns the sender.
+            _ = streams.changed() => continue,
+            messages = queue.next_messages() => messages,
+        };
+        let Some(messages) = messages else {
+            return Disconnect::Failed("the peer is closed".to_owned());
+        };
+        for message in messages {
+            if let Err(ended) = post(link, &message, remote).await {
+                return ended;
+            }
+        }
+    }
+}
+
+/// Sends one message. Each POST waits for the previous one, so the lane keeps its order.
+async fn post(link: &EtcdLink, message: &RaftMessage, remote: &Remote) -> Result<(), Disconnect> {
+    let encoded = message.encode_to_vec();
+    remote.metrics.sent_bytes.inc_by(encoded.len() as u64);
+    let posting = link.call(link.request(Method::POST, "/raft", full(encoded)));
+    // etcd does not answer a proposal while it has no leader.
+    let status = match timeout(SILENCE_LIMIT, posting).await {
+        Ok(response) => response?.status(),
+        Err(_) => StatusCode::REQUEST_TIMEOUT,
+    };
+    match status {
+        StatusCode::NO_CONTENT => {}
+        StatusCode::FORBIDDEN => return Err(Disconnect::Removed),
+        _ => {
+            debug!(member = remote.id, %status, "a member has not taken a message");
+            remote.report_dropped();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Refuses the transactions that would stop a member that runs etcd, or that etcd and stele would
+//! apply differently. They are refused before they are proposed, and only while a member may be
+//! running etcd.
+
+use crate::auth::{Check, no_leases};
+use crate::machine::command::Header;
+use crate::machine::{CommandError, Published};
+use crate::mvcc::KeyRange;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
+
+/// Fails if the transaction must not reach a member that runs etcd.
+pub fn check_beside_etcd(
+    txn: &TxnRequest,
+    header: &Header,
+    published: &Published,
+) -> Result<(), CommandError> {
+    // etcd panics if a put with `ignore_value` or `ignore_lease` finds its key deleted by the same
+    // transaction. stele returns this error when it applies such a put.
+    if keeps_deleted_key(txn, &mut Vec::new()) {
+        return Err(CommandError::KeyNotFound);
+    }
+    match published.decided_version() {
+        Some(version) if version.release() >= (3, 7) => Ok(()),
+        _ => check_ranges(txn, header, published),
+    }
+}
+
+/// Before 3.7, etcd drops the ranges from a transaction that another member has proposed (etcd
+/// issue 18667). If one of them fails, the transaction fails on stele and succeeds on etcd. So no
+/// range may be able to fail.
+fn check_ranges(
+    txn: &TxnRequest,
+    header: &Header,
+    published: &Published,
+) -> Result<(), CommandError> {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    // A compaction may remove the revision before the entry is applied.
+    if ops.any(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.revision != 0)) {
+        return Err(CommandError::RevisionBesideEtcd);
+    }
+    if header.is_member {
+        return Ok(());
+    }
+    // If permissions change after this check, the user's auth revision is out of date, and every
+    // member refuses the transaction for that reason.
+    let check = Check {
+        permissions: &published.permissions(),
+        user: (header.auth_revision != 0).then_some(&header.username),
+        auth_revision: header.auth_revision,
+        leases: no_leases(),
+    };
+    Ok(check.txn(txn)?)
+}
+
+/// `deleted` holds the ranges that earlier operations may have deleted. The ranges of both branches
+/// are added to it.
+fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted: &mut Vec<KeyRange<'a>>) -> bool {
+    let before = deleted.len();
+    if branch_keeps_deleted_key(&txn.success, deleted) {
+        return true;
+    }
+    let by_success = deleted.split_off(before);
+    let is_found = branch_keeps_deleted_key(&txn.failure, deleted);
+    deleted.extend(by_success);
+    is_found
+}
+
+fn branch_keeps_deleted_key<'a>(ops: &'a [RequestOp], deleted: &mut Vec<KeyRange<'a>>) -> bool {
+    ops.iter().any(|op| match &op.request {
+        Some(Op::RequestDeleteRange(range)) => {
+            deleted.push(KeyRange::new(&range.key, &range.range_end));
+            false
+        }
+        Some(Op::RequestPut(put)) if put.ignore_value || put.ignore_lease => {
+            deleted.iter().any(|range| range.contains(&put.key))
+        }
+        Some(Op::RequestTxn(nested)) => keeps_deleted_key(nested, deleted),
+        _ => false,
+    })
+}

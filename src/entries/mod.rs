@@ -1,0 +1,57 @@
+//! Converts between commands and the entries of the raft log.
+//!
+//! Entries are in etcd's format, so members that run etcd and members that run stele can share one
+//! log. A normal entry holds an `InternalRaftRequest`, and a membership change holds a `ConfChange`
+//! with JSON in it.
+//!
+//! etcd stops on a request that it does not know, but skips fields that it does not know. So what
+//! only stele needs is in one extra field, the *extension*, beside a request that etcd knows:
+//!
+//! | command | etcd applies | the extension adds |
+//! |---|---|---|
+//! | publish | `cluster_member_attr_set` | the member's version of stele |
+//! | login | `authenticate` | the auth revision at which the password was checked |
+//! | lease grant | `lease_grant` | that the proposer has applied its minimum TTL |
+//! | lease expiry | `lease_revoke`, as root | the term in which the lease expired |
+//! | grant a permission | `auth_role_grant_permission` | the members that run stele |
+//! | set or remove a quota | `auth_status`, which changes nothing | the command, and the members that run stele |
+//!
+//! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
+//! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`. Entries
+//! in etcd's format have no context, which is how the two are told apart.
+
+mod beside_etcd;
+mod decode;
+mod encode;
+mod error;
+mod fields;
+mod messages;
+#[cfg(test)]
+mod tests;
+mod txn;
+
+pub use beside_etcd::check_beside_etcd;
+pub use decode::{EntryDecoder, is_about_members, proposal_id};
+pub use encode::{encode, in_first_format};
+pub use error::EntryError;
+
+use crate::machine::command::Body;
+
+/// The deepest nesting of transactions in an entry. It is the limit of Go's protobuf library, which
+/// decodes 10,000 levels of messages. With default options etcd accepts a depth of 128.
+pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
+
+/// Whether the permissions for a command are checked when it is applied. etcd checks the others
+/// before it proposes them, and proposes some of them without a user.
+fn is_checked_at_apply(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::Put(_)
+            | Body::DeleteRange(_)
+            | Body::Txn(_)
+            | Body::LeaseRevoke(_)
+            | Body::AuthChange(_)
+            | Body::QuotaSet(_)
+            | Body::QuotaRemove(_)
+    )
+}

@@ -1,0 +1,159 @@
+//! Compares the snapshot files of a cluster's members.
+//!
+//! All replicated data is compared, in a form that does not depend on the program that wrote it.
+//! Three things are left out, because healthy members differ in them:
+//!
+//! - The remaining time of a lease. etcd stores it only from cluster version 3.6 on.
+//! - The buckets `meta` and `cluster`. They describe the file, and stele writes the files for
+//!   clients in the schema of etcd 3.7 at any cluster version.
+//! - The order of a role's permissions that begin at the same key.
+//!
+//! Files that were saved while clients wrote differ in their newest changes. The keys are therefore
+//! hashed at a revision that all files have. For the other data the caller must tell a lasting
+//! difference from a passing one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest as _, Sha256};
+
+use super::restore::{accounts, alarms, all_of, quotas};
+use super::schema::{self, Lease};
+use super::{ClusterRows, FileError, HashError, SnapshotFile, hash_kv};
+use crate::auth::table::has_no_password;
+use crate::proto::authpb::{Role, User};
+
+/// One item in which the files differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DifferingItem {
+    /// The item's name, such as `user alice`.
+    pub item: String,
+    /// Its value in each file, or `None` if the file lacks it.
+    pub values: Vec<Option<String>>,
+}
+
+/// The result of comparing files.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// The revision up to which the keys were compared. `None` if the files are compacted to
+    /// different revisions, in which case their hashes say nothing.
+    pub revision: Option<i64>,
+    /// Set if the hashes of the keys differ. This is never a passing difference.
+    pub keys: Option<DifferingItem>,
+    pub others: Vec<DifferingItem>,
+}
+
+pub fn compare(files: &[SnapshotFile]) -> Result<Comparison, HashError> {
+    let items: Vec<_> = files.iter().map(items).collect::<Result<_, _>>()?;
+    let names: BTreeSet<&String> = items.iter().flat_map(BTreeMap::keys).collect();
+    let others = names.into_iter().filter_map(|name| {
+        difference(
+            name,
+            items.iter().map(|items| items.get(name).cloned()).collect(),
+        )
+    });
+    let mut comparison = Comparison {
+        others: others.collect(),
+        ..Comparison::default()
+    };
+    let compacted: BTreeSet<i64> = files.iter().map(SnapshotFile::compacted_revision).collect();
+    if compacted.len() == 1
+        && let Some(revision) = files.iter().map(SnapshotFile::revision).min()
+    {
+        let hash = |file| hash_kv(file, revision).map(|found| Some(format!("hash {}", found.hash)));
+        let hashes = files.iter().map(hash).collect::<Result<_, _>>()?;
+        comparison.revision = Some(revision);
+        comparison.keys = difference(&format!("keys up to revision {revision}"), hashes);
+    }
+    Ok(comparison)
+}
+
+fn difference(item: &str, values: Vec<Option<String>>) -> Option<DifferingItem> {
+    let differs = values.iter().any(|value| *value != values[0]);
+    differs.then(|| DifferingItem {
+        item: item.to_owned(),
+        values,
+    })
+}
+
+/// Everything except the keys, as a map from each item's name to its value.
+fn items(file: &SnapshotFile) -> Result<BTreeMap<String, String>, FileError> {
+    let mut items = BTreeMap::new();
+    let mut add = |name: String, value: String| items.insert(name, value);
+    add("revision".into(), file.revision().to_string());
+    add(
+        "compacted revision".into(),
+        file.compacted_revision().to_string(),
+    );
+    for lease in all_of::<Lease>(file, schema::LEASE)? {
+        add(
+            format!("lease {:016x}", lease.id),
+            format!("TTL {}", lease.ttl_seconds),
+        );
+    }
+    for alarm in alarms(file)? {
+        add(
+            format!("alarm {} of member {:x}", alarm.alarm, alarm.member_id),
+            alarm.alarm().as_str_name().into(),
+        );
+    }
+    for quota in quotas(file)? {
+        let limits = format!("{} keys, {} bytes", quota.max_keys, quota.max_bytes);
+        add(format!("quota {}", quota.prefix.escape_ascii()), limits);
+    }
+    let accounts = accounts(file)?;
+    add("auth enabled".into(), accounts.is_enabled.to_string());
+    add("auth revision".into(), accounts.revision.to_string());
+    for user in &accounts.users {
+        add(
+            format!("user {}", user.name.escape_ascii()),
+            describe_user(user),
+        );
+    }
+    for role in &accounts.roles {
+        add(
+            format!("role {}", role.name.escape_ascii()),
+            describe_role(role),
+        );
+    }
+    let cluster = ClusterRows::read(file)?.cluster;
+    for mut member in cluster.members {
+        member.peer_ur_ls.sort();
+        member.client_ur_ls.sort();
+        let role = if member.is_learner {
+            "learner"
+        } else {
+            "voter"
+        };
+        let (name, peer, client) = (member.name, member.peer_ur_ls, member.client_ur_ls);
+        add(
+            format!("member {:x}", member.id),
+            format!("{role} {name:?}, peer URLs {peer:?}, client URLs {client:?}"),
+        );
+    }
+    for id in cluster.removed {
+        add(format!("removed member {id:x}"), "removed".into());
+    }
+    Ok(items)
+}
+
+/// Shows a digest in place of the password's hash, which should not end up in a terminal's log.
+fn describe_user(user: &User) -> String {
+    if has_no_password(user) {
+        return format!("roles {:?}, no password", user.roles);
+    }
+    let digest = format!("{:x}", Sha256::digest(&user.password));
+    format!("roles {:?}, password digest {}", user.roles, &digest[..16])
+}
+
+fn describe_role(role: &Role) -> String {
+    let mut permissions: Vec<String> = role
+        .key_permission
+        .iter()
+        .map(|each| {
+            let (key, end) = (each.key.escape_ascii(), each.range_end.escape_ascii());
+            format!("type {} from \"{key}\" to \"{end}\"", each.perm_type)
+        })
+        .collect();
+    permissions.sort();
+    format!("permissions [{}]", permissions.join(", "))
+}

@@ -1,0 +1,69 @@
+//! Runs in which some members behave like etcd.
+//!
+//! etcd itself cannot run on a simulated clock, so such a member is stele with the traits of etcd
+//! that its peers can see. It publishes no version of stele, which makes all members apply etcd's
+//! rules. It neither sends nor reads the fields that only raft-rs has, so elections and commits must
+//! work without them. `tests/mixed` and `tests/robustness` run real etcd.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::{Message, MessageType};
+use stele::machine::command::{MemberChange, MemberChangeKind as Kind};
+
+/// Half of the seeds have members of both kinds. Either kind is the majority in half of those.
+pub fn is_like_etcd(seed: u64, member_id: u64) -> bool {
+    seed & 2 != 0 && (member_id + (seed >> 2)).is_multiple_of(2)
+}
+
+/// Removes what etcd's raft does not know from a message to or from etcd.
+pub fn strip(message: &mut Message) {
+    use MessageType::{MsgAppend, MsgHeartbeat};
+    message.commit_term = 0;
+    if !matches!(message.msg_type, MsgAppend | MsgHeartbeat) {
+        message.commit = 0;
+    }
+}
+
+/// A model of the member list, which follows the log.
+#[derive(Debug, Default)]
+pub struct MemberList {
+    /// Whether each member is a learner.
+    members: BTreeMap<u64, bool>,
+    removed: BTreeSet<u64>,
+}
+
+impl MemberList {
+    pub fn of_founders(count: u64) -> MemberList {
+        MemberList {
+            members: (1..=count).map(|id| (id, false)).collect(),
+            removed: BTreeSet::new(),
+        }
+    }
+
+    /// Applies a change, unless the machine refuses it.
+    pub fn change(&mut self, change: &MemberChange) {
+        let id = change.member.as_ref().expect("always given").id;
+        let learners = self
+            .members
+            .values()
+            .filter(|is_learner| **is_learner)
+            .count();
+        let is_last_voter = self.members.len() - learners == 1;
+        match (change.kind(), self.members.get(&id)) {
+            _ if self.removed.contains(&id) => {}
+            (Kind::Add, None) | (Kind::Promote, Some(true)) => _ = self.members.insert(id, false),
+            (Kind::AddLearner, None) if learners < change.max_learners as usize => {
+                self.members.insert(id, true);
+            }
+            (Kind::Remove, Some(&is_learner)) if is_learner || !is_last_voter => {
+                self.members.remove(&id);
+                self.removed.insert(id);
+            }
+            _ => {}
+        }
+    }
+
+    pub fn are_among(&self, ids: &[u64]) -> bool {
+        self.members.keys().all(|id| ids.contains(id))
+    }
+}
