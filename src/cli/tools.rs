@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::client::{QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
+use super::client::{CheckTool, QuotaTool, RestoreRangeOptions, SaveOptions, TopOptions};
 use super::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure, check_exists};
 use super::health::HealthOptions;
 use super::inspect::{self, InspectOptions};
@@ -56,6 +56,9 @@ enum Tool {
     /// Limits the keys and bytes under a prefix
     #[command(subcommand)]
     Quota(QuotaTool),
+    /// Checks a running cluster
+    #[command(subcommand)]
+    Check(CheckTool),
     /// Frees the disk space of overwritten and deleted keys
     Defrag {
         /// A data directory that no server uses
@@ -169,6 +172,7 @@ impl Tools {
             Tool::RestoreRange(options) => options.run(),
             Tool::Top(options) => options.run(is_json(form?, "top")?),
             Tool::Quota(tool) => tool.run(is_json(form?, "quota")?),
+            Tool::Check(tool) => tool.run(),
             Tool::Defrag { data_dir } => defragment(&data_dir),
             Tool::Healthcheck(options) => options.run(),
             Tool::Completion { shell } => Ok(pages::completion(&Tools::command(), shell)),

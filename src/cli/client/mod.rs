@@ -1,6 +1,7 @@
 //! Connection and login for the tools that call a running stele or etcd. The options and
 //! environment variables are those of etcdctl.
 
+mod check;
 mod quota;
 mod restore_range;
 mod save;
@@ -13,6 +14,7 @@ use clap::{ArgAction, Args};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
+pub(super) use self::check::CheckTool;
 pub(super) use self::quota::{QuotaTool, quota_table};
 pub(super) use self::restore_range::RestoreRangeOptions;
 pub(super) use self::save::SaveOptions;
@@ -69,9 +71,35 @@ pub(super) struct ClientOptions {
 
 type Link = dial::Link<tonic::body::Body>;
 
+/// Opens connections that carry the user's token, if there is one.
+struct Connector {
+    dialer: Dialer,
+    headers: HeaderMap,
+}
+
+impl Connector {
+    /// Runs `work` on a new connection to `url`.
+    async fn with_link<T>(
+        &self,
+        url: &Url,
+        work: impl AsyncFnOnce(Link) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let dialed = self.dialer.dial(url, self.headers.clone()).await;
+        while_connected(dialed.map_err(|error| error.to_string())?, work).await
+    }
+}
+
 impl ClientOptions {
     /// Connects and runs `work`, within the command timeout.
     fn run<T>(&self, work: impl AsyncFnOnce(Link) -> Result<T, String>) -> Result<T, Failure> {
+        self.run_with_connector(async |link, _| work(link).await)
+    }
+
+    /// Like [`ClientOptions::run`], for work that connects to further members.
+    fn run_with_connector<T>(
+        &self,
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
+    ) -> Result<T, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -90,7 +118,7 @@ impl ClientOptions {
 
     async fn connected<T>(
         &self,
-        work: impl AsyncFnOnce(Link) -> Result<T, String>,
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
     ) -> Result<T, String> {
         let dialer = Dialer::new(dial::DialSettings {
             tls: self.tls(),
@@ -103,7 +131,7 @@ impl ClientOptions {
         for endpoint in &self.endpoints {
             let url = self.url(endpoint)?;
             match dialer.dial(&url, HeaderMap::new()).await {
-                Ok(dialed) => return self.logged_in(&dialer, &url, dialed, work).await,
+                Ok(dialed) => return self.logged_in(dialer, &url, dialed, work).await,
                 Err(error) => failure = error.to_string(),
             }
         }
@@ -113,13 +141,15 @@ impl ClientOptions {
     /// Logs in if a user is configured, then runs `work`.
     async fn logged_in<T>(
         &self,
-        dialer: &Dialer,
+        dialer: Dialer,
         url: &Url,
         dialed: (Link, dial::LinkDriver),
-        work: impl AsyncFnOnce(Link) -> Result<T, String>,
+        work: impl AsyncFnOnce(Link, &Connector) -> Result<T, String>,
     ) -> Result<T, String> {
+        let headers = HeaderMap::new();
+        let mut connector = Connector { dialer, headers };
         let Some((name, password)) = self.credentials()? else {
-            return while_connected(dialed, work).await;
+            return while_connected(dialed, async |link| work(link, &connector).await).await;
         };
         let request = AuthenticateRequest { name, password };
         let answer = while_connected(dialed, async |link| {
@@ -129,9 +159,12 @@ impl ClientOptions {
         let token = HeaderValue::try_from(answer.await?.into_inner().token);
         let token = token.map_err(|error| error.to_string())?;
         // Reconnect to send the token, because headers cannot be added to an open connection.
-        let headers = HeaderMap::from_iter([(HeaderName::from_static("token"), token)]);
-        let dialed = dialer.dial(url, headers).await;
-        while_connected(dialed.map_err(|error| error.to_string())?, work).await
+        connector
+            .headers
+            .insert(HeaderName::from_static("token"), token);
+        connector
+            .with_link(url, async |link| work(link, &connector).await)
+            .await
     }
 
     /// Returns the user name and password, if a user is configured.
@@ -174,8 +207,8 @@ async fn while_connected<T>(
     (link, connection): (Link, dial::LinkDriver),
     work: impl AsyncFnOnce(Link) -> Result<T, String>,
 ) -> Result<T, String> {
-    tokio::select! {
-        done = work(link) => done,
+    // The connection closes with its last link, so keep one until `work` is done.
+    tokio::select! { done = work(link.clone()) => done,
         ended = connection => Err(match ended {
             Ok(()) => "the server has closed the connection".to_owned(),
             Err(error) => error.to_string(),

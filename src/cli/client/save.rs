@@ -70,7 +70,7 @@ async fn save(link: Link, path: &Path) -> Result<String, String> {
         .mode(0o600)
         .open(&part)
         .map_err(|error| format!("could not open {} ({error})", part.display()))?;
-    let version = fetch(MaintenanceClient::new(link), file).await?;
+    let version = download(link, file, Some(ProgressBar::new())).await?;
     std::fs::rename(&part, path).map_err(|error| {
         format!(
             "could not rename {} to {} ({error})",
@@ -81,12 +81,19 @@ async fn save(link: Link, path: &Path) -> Result<String, String> {
     Ok(version)
 }
 
-async fn fetch(mut client: MaintenanceClient<Link>, file: File) -> Result<String, String> {
+/// Writes a snapshot to `file` and returns the server's version.
+pub(super) async fn download(
+    link: Link,
+    file: File,
+    mut progress: Option<ProgressBar>,
+) -> Result<String, String> {
     let write_error = |error: io::Error| format!("could not write snapshot: {error}");
-    let answer = client.snapshot(SnapshotRequest {}).await;
+    let answer = MaintenanceClient::new(link)
+        .snapshot(SnapshotRequest {})
+        .await;
     let mut pieces = answer.map_err(status_text)?.into_inner();
     let mut file = BufWriter::with_capacity(1 << 20, file);
-    let mut progress = ProgressBar::new();
+
     let (mut hasher, mut version) = (Sha256::new(), String::new());
     let (mut last, mut saved_bytes) = (bytes::Bytes::new(), 0);
     while let Some(piece) = pieces.message().await.map_err(status_text)? {
@@ -95,9 +102,11 @@ async fn fetch(mut client: MaintenanceClient<Link>, file: File) -> Result<String
         file.write_all(&piece.blob).map_err(write_error)?;
         saved_bytes += piece.blob.len() as u64;
         let total_bytes = saved_bytes + piece.remaining_bytes;
-        progress.show(saved_bytes as f64 / total_bytes.max(1) as f64, || {
-            format!("of {} MB", total_bytes / 1_000_000)
-        });
+        if let Some(progress) = &mut progress {
+            progress.show(saved_bytes as f64 / total_bytes.max(1) as f64, || {
+                format!("of {} MB", total_bytes / 1_000_000)
+            });
+        }
         version = piece.version;
         last = piece.blob;
     }

@@ -1,0 +1,173 @@
+//! `check cluster`: compares all replicated data of all members, whether they run stele or etcd.
+//!
+//! It downloads a snapshot from each member, which is the one call that shows all data and that
+//! learners answer too. While clients write, the snapshots are taken at slightly different moments.
+//! So a difference counts only if the next round of snapshots shows the same one.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use futures_util::future::try_join_all;
+
+use super::save::download;
+use super::{ClientOptions, Connector, Link, status_text};
+use crate::cli::failure::{EXIT_ERROR, Failure};
+use crate::http::Url;
+use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
+use crate::proto::client::etcdserverpb::{Member, MemberListRequest};
+use crate::snapshot::{Comparison, DifferingItem, SnapshotFile, compare};
+
+/// Limit on rounds. A further round is needed only if a compaction fell between two snapshots.
+const MAX_ROUNDS: usize = 5;
+
+/// The pause between rounds, in which a member that lags a little catches up.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Limit on the differences that are printed.
+const MAX_SHOWN: usize = 20;
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum CheckTool {
+    /// Compares the keys, leases, users, alarms and member lists of all members
+    ///
+    /// Downloads a snapshot from each member into TMPDIR. Exits with 1 if the members differ.
+    Cluster(CheckOptions),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct CheckOptions {
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+impl CheckTool {
+    /// Returns the text to print if the members have the same data.
+    pub(in crate::cli) fn run(&self) -> Result<String, Failure> {
+        let CheckTool::Cluster(CheckOptions { client }) = self;
+        let (members, outcome) = client.run_with_connector(async |link, connector| {
+            let members = list_members(link).await?;
+            let outcome = compare_in_rounds(client, connector, &members).await?;
+            Ok((members, outcome))
+        })?;
+        match outcome {
+            Ok(revision) => Ok(format!(
+                "the {} members have the same data at revision {revision}\n",
+                members.len()
+            )),
+            Err(differences) => Err(Failure::new(EXIT_ERROR, report(&members, &differences))),
+        }
+    }
+}
+
+async fn list_members(link: Link) -> Result<Vec<Member>, String> {
+    let request = MemberListRequest { linearizable: true };
+    let response = ClusterClient::new(link).member_list(request).await;
+    Ok(response.map_err(status_text)?.into_inner().members)
+}
+
+/// Returns the revision at which the members agree, or their lasting differences.
+async fn compare_in_rounds(
+    client: &ClientOptions,
+    connector: &Connector,
+    members: &[Member],
+) -> Result<Result<i64, Vec<DifferingItem>>, String> {
+    let dir = tempfile::tempdir()
+        .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let mut earlier: Option<Vec<DifferingItem>> = None;
+    for _ in 0..MAX_ROUNDS {
+        let files = members.iter().map(|member| async {
+            let file = snapshot_of(client, connector, member, dir.path()).await;
+            file.map_err(|error| format!("no snapshot of member {}: {error}", name(member)))
+        });
+        let files = try_join_all(files).await?;
+        // Reading the files takes long, and the connection's keep-alive pings must go on.
+        let comparing = tokio::task::spawn_blocking(move || compare(&files));
+        let comparison = comparing.await.map_err(|error| error.to_string())?;
+        let Comparison {
+            revision,
+            keys,
+            others,
+        } = comparison.map_err(|error| error.to_string())?;
+        let is_settled = earlier.is_some() || others.is_empty();
+        let is_lasting = |each: &&DifferingItem| {
+            earlier
+                .as_ref()
+                .is_some_and(|earlier| earlier.contains(each))
+        };
+        let lasting: Vec<_> = keys
+            .iter()
+            .chain(others.iter().filter(is_lasting))
+            .cloned()
+            .collect();
+        match revision {
+            _ if is_settled && !lasting.is_empty() => return Ok(Err(lasting)),
+            Some(revision) if is_settled => return Ok(Ok(revision)),
+            _ => earlier = Some(others),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Err("the keys were not compared, because compactions fell between the members' snapshots; try again".to_owned())
+}
+
+async fn snapshot_of(
+    client: &ClientOptions,
+    connector: &Connector,
+    member: &Member,
+    dir: &Path,
+) -> Result<SnapshotFile, String> {
+    let path = dir.join(format!("{:x}", member.id));
+    let mut outcome = Err("it has not started yet".to_owned());
+    for url in &member.client_ur_ls {
+        outcome = save(connector, &client.url(url)?, &path).await;
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome?;
+    // Other downloads go on meanwhile.
+    let opening = tokio::task::spawn_blocking(move || SnapshotFile::open(&path, true));
+    let opened = opening.await.map_err(|error| error.to_string())?;
+    opened.map_err(|error| error.to_string())
+}
+
+async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<(), String> {
+    let attempt = async || {
+        let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let saving = async |link| download(link, file, None).await.map(drop);
+        connector.with_link(url, saving).await
+    };
+    match attempt().await {
+        // The login went through another member, and etcd does not wait until it has applied it.
+        Err(error) if error.ends_with("invalid auth token") => {
+            tokio::time::sleep(2 * PAUSE).await;
+            attempt().await
+        }
+        outcome => outcome,
+    }
+}
+
+fn name(member: &Member) -> String {
+    format!("{:x} ({})", member.id, member.name)
+}
+
+fn report(members: &[Member], differences: &[DifferingItem]) -> String {
+    let mut text = "the members' data differ".to_owned();
+    for difference in differences.iter().take(MAX_SHOWN) {
+        write!(text, "\n{}", difference.item).expect("a string grows");
+        for (member, value) in members.iter().zip(&difference.values) {
+            let value = value.as_deref().unwrap_or("missing");
+            write!(text, "\n  {}: {value}", name(member)).expect("a string grows");
+        }
+    }
+    if let Some(more) = differences
+        .len()
+        .checked_sub(MAX_SHOWN)
+        .filter(|more| *more > 0)
+    {
+        write!(text, "\nand {more} more").expect("a string grows");
+    }
+    text
+}
