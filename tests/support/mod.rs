@@ -3,12 +3,15 @@
 //! Each program includes this folder as a module and uses only a part of it.
 #![allow(dead_code)]
 
+pub mod agreement;
 pub mod client;
 pub mod history;
+pub mod mixed;
 pub mod operation;
 pub mod ports;
 pub mod process;
 pub mod read_back;
 pub mod requests;
+pub mod rpc;
 pub mod settings;
 pub mod web;

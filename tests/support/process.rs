@@ -67,6 +67,7 @@ pub struct Settings {
     pub environment: Vec<(String, String)>,
     pub working_dir: Option<PathBuf>,
     log_level: &'static str,
+    peer_scheme: &'static str,
     /// `None` starts a single-member cluster.
     pub membership: Option<Membership>,
     /// The parent of the server's directory. The default is the system's temporary directory.
@@ -87,23 +88,14 @@ pub struct Membership {
 }
 
 impl Settings {
-    /// `STELE_CACHE_BYTES` and `STELE_LARGE_VALUE_BYTES` set the flags of the same names.
     pub fn new(program: Program) -> Settings {
-        let argument = |variable, option| {
-            let value: String = setting(variable, String::new());
-            let is_ours = matches!(program, Program::Stele | Program::FormerStele);
-            (is_ours && !value.is_empty()).then(|| format!("--{option}={value}"))
-        };
-        let arguments = [
-            argument("STELE_CACHE_BYTES", "stele-cache-bytes"),
-            argument("STELE_LARGE_VALUE_BYTES", "stele-large-value-bytes"),
-        ];
         Settings {
             program,
-            arguments: arguments.into_iter().flatten().collect(),
+            arguments: Vec::new(),
             environment: Vec::new(),
             working_dir: None,
             log_level: "warn",
+            peer_scheme: "http",
             membership: None,
             parent: None,
             patience: PATIENCE,
@@ -151,10 +143,42 @@ impl Settings {
         self
     }
 
+    /// Makes the peer URL an https URL. The caller adds the flags for the certificates.
+    #[must_use]
+    pub fn peer_tls(mut self) -> Settings {
+        self.peer_scheme = "https";
+        self
+    }
+
     #[must_use]
     pub fn variable(mut self, name: &str, value: &str) -> Settings {
         self.environment.push((name.to_owned(), value.to_owned()));
         self
+    }
+
+    /// The additional flags, as the current program takes them. For stele, `STELE_CACHE_BYTES` and
+    /// `STELE_LARGE_VALUE_BYTES` set the flags of the same names.
+    fn flags(&self) -> Vec<String> {
+        let from_variable = |(variable, option)| {
+            let value: String = setting(variable, String::new());
+            let is_ours = matches!(self.program, Program::Stele | Program::FormerStele);
+            (is_ours && !value.is_empty()).then(|| format!("--{option}={value}"))
+        };
+        let spelled = |argument: &String| {
+            let is_experimental = self.program == Program::Etcd
+                && argument.starts_with("--snapshot-catchup-entries")
+                && etcd_minor_version() < 6;
+            match is_experimental {
+                true => argument.replacen("--", "--experimental-", 1),
+                false => argument.clone(),
+            }
+        };
+        let variables = [
+            ("STELE_CACHE_BYTES", "stele-cache-bytes"),
+            ("STELE_LARGE_VALUE_BYTES", "stele-large-value-bytes"),
+        ];
+        let ours = variables.into_iter().filter_map(from_variable);
+        ours.chain(self.arguments.iter().map(spelled)).collect()
     }
 }
 
@@ -266,7 +290,7 @@ impl Server {
         }
         let child = command
             .args(self.arguments())
-            .args(&self.settings.arguments)
+            .args(self.settings.flags())
             .envs(self.settings.environment.clone())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a file handle can be copied"))
@@ -447,7 +471,13 @@ impl Server {
     }
 
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        let scheme = self.settings.peer_scheme;
+        format!("{scheme}://127.0.0.1:{}", self.peer_port)
+    }
+
+    /// Chooses another peer port for the next start.
+    pub fn change_peer_port(&mut self) {
+        self.peer_port = free_port();
     }
 
     pub fn channel(&self) -> Channel {
@@ -479,6 +509,14 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// The minor version of the real etcd, such as 7 for 3.7.3.
+fn etcd_minor_version() -> u32 {
+    let output = Command::new(Program::Etcd.path()).arg("--version").output();
+    let text = String::from_utf8(output.expect("etcd can be run").stdout).unwrap();
+    let minor = text.split('.').nth(1).and_then(|minor| minor.parse().ok());
+    minor.unwrap_or_else(|| panic!("no version in {text:?}"))
 }
 
 fn is_collision(log: &str) -> bool {

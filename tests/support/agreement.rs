@@ -1,0 +1,147 @@
+//! Checks that the members of a cluster have the same replicated state.
+//!
+//! There are two checks. One asks each voter through the client API, and shares no code with stele.
+//! The other is `stele check cluster`, which compares the members' snapshots. Clients must not
+//! write meanwhile. Leases may still expire and members may compact, so a difference counts only
+//! if the state did not change during the comparison.
+
+use std::process::{Command, Output};
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use stele::proto::client::authpb::Permission;
+use stele::proto::client::etcdserverpb::{
+    AlarmRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest,
+    AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, Member, MemberListRequest,
+};
+
+use super::process::Program;
+use super::rpc::{Client, PASSWORD, PATIENCE, PAUSE, ROOT};
+
+/// One member's state, as clients see it.
+#[derive(Debug, PartialEq)]
+struct View {
+    revision: i64,
+    compact_revision: i64,
+    hash: u32,
+    leases: Vec<i64>,
+    /// Pairs of member id and alarm type.
+    alarms: Vec<(u64, i32)>,
+    members: Vec<Member>,
+    is_auth_enabled: bool,
+    auth_revision: u64,
+    users: Vec<(String, Vec<String>)>,
+    roles: Vec<(String, Vec<Permission>)>,
+}
+
+/// Compares the voters with these client URLs, then all members. If auth is on, root's password
+/// must be [`PASSWORD`].
+pub async fn compare(urls: &[String]) -> Result<()> {
+    let mut clients = Vec::new();
+    for url in urls {
+        let client = Client::new(url).log_in(ROOT).await;
+        clients.push(client.with_context(|| format!("login at {url}"))?);
+    }
+    let has_auth = clients[0].token.is_some();
+    let started = Instant::now();
+    let mut before = views(&clients).await?;
+    loop {
+        let verdict = match before.iter().all(|view| *view == before[0]) {
+            true => check_snapshots(urls, has_auth).await,
+            false => Err(anyhow::anyhow!("{urls:?} differ:\n{}", lines(&before))),
+        };
+        let Err(difference) = verdict else {
+            return Ok(());
+        };
+        let after = views(&clients).await?;
+        if after == before {
+            return Err(difference);
+        }
+        if started.elapsed() > PATIENCE {
+            bail!("the state keeps changing; the last comparison: {difference}");
+        }
+        before = after;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Runs a command of stele, such as `check cluster`, against the members with these client URLs.
+pub async fn run_stele(words: &str, urls: &[String], has_auth: bool) -> Output {
+    let mut command = Command::new(Program::Stele.path());
+    command.args(words.split(' '));
+    command.arg(format!("--endpoints={}", urls.join(",")));
+    if has_auth {
+        command.args(["--user", &format!("{ROOT}:{PASSWORD}")]);
+    }
+    let output = tokio::task::spawn_blocking(move || command.output()).await;
+    output.unwrap().expect("stele can be run")
+}
+
+/// All that a command has printed.
+pub fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+async fn check_snapshots(urls: &[String], has_auth: bool) -> Result<()> {
+    let output = run_stele("check cluster", urls, has_auth).await;
+    let (status, text) = (output.status, printed(&output));
+    ensure!(status.success(), "stele check cluster: {status}\n{text}");
+    Ok(())
+}
+
+fn lines(views: &[View]) -> String {
+    let lines: Vec<String> = views.iter().map(|view| format!("{view:?}")).collect();
+    lines.join("\n")
+}
+
+async fn views(clients: &[Client]) -> Result<Vec<View>> {
+    let mut views = Vec::new();
+    for (number, client) in clients.iter().enumerate() {
+        let view = view(client).await;
+        views.push(view.with_context(|| format!("reading the state of voter {number}"))?);
+    }
+    Ok(views)
+}
+
+async fn view(client: &Client) -> Result<View> {
+    // The linearizable list brings the member up to date. Unlike a range, it works under any alarm.
+    let list = MemberListRequest { linearizable: true };
+    let members = client.insist(list).await?.members;
+    // For revision 0, etcd never answers from its cache of hashes (MNT-23).
+    let hash = client.insist(HashKvRequest { revision: 0 }).await?;
+    let leases = client.insist(LeaseLeasesRequest {}).await?.leases;
+    let alarms = client.insist(AlarmRequest::default()).await?.alarms;
+    let auth = client.insist(AuthStatusRequest {}).await?;
+    let mut view = View {
+        // etcd 3.5 has no hash_revision.
+        revision: match hash.hash_revision {
+            0 => hash.header.context("HashKV has no header")?.revision,
+            revision => revision,
+        },
+        compact_revision: hash.compact_revision,
+        hash: hash.hash,
+        leases: leases.iter().map(|lease| lease.id).collect(),
+        alarms: alarms.iter().map(|it| (it.member_id, it.alarm)).collect(),
+        members,
+        is_auth_enabled: auth.enabled,
+        auth_revision: auth.auth_revision,
+        users: Vec::new(),
+        roles: Vec::new(),
+    };
+    view.leases.sort_unstable();
+    view.alarms.sort_unstable();
+    for name in client.insist(AuthUserListRequest {}).await?.users {
+        let request = AuthUserGetRequest { name: name.clone() };
+        view.users.push((name, client.insist(request).await?.roles));
+    }
+    for role in client.insist(AuthRoleListRequest {}).await?.roles {
+        let request = AuthRoleGetRequest { role: role.clone() };
+        let mut permissions = client.insist(request).await?.perm;
+        // Since 3.6, the role root shows a made-up permission instead of the stored ones (AUT-21).
+        if role == ROOT {
+            permissions.clear();
+        }
+        view.roles.push((role, permissions));
+    }
+    Ok(view)
+}
