@@ -1,0 +1,95 @@
+//! Tests that different data in one member is found.
+//!
+//! The data is changed in the database file of a stopped etcd learner, which has no checksums. The
+//! learner then runs as etcd, or stele imports its directory.
+
+use stele::proto::client::authpb::permission::Type::Read;
+use stele::proto::client::etcdserverpb::AlarmRequest;
+
+use crate::accounts::{add_user, permission_request};
+use crate::hasty_settings;
+use crate::membership::assert_writes_are_read;
+use crate::support::agreement::{printed, run_stele};
+use crate::support::mixed::Cluster;
+use crate::support::process::Program::{self, Etcd, Stele};
+use crate::support::requests::put_request;
+
+/// Each of these occurs once in the cluster's state.
+const VALUE: &str = "the value of a key";
+const PERMITTED: &str = "the key of a permission";
+
+const LEARNER: usize = 2;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn a_learner_with_different_keys_stops_for_good() {
+    let mut cluster = with_changed_learner(Etcd, VALUE).await;
+    let learner = &mut cluster.servers[LEARNER];
+    learner.settings_mut().program = Stele;
+    for start in ["first", "second"] {
+        std::fs::write(learner.log_path(), "").unwrap();
+        learner.spawn();
+        let status = learner.wait_for_exit().await;
+        let status = status.unwrap_or_else(|| panic!("it runs on after its {start} start"));
+        assert!(status.code().is_some_and(|code| code != 0), "{status}");
+        assert!(learner.data_dir().join("member/snap/diverged").exists());
+        let log = learner.log_tail().to_lowercase();
+        assert!(log.contains("differ") || log.contains("diverged"), "{log}");
+    }
+    assert_writes_are_read(&cluster).await;
+    let alarms = cluster.root(0).await.must(AlarmRequest::default()).await;
+    assert_eq!(alarms.alarms, []);
+    cluster.remove(LEARNER, 0).await;
+    cluster.assert_agreement().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn the_check_finds_a_different_key() {
+    let cluster = with_changed_learner(Stele, VALUE).await;
+    assert_check_fails(cluster, Etcd, "key").await;
+}
+
+/// HashKV does not cover roles, so the learner of stele keeps running.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn the_check_finds_a_different_role() {
+    let cluster = with_changed_learner(Stele, PERMITTED).await;
+    assert_check_fails(cluster, Stele, "role").await;
+}
+
+/// Starts the learner as `program`. The output of the check must contain `word`.
+async fn assert_check_fails(mut cluster: Cluster, program: Program, word: &str) {
+    cluster.servers[LEARNER].settings_mut().program = program;
+    cluster.servers[LEARNER].spawn();
+    cluster.wait_until_serving(LEARNER).await;
+    let output = run_stele("check cluster", &cluster.urls()[..1], false).await;
+    let text = printed(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.to_lowercase().contains(word), "{text}");
+}
+
+/// Starts the voters etcd and `second`, and a learner. Stops the learner, and changes `text` to
+/// upper case in its database.
+async fn with_changed_learner(second: Program, text: &str) -> Cluster {
+    let mut cluster = Cluster::start(&[Etcd, second], hasty_settings()).await;
+    let root = cluster.root(0).await;
+    root.must(put_request(&"a".into(), &VALUE.into(), 0)).await;
+    add_user(&root, "ann").await;
+    let permission = permission_request("ann", Read, PERMITTED, "");
+    root.must(permission).await;
+    assert_eq!(cluster.reserve(), LEARNER);
+    cluster.join(LEARNER, Etcd, 0).await;
+    cluster.assert_agreement().await;
+    cluster.servers[LEARNER].stop().await;
+
+    let path = cluster.servers[LEARNER].data_dir().join("member/snap/db");
+    let mut database = std::fs::read(&path).unwrap();
+    let places: Vec<usize> = memchr::memmem::find_iter(&database, text).collect();
+    assert!(!places.is_empty(), "{text:?} is not in the database");
+    for place in places {
+        database[place..place + text.len()].make_ascii_uppercase();
+    }
+    std::fs::write(&path, database).unwrap();
+    cluster
+}

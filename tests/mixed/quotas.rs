@@ -1,0 +1,82 @@
+//! Tests that quotas, which etcd does not know, and members of etcd exclude each other.
+
+use std::process::Output;
+
+use crate::hasty_settings;
+use crate::membership::assert_writes_are_read;
+use crate::support::agreement::{printed, run_stele};
+use crate::support::mixed::{Cluster, Wait};
+use crate::support::process::Program::{Etcd, Stele};
+
+const REFUSAL: &str = "not every member supports quotas";
+
+const SET: &str = "quota set /a/ --keys 2";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn quotas_wait_until_no_etcd_is_left() {
+    let mut cluster = Cluster::start(&[Stele, Stele, Etcd], hasty_settings()).await;
+    for leader in [2, 1, 0] {
+        cluster.lead(leader).await;
+        assert_refused(&run(&cluster, SET).await);
+    }
+    cluster.assert_agreement().await;
+    cluster.remove(2, 0).await;
+    cluster.servers[2].kill();
+    run_until_it_succeeds(&cluster, SET).await;
+    run_until_it_succeeds(&cluster, "quota remove /a/").await;
+
+    // A learner applies the log too, so it counts like a voter.
+    cluster.join(2, Etcd, 0).await;
+    assert_refused(&run(&cluster, SET).await);
+    cluster.promote(2, 0).await;
+    cluster.assert_agreement().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn etcd_cannot_join_while_there_are_quotas() {
+    let mut cluster = Cluster::start(&[Stele, Stele], hasty_settings()).await;
+    run_until_it_succeeds(&cluster, SET).await;
+    let learner = cluster.reserve();
+    cluster.add_learner(learner, 0).await;
+    cluster.spawn_learner(learner, Etcd);
+    // Without quotas, etcd joins within a second or two.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    assert!(!cluster.serves(learner).await, "etcd has joined");
+    let log = std::fs::read_to_string(cluster.servers[learner].log_path()).unwrap();
+    assert!(!log.contains("panic"), "etcd got an unknown entry:\n{log}");
+    assert_writes_are_read(&cluster).await;
+
+    cluster.servers[learner].kill();
+    cluster.remove(learner, 0).await;
+    run_until_it_succeeds(&cluster, "quota remove /a/").await;
+    cluster.join(learner, Etcd, 0).await;
+    cluster.promote(learner, 0).await;
+    cluster.assert_agreement().await;
+}
+
+/// Runs a command against member 0.
+async fn run(cluster: &Cluster, words: &str) -> Output {
+    run_stele(words, &cluster.urls()[..1], false).await
+}
+
+/// The members may need a moment to learn that all of them are stele.
+async fn run_until_it_succeeds(cluster: &Cluster, words: &str) {
+    let wait = Wait::until("quotas can be changed");
+    loop {
+        let output = run(cluster, words).await;
+        if output.status.success() {
+            return;
+        }
+        assert_refused(&output);
+        wait.again(words).await;
+    }
+}
+
+#[track_caller]
+fn assert_refused(output: &Output) {
+    let text = printed(output);
+    let is_refused = !output.status.success() && text.contains(REFUSAL);
+    assert!(is_refused, "{}: {text}", output.status);
+}

@@ -1,0 +1,116 @@
+//! Turns a cluster of etcd into one of stele under load, one member at a time, and back.
+
+use crate::load::Load;
+use crate::support::mixed::Cluster;
+use crate::support::process::Program::{self, Etcd, Stele};
+use crate::support::process::Settings;
+use crate::support::settings::{is_set, setting};
+use crate::support::web::fetch;
+use crate::{hasty_settings, settings, with_short_log};
+
+const MEMBERS: usize = 3;
+
+/// More than a short log keeps, so that the first new member needs a snapshot if the log is short.
+const WRITES_BEFORE: usize = 200;
+
+/// Members join by log if their leader allows it: etcd 3.5 does, but later releases drop their
+/// first entry after a hundred more. The log outlasts only a few rounds, because replaying all of
+/// it would make each round slower than the one before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn members_are_replaced_with_a_long_log() {
+    let settings = chosen_settings().argument("--snapshot-count=20000");
+    replace_all(settings.argument("--snapshot-catchup-entries=20000"), false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn members_are_replaced_with_a_short_log() {
+    replace_all(with_short_log(chosen_settings()), true).await;
+}
+
+/// stele starts on the data directory of a follower, of a killed follower and of the leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn members_are_imported_in_place() {
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings()).await;
+    cluster.lead(2).await;
+    let mut load = Load::start(&cluster).await;
+    for number in 0..MEMBERS {
+        load.wait_for_writes(WRITES_BEFORE).await;
+        let server = &mut cluster.servers[number];
+        match number {
+            1 => server.kill(),
+            _ => server.stop().await,
+        }
+        server.settings_mut().program = Stele;
+        server.restart().await;
+        let step = format!("member {number} is imported");
+        load.check(&mut cluster, &step).await;
+    }
+    load.finish(&mut cluster).await;
+}
+
+fn chosen_settings() -> Settings {
+    match is_set("STELE_MIXED_HASTY") {
+        true => hasty_settings(),
+        false => settings(),
+    }
+}
+
+async fn replace_all(settings: Settings, has_short_log: bool) {
+    let rounds: usize = setting("STELE_MIXED_ROUNDS", 1);
+    let label = if has_short_log { "short" } else { "long" };
+    let mut cluster = Cluster::start(&[Etcd; MEMBERS], settings).await;
+    let mut load = Load::start(&cluster).await;
+    load.wait_for_writes(WRITES_BEFORE).await;
+    for round in 1..=rounds {
+        for program in [Stele, Etcd] {
+            for number in 0..MEMBERS {
+                // When the second member is replaced, the others differ in kind. They lead in turn.
+                let leader = (number + 1 + (round + usize::from(has_short_log)) % 2) % MEMBERS;
+                let got_snapshot = replace(&mut cluster, number, program, leader).await;
+                if has_short_log && (round, program, number) == (1, Stele, 0) {
+                    assert!(got_snapshot, "stele joined by log");
+                }
+                let way = if got_snapshot { "snapshot" } else { "log" };
+                let leader = cluster.servers[leader].program();
+                let step = format!(
+                    "{label} log, round {round}: {program:?} {number} joined {leader:?} by {way}"
+                );
+                load.check(&mut cluster, &step).await;
+            }
+        }
+    }
+    load.finish(&mut cluster).await;
+}
+
+/// Replaces a member on the same addresses. Returns whether the new member got a snapshot.
+async fn replace(cluster: &mut Cluster, number: usize, program: Program, leader: usize) -> bool {
+    let mut voters = cluster.voters().into_iter();
+    let follower = voters.find(|other| ![number, leader].contains(other));
+    let follower = follower.expect("there is a third member");
+    cluster.lead(leader).await;
+    cluster.remove(number, follower).await;
+    // As under systemd, the member may have stopped by itself already.
+    cluster.servers[number].terminate().await;
+    cluster.join(number, program, follower).await;
+    // Early releases of etcd 3.5 cannot forward a promotion while auth is on.
+    cluster.promote(number, leader).await;
+    has_got_snapshot(cluster, number).await
+}
+
+/// Whether the metrics of any voter show that it has sent a snapshot to this member.
+pub async fn has_got_snapshot(cluster: &Cluster, number: usize) -> bool {
+    let id = cluster.id(number, &cluster.root(number).await).await;
+    let name = format!("etcd_network_snapshot_send_success{{To=\"{id:x}\"}} ");
+    for voter in cluster.voters() {
+        let address = cluster.servers[voter].address();
+        let (_, metrics) = fetch(&address, "GET", "/metrics").await.unwrap();
+        let mut counts = metrics.lines().filter_map(|line| line.strip_prefix(&name));
+        if counts.any(|count| count != "0") {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,58 @@
+//! Keeps a cluster mixed under load, while members of both kinds lead in turn.
+
+use std::time::{Duration, Instant};
+
+use stele::proto::client::etcdserverpb::StatusRequest;
+
+use crate::load::Load;
+use crate::load::leases::Lease;
+use crate::support::mixed::Cluster;
+use crate::support::process::Program::{Etcd, Stele};
+use crate::support::rpc::PATIENCE;
+use crate::support::settings::setting;
+
+/// Each new leader extends all leases. A turn is long enough for the load's leases to expire
+/// anyway.
+const TURN: Duration = Duration::from_secs(5);
+
+/// Neither kind has a majority of the four members, so each commit needs both.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd: make mixed"]
+async fn both_kinds_lead_in_turn() {
+    let length = Duration::from_secs(setting("STELE_MIXED_SECONDS", 15));
+    let programs = [Etcd, Stele, Etcd, Stele];
+    let mut cluster = Cluster::start(&programs, crate::settings()).await;
+    let mut load = Load::start(&cluster).await;
+    let started = Instant::now();
+    for turn in 0.. {
+        if turn >= 2 && started.elapsed() >= length {
+            break;
+        }
+        let leader = turn % programs.len();
+        tokio::join!(expire_under(&cluster, leader), tokio::time::sleep(TURN));
+        let step = format!("{:.0?}: {:?} led", started.elapsed(), programs[leader]);
+        load.check(&mut cluster, &step).await;
+    }
+    load.finish(&mut cluster).await;
+}
+
+/// Makes a member the leader, abandons a lease, and waits until that leader has revoked it.
+pub async fn expire_under(cluster: &Cluster, leader: usize) {
+    let root = cluster.root(leader).await;
+    let id = cluster.id(leader, &root).await;
+    let expiry = async {
+        loop {
+            cluster.lead(leader).await;
+            let before = root.must(StatusRequest {}).await;
+            let lease = Lease::grant(&cluster.urls(), leader + 1).await.unwrap();
+            lease.expire().await.unwrap();
+            let after = root.must(StatusRequest {}).await;
+            // On a busy machine there may have been an election.
+            if (before.leader, before.raft_term) == (id, after.raft_term) {
+                return;
+            }
+        }
+    };
+    let expired = tokio::time::timeout(PATIENCE, expiry).await;
+    assert!(expired.is_ok(), "no lease expires under member {leader}");
+}
