@@ -4,6 +4,7 @@
 //! A seed determines all requests ([`generate`]). Both servers start empty. Every response, error
 //! code and error text is compared ([`compare`]), and watch events are compared at sync points
 //! ([`watches`]). A difference fails the test if etcd repeats its response ([`doubt`]).
+//! [`mixed`] instead sends the requests to one cluster with members of both kinds.
 //! `make differential` runs these tests.
 //!
 //! | variable | meaning | default |
@@ -15,6 +16,7 @@
 //! | STELE_DIFF_FIRST | the first seed | from the clock |
 //! | STELE_DIFF_JOBS | seeds that run concurrently | 2 |
 //! | STELE_DIFF_MEMBERS | members in the subject's cluster; the reference has one | 1 |
+//! | STELE_DIFF_CLIENTS | concurrent clients of a mixed cluster | 24 |
 //! | STELE_DIFF_GATEWAY | use the JSON gateways of both servers | unset: gRPC |
 //! | STELE_DIFF_SUBJECT | `etcd` compares etcd with itself, to test the harness | `stele` |
 
@@ -26,6 +28,7 @@ mod compare;
 mod doubt;
 mod gateway;
 mod generate;
+mod mixed;
 mod outcome;
 mod report;
 mod request;
@@ -67,6 +70,16 @@ async fn random_requests_get_the_same_answers() {
 #[ignore = "needs real etcd; `make differential` runs it"]
 async fn random_accounts_get_the_same_answers() {
     run_all(|chosen, seed| accounts::run(seed, chosen.requests_per_seed, chosen.subject)).await;
+}
+
+/// The seeds run one after another, because one cluster keeps a small machine busy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs real etcd; `make differential` runs it"]
+async fn members_of_a_mixed_cluster_keep_the_same_state() {
+    let chosen = Options::read();
+    for seed in chosen.first_seed..chosen.first_seed + chosen.seeds {
+        mixed::run(seed, chosen.requests_per_seed).await;
+    }
 }
 
 /// The settings from the environment.

@@ -27,12 +27,12 @@ use super::request::AccountRequest as Account;
 use crate::generate::Generator;
 use crate::outcome::Outcome;
 use crate::request::Request;
+use crate::support::rpc::{PASSWORD, ROOT};
 use crate::support::settings::pick;
 
-const ROOT: &str = "root";
 const USERS: [&str; 6] = [ROOT, "ann", "ben", "cid", "", "Zoë"];
 const ROLES: [&str; 5] = [ROOT, "r", "s", "t", ""];
-const PASSWORDS: [&str; 3] = ["secret", "other", ""];
+const PASSWORDS: [&str; 3] = [PASSWORD, "other", ""];
 
 /// The ranges that can be granted. No two start at the same key.
 const RANGES: [(&str, &str); 10] = [
@@ -81,9 +81,13 @@ impl Accounts {
         }
     }
 
+    /// The latest login of root.
+    pub fn root(&self) -> Option<&Login> {
+        self.logins.iter().rfind(|caller| caller.user == ROOT)
+    }
+
     pub fn next(&mut self) -> (Option<Login>, Request) {
-        let root = self.logins.iter().rfind(|caller| caller.user == ROOT);
-        let root = root.cloned();
+        let root = self.root().cloned();
         if let Some(request) = self.due.pop_front() {
             return (root, request);
         }

@@ -11,9 +11,10 @@ use std::collections::VecDeque;
 
 use rand::Rng as _;
 
+pub use self::generate::Accounts;
 pub use self::request::AccountRequest;
 
-use self::generate::{Accounts, Login};
+use self::generate::Login;
 use crate::call::Answer;
 use crate::compare::{Verdict, compare};
 use crate::doubt::{Cause, Doubt, Ledger, certain};
@@ -28,6 +29,9 @@ use crate::support::settings::random;
 
 /// The mean number of requests between restarts of both servers.
 const RESTARTS: u32 = 1_500;
+
+/// Cheap password hashes, and a token TTL that outlasts the run.
+pub const FLAGS: [&str; 2] = ["--bcrypt-cost=4", "--auth-token-ttl=1000000"];
 
 /// Runs a seed, and repeats it if etcd may be at fault (see [`crate::doubt`]).
 pub async fn run(seed: u64, requests: u64, subject: Program) -> Result<String, Box<Difference>> {
@@ -46,9 +50,7 @@ async fn run_once(
     doubt: Option<Doubt>,
 ) -> Result<(String, bool), Box<Difference>> {
     let ledger = Ledger::new(doubt);
-    // Use cheap password hashes, and a token TTL that outlasts the run.
-    let flags = ["--bcrypt-cost=4", "--auth-token-ttl=1000000"];
-    let start = |program| Side::start(program, 1, false, &flags);
+    let start = |program| Side::start(program, 1, false, &FLAGS);
     let (mut reference, mut subject) = tokio::join!(start(Program::Etcd), start(subject));
     let mut random = random(seed);
     let keys = Generator::new(crate::support::settings::random(seed));
@@ -107,7 +109,8 @@ async fn run_once(
     Ok((tally, ledger.is_settled()))
 }
 
-fn token(request: &Request, answer: &Answer) -> Option<String> {
+/// The token in the response to a login.
+pub fn token(request: &Request, answer: &Answer) -> Option<String> {
     match request {
         Request::Account(request) => request.token(answer),
         _ => None,

@@ -30,6 +30,8 @@ use stele::proto::client::etcdserverpb::{
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchCreateRequest,
 };
 
+pub use self::txn::may_remake_key;
+
 use self::keys::Keys;
 use crate::outcome::Outcome;
 use crate::request::Request;
@@ -213,6 +215,12 @@ impl Generator {
                 }
             }
         }
+    }
+
+    /// The next step, and the steps that must follow it in order.
+    pub fn next_sequence(&mut self) -> Vec<Step> {
+        let first = self.next_step();
+        [first].into_iter().chain(self.due.drain(..)).collect()
     }
 
     /// A request that needs no steps before or after it.

@@ -247,6 +247,23 @@ pub fn may_crash_etcd(txn: &TxnRequest) -> bool {
         .any(|key| deletes.iter().any(|delete| is_covered(delete, key)))
 }
 
+/// Whether the txn may delete a key and then put it again. If a compaction at that revision
+/// follows, etcd loses the key and crashes. This function is conservative and ignores nested
+/// branches.
+pub fn may_remake_key(txn: &TxnRequest) -> bool {
+    [&txn.success, &txn.failure].into_iter().any(|branch| {
+        let (mut deletes, mut is_remade) = (Vec::new(), false);
+        visit(&txn_request(branch.clone()), &mut |op| match op {
+            Op::RequestDeleteRange(delete) => deletes.push(delete.clone()),
+            Op::RequestPut(put) => {
+                is_remade |= deletes.iter().any(|delete| is_covered(delete, &put.key));
+            }
+            _ => {}
+        });
+        is_remade
+    })
+}
+
 fn visit(txn: &TxnRequest, see: &mut impl FnMut(&Op)) {
     for op in txn
         .success
