@@ -49,7 +49,7 @@ impl Cluster {
             members: Vec::new(),
         };
         for number in 0..plan.members {
-            let mut server = Server::create(settings(plan));
+            let mut server = Server::create(settings(plan, number));
             let target: SocketAddr = server.peer_url().replace("http://", "").parse().unwrap();
             let proxy = Proxy::start(&cluster.network, number, free_port(), target).await;
             let clock = plan
@@ -348,14 +348,15 @@ impl Cluster {
     pub fn logs(&self) -> String {
         let log = |number: usize| {
             let log = self.members[number].server.log_tail();
-            format!("--- member {number}\n{log}\n")
+            let program = self.members[number].server.program();
+            format!("--- member {number}, {program:?}\n{log}\n")
         };
         (0..self.members.len()).map(log).collect()
     }
 }
 
-fn settings(plan: &Plan) -> Settings {
-    let mut settings = Settings::new(plan.program)
+fn settings(plan: &Plan, number: usize) -> Settings {
+    let mut settings = Settings::new(plan.programs[number % plan.programs.len()])
         .argument(&format!("--heartbeat-interval={}", plan.election_ms / 10))
         .argument(&format!("--election-timeout={}", plan.election_ms))
         .argument("--watch-progress-notify-interval=200ms");

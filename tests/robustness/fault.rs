@@ -11,8 +11,8 @@ use rand::seq::IndexedRandom;
 use stele::proto::client::etcdserverpb::MoveLeaderRequest;
 
 use crate::cluster::Cluster;
+use crate::plan::Plan;
 use crate::proxy::Mode;
-use crate::support::process::Program;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -53,9 +53,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults that apply to this program and cluster size.
-    pub fn possible(program: Program, members: usize) -> Vec<Fault> {
+    /// The faults that apply to the plan's programs and cluster size.
+    pub fn possible(plan: &Plan) -> Vec<Fault> {
         use Fault::*;
+        let members = plan.members;
         let mut faults = vec![KillAll, TerminateLeader, PauseLeader];
         if members > 1 {
             faults.extend([
@@ -78,7 +79,7 @@ impl Fault {
                 ShrinkAndGrow,
             ]);
         }
-        if program == Program::Stele && cfg!(feature = "failpoints") {
+        if !plan.has_etcd() && cfg!(feature = "failpoints") {
             faults.push(SlowDisk);
             if members > 1 {
                 faults.push(StallDisk);
@@ -86,7 +87,7 @@ impl Fault {
         }
         // Clock jumps need a cluster of stele. etcd's Go runtime bypasses the preload library, and
         // a single member logs no clock difference that would confirm the jump.
-        if program == Program::Stele && members > 1 && cfg!(target_os = "linux") {
+        if !plan.has_etcd() && members > 1 && cfg!(target_os = "linux") {
             faults.push(JumpClock);
         }
         faults

@@ -15,7 +15,7 @@
 //! | STELE_ROBUSTNESS_SEED | repeats the random choices, but not the timing | from the clock |
 //! | STELE_ROBUSTNESS_FAULT | inject only this [`fault::Fault`] | all |
 //! | STELE_ROBUSTNESS_LOSSES | faults in `losses_of_the_leader` | 4 |
-//! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), to validate the checks | `stele` |
+//! | STELE_ROBUSTNESS_SUBJECT | `etcd`: run against real etcd (`STELE_REFERENCE_ETCD`), to validate the checks; `mixed`: both kinds in one cluster, with a majority of etcd for even seeds | `stele` |
 //! | STELE_ROBUSTNESS_MEMBERS | members of a cluster | 3 |
 //! | STELE_ROBUSTNESS_CLIENTS | clients at a time | 8 |
 //! | STELE_ROBUSTNESS_PAUSE_MS | a client's mean pause between two requests | 15 |
@@ -135,7 +135,7 @@ async fn draw(seed: u64, rounds: u64) -> Vec<Recovery> {
     }
     let is_short = is_short();
     let chosen: String = setting("STELE_ROBUSTNESS_FAULT", String::new());
-    let mut faults = Fault::possible(plan.program, plan.members);
+    let mut faults = Fault::possible(&plan);
     faults.retain(|fault| chosen.is_empty() || format!("{fault:?}") == chosen);
     faults.retain(|fault| !is_short || !fault.is_slow());
     plan.has_clocks = faults.contains(&Fault::JumpClock);

@@ -7,13 +7,15 @@ use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 
 use crate::record::Operation;
+use crate::support::mixed;
 use crate::support::process::Program;
 use crate::support::settings::{seed, setting};
 
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    pub program: Program,
+    /// The members run these programs in turn. Of two programs, the first has the majority.
+    pub programs: Vec<Program>,
     pub members: usize,
     pub election_ms: u64,
     pub arguments: Vec<&'static str>,
@@ -49,7 +51,7 @@ impl Plan {
         println!("STELE_ROBUSTNESS_SEED={seed}");
         Plan {
             seed,
-            program: Program::subject("STELE_ROBUSTNESS_SUBJECT"),
+            programs: programs(seed),
             members: setting("STELE_ROBUSTNESS_MEMBERS", 3),
             election_ms: setting("STELE_ROBUSTNESS_ELECTION_MS", 500),
             arguments: Vec::new(),
@@ -68,6 +70,23 @@ impl Plan {
             watchers: 12,
             progress_requests: Duration::from_millis(150),
         }
+    }
+
+    pub fn has_etcd(&self) -> bool {
+        self.programs.contains(&Program::Etcd)
+    }
+
+    pub fn is_mixed(&self) -> bool {
+        self.programs.len() > 1
+    }
+}
+
+/// Successive seeds give the majority of a mixed cluster to each kind in turn.
+fn programs(seed: u64) -> Vec<Program> {
+    const SUBJECT: &str = "STELE_ROBUSTNESS_SUBJECT";
+    match setting(SUBJECT, String::new()).as_str() {
+        "mixed" => mixed::programs(seed).to_vec(),
+        _ => vec![Program::subject(SUBJECT)],
     }
 }
 

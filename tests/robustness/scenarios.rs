@@ -22,7 +22,6 @@ use crate::plan::{Plan, first_seed};
 use crate::proxy::Mode;
 use crate::support::client::Clients;
 use crate::support::history::revision_of;
-use crate::support::process::Program;
 use crate::support::read_back;
 use crate::support::settings::random;
 use crate::trial::Trial;
@@ -247,7 +246,7 @@ async fn issue_20615_nobody_renews_a_revoked_lease() {
     plan.leases = 0.95;
     plan.pause = Duration::from_millis(5);
     plan.lease_tolerance = 0;
-    if plan.program == Program::Etcd {
+    if plan.has_etcd() {
         // By default, etcd may renew a revoked lease for the sake of speed. Turn that off.
         let gate = "--feature-gates=FastLeaseKeepAlive=false";
         plan.arguments.push(gate);

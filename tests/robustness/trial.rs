@@ -19,7 +19,7 @@ use crate::fault::{self, Fault};
 use crate::load;
 use crate::plan::{Plan, Shared};
 use crate::record::{Operation, Outcome, Request, Watch};
-use crate::support::process::Program;
+use crate::support::agreement;
 use crate::support::settings::random;
 use crate::watcher::{COLLECTOR, Watcher};
 
@@ -137,12 +137,14 @@ impl Trial {
         let history =
             collected::history(watches.iter().filter(|watch| watch.watcher == COLLECTOR))?;
 
-        let (operations, is_etcd) = (
-            shared.operations.lock(),
-            shared.plan.program == Program::Etcd,
-        );
+        if shared.plan.is_mixed() {
+            let compared = agreement::compare(&self.cluster.urls()).await;
+            compared.map_err(|difference| format!("{difference:#}"))?;
+        }
+
+        let (operations, has_etcd) = (shared.operations.lock(), shared.plan.has_etcd());
         for (member, dump) in &self.dumps {
-            dump.check(&history, is_etcd)
+            dump.check(&history, has_etcd)
                 .map_err(|reason| format!("member {member} at {}: {reason}", dump.revision))?;
         }
         let found = linear::check(&history, &operations, &watches::sightings(&watches))?;
@@ -150,7 +152,7 @@ impl Trial {
         let leases = leases::check(&operations, &found, tolerance)?;
         let allowances = Allowances {
             compacted: highest_compaction(&operations),
-            bare_responses: if is_etcd { 3 } else { 0 },
+            bare_responses: if has_etcd { 3 } else { 0 },
         };
         let compared = watches::check(&history, &watches, allowances)?;
         let (requests, settled) = (operations.len(), found.settled);

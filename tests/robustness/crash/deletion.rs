@@ -50,7 +50,7 @@ async fn kill_during_deletions(is_by_lease: bool) {
     let value_bytes = setting("STELE_CRASH_DELETED_BYTES", 100);
     let plan = Plan::new(first_seed());
     let mut random = random(plan.seed);
-    let settings = Settings::new(plan.program).argument("--quota-backend-bytes=-1");
+    let settings = Settings::new(plan.programs[0]).argument("--quota-backend-bytes=-1");
     let mut server = Server::start(settings).await;
     // The current estimate of a deletion's duration.
     let mut kill_within = Duration::from_millis(100);

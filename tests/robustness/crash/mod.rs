@@ -77,7 +77,7 @@ async fn nothing_is_lost_between_log_and_reply() {
     let (rounds, mut writes) = (setting("STELE_CRASH_FAILPOINT_ROUNDS", 2), 0);
     for (seed, point) in (first_seed()..).zip(POINTS) {
         let mut plan = plan(seed);
-        plan.program = Program::Stele;
+        plan.programs = vec![Program::Stele];
         let crashes = vec![Crash::AtPoint(point); rounds];
         writes += run(Trial::start(plan).await, &crashes).await;
     }
