@@ -29,6 +29,8 @@ git_sha := STELE_GIT_SHA=$${STELE_GIT_SHA:-$$(git rev-parse --short HEAD 2>/dev/
 server := $(target)/release/stele
 # These variables point a test to the release build of stele and to real etcd.
 real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
+# Like the second of them, but the caller may choose another release.
+chosen_etcd := STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd}
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
 .PHONY: help
@@ -81,7 +83,7 @@ etcd: ## like `reference`, plus real etcd, etcdutl and etcd's load generator (te
 	@scripts/build-reference.sh $(reference)
 
 .PHONY: compat
-compat: server etcd h2spec differential ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
+compat: server etcd h2spec differential mixed ## the scripts against real etcd and a cluster, moves from and to etcd, real clients
 	$(real_servers) $(cargo_test) --test it -- --ignored --test-threads 1 against_etcd members_of_a_cluster
 	STELE_DIFF_MEMBERS=3 STELE_DIFF_REQUESTS=6000 STELE_DIFF_SEEDS=3 \
 	    $(real_servers) $(cargo_test) --test differential -- --ignored --nocapture random_requests
@@ -98,7 +100,12 @@ compat: server etcd h2spec differential ## the scripts against real etcd and a c
 
 .PHONY: differential
 differential: server etcd ## the same random requests to stele and real etcd; STELE_DIFF_REQUESTS=1000000 for more
-	$(real_servers) $(cargo_test) --test differential -- --ignored --nocapture
+	$(real_servers) $(cargo_test) --test differential -- --ignored --nocapture $(OPTIONS)
+
+.PHONY: mixed
+mixed: server etcd ## stele and real etcd in one cluster; tests/mixed/main.rs lists the settings for longer runs
+	STELE_BINARY=$${STELE_BINARY:-$(server)} $(chosen_etcd) \
+	    $(cargo_test) --test mixed -- --ignored --nocapture $(OPTIONS)
 
 .PHONY: crash
 crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 for more
@@ -144,9 +151,10 @@ kubernetes: etcd ## replace etcd's members with stele and back under kube-apiser
 	@CARGO_TARGET_DIR=$(target) tests/clients/kubernetes/main.sh $(reference)
 
 .PHONY: robustness
-robustness: prerequisites ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
-	STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd} \
-	    $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 --skip crash::
+robustness: prerequisites etcd ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
+	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 --skip crash::
+	STELE_ROBUSTNESS_SUBJECT=mixed STELE_ROBUSTNESS_ROUNDS=$${STELE_ROBUSTNESS_ROUNDS:-16} $(chosen_etcd) \
+	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
 .PHONY: robustness-short
 robustness-short: prerequisites ## six robustness trials, in about two minutes
