@@ -11,6 +11,7 @@
 mod command_line;
 mod first_start;
 mod health;
+mod leader;
 mod metrics;
 mod quotas;
 mod sizes;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use tokio::sync::watch;
 
 use super::BoxFuture;
@@ -23,13 +23,26 @@ impl Leadership {
         let (sender, is_lost) = watch::channel(false);
         let mut interval = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
         tokio::spawn(async move {
-            let mut misses = 0;
-            while let Either::Left(_) = select(pin!(interval.tick()), pin!(sender.closed())).await {
-                let has_leader = consensus.status().leader != 0;
-                misses = if has_leader { 0 } else { misses + 1 };
-                let is_lost = misses >= CHECKS_WITHOUT_LEADER;
-                sender.send_if_modified(|was_lost| std::mem::replace(was_lost, is_lost) != is_lost);
-            }
+            let follow = async {
+                let mut misses = 0;
+                loop {
+                    interval.tick().await;
+                    misses = if consensus.status().leader == 0 {
+                        misses + 1
+                    } else {
+                        0
+                    };
+                    if misses >= CHECKS_WITHOUT_LEADER {
+                        sender.send_replace(true);
+                        // Do not wait for the next check, or new streams would be ended although
+                        // there is a leader.
+                        consensus.leader_changed(0).await;
+                        sender.send_replace(false);
+                        misses = 0;
+                    }
+                }
+            };
+            select(pin!(follow), pin!(sender.closed())).await;
         });
         Leadership { is_lost }
     }

@@ -1,0 +1,50 @@
+//! Streams that require a leader, while a member loses its leader and gets one again (GEN-19).
+
+use stele::proto::client::etcdserverpb::watch_request::RequestUnion::CreateRequest;
+use stele::proto::client::etcdserverpb::{StatusRequest, WatchCreateRequest, WatchRequest};
+use tokio_stream::StreamExt as _;
+use tonic::{Request, Status};
+
+use crate::support::mixed::Wait;
+use crate::support::process::{Program, Server, Settings};
+
+/// Opens a watch stream that requires a leader, and returns its first response or its error.
+async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Result<(), Status> {
+    let requests = tokio_stream::iter(request).chain(tokio_stream::pending());
+    let mut request = Request::new(requests);
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
+    let mut responses = member.clients().watch.watch(request).await?.into_inner();
+    responses
+        .message()
+        .await
+        .map(|response| assert!(response.is_some()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
+    let mut members = Server::start_cluster(&Settings::new(Program::Stele), 2).await;
+    // A stream without requests gets no response, and ends once the leader counts as lost.
+    members[1].kill();
+    let ended = watch_with_leader(&members[0], None).await;
+    assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");
+
+    members[1].spawn();
+    let wait = Wait::until("there is a leader");
+    loop {
+        let status = members[0]
+            .clients()
+            .maintenance
+            .status(StatusRequest {})
+            .await;
+        match status.unwrap().into_inner().leader {
+            0 => wait.again("no leader").await,
+            _ => break,
+        }
+    }
+    let request_union = Some(CreateRequest(WatchCreateRequest::default()));
+    watch_with_leader(&members[0], Some(WatchRequest { request_union }))
+        .await
+        .unwrap();
+}
