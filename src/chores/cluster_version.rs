@@ -1,9 +1,9 @@
 //! Sets the cluster version while some members run etcd.
 //!
 //! etcd's members wait for their leader to set it, and choose their storage schema by it. So a
-//! leader that runs stele does what etcd's leader does (etcd's server/etcdserver/version/monitor.go).
-//! Only the members that run etcd count: replacing etcd 3.5 with stele must not raise the version,
-//! or etcd 3.5 could not come back.
+//! leader that runs stele does what etcd's leader does (etcd's
+//! server/etcdserver/version/monitor.go). Only the members that run etcd count: replacing etcd 3.5
+//! with stele must not raise the version, or etcd 3.5 could not come back.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Periodic background tasks.
 //!
 //! A chore changes state only by proposing commands, so its effects are the same on every member.
-//! Most chores act only on the leader, and all end when consensus stops. `node` spawns one task for each.
+//! Most chores act only on the leader, and all end when consensus stops. `node` spawns one task for
+//! each.
 
 pub mod auto_compact;
 pub mod check_hash;

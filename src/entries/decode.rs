@@ -225,11 +225,16 @@ pub fn proposal_id(entry: &Entry) -> Option<u64> {
 /// The encoded key of a header's field 1, a varint.
 const ID_KEY: u8 = 1 << 3;
 
-/// Whether an entry of etcd may change the list of members. Such an entry changes no other data.
+/// Whether an entry of etcd may change the list of members or the cluster version. Such an entry
+/// changes no other data.
 pub fn is_about_members(entry: &Entry) -> bool {
+    const FIELDS: [u32; 3] = [
+        field::V2_METHOD,
+        field::MEMBER_ATTRIBUTES,
+        field::CLUSTER_VERSION,
+    ];
     let mut found = fields::delimited(&entry.data).flatten();
-    entry.entry_type != EntryType::EntryNormal
-        || found.any(|(number, _)| [field::V2_METHOD, field::MEMBER_ATTRIBUTES].contains(&number))
+    entry.entry_type != EntryType::EntryNormal || found.any(|(number, _)| FIELDS.contains(&number))
 }
 
 fn first_format(data: &Bytes) -> Decoded<Command> {

@@ -17,8 +17,8 @@
 //! | set or remove a quota | `auth_status`, which changes nothing | the command, and the members that run stele |
 //!
 //! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
-//! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`. Entries
-//! in etcd's format have no context, which is how the two are told apart.
+//! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`.
+//! Entries in etcd's format have no context, which is how the two are told apart.
 
 mod beside_etcd;
 mod decode;

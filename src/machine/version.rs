@@ -11,7 +11,7 @@
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
 //!
 //! A version has two parts: etcd's release, and stele's command set. Members that run etcd set the
-//! first part with a command (`Body::ClusterVersion`). stele does not raise a release below 3.7, so
+//! first part with a command (`Body::ClusterVersion`). stele does not raise it from 3.5 or 3.6, so
 //! that release of etcd can join again.
 
 use std::collections::BTreeMap;
@@ -37,6 +37,9 @@ pub(super) const DOWNGRADE: &[u8] = b"downgrade";
 
 /// The first command set that writes entries in etcd's format.
 pub(super) const ETCD_FORMAT: u32 = 5;
+
+/// The earlier releases of etcd that can share a cluster with stele.
+const KEPT_RELEASES: [(u32, u32); 2] = [(3, 5), (3, 6)];
 
 impl Version {
     /// The version of this release.
@@ -261,7 +264,7 @@ impl Versions {
         let lowest = all.into_iter().flatten().reduce(Version::common);
         let is_of_older_etcd = self
             .decided()
-            .is_some_and(|cluster| cluster.release() < Version::FIRST.release());
+            .is_some_and(|cluster| KEPT_RELEASES.contains(&cluster.release()));
         match (lowest, self.cluster) {
             (Some(lowest), _) if is_of_older_etcd => {
                 self.raise_commands(writer, lowest.commands);

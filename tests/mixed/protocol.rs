@@ -29,4 +29,9 @@ async fn members_of_stele_speak_the_protocol_of_etcd() {
     assert_writes_are_read(&cluster).await;
     assert_tokens_are_shared(&cluster).await;
     cluster.assert_agreement().await;
+    for server in &cluster.servers {
+        let log = std::fs::read_to_string(server.log_path()).unwrap();
+        let speaks = |program| log.contains(&format!(r#""protocol":"{program}""#));
+        assert!(speaks("etcd") && !speaks("stele"), "{log}");
+    }
 }

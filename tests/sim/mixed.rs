@@ -2,8 +2,8 @@
 //!
 //! etcd itself cannot run on a simulated clock, so such a member is stele with the traits of etcd
 //! that its peers can see. It publishes no version of stele, which makes all members apply etcd's
-//! rules. It neither sends nor reads the fields that only raft-rs has, so elections and commits must
-//! work without them. `tests/mixed` and `tests/robustness` run real etcd.
+//! rules. It neither sends nor reads the fields that only raft-rs has, so elections and commits
+//! must work without them. `tests/mixed` and `tests/robustness` run real etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 

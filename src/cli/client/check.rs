@@ -109,7 +109,10 @@ async fn compare_in_rounds(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Err("the keys were not compared, because compactions fell between the members' snapshots; try again".to_owned())
+    let reason = "the members' snapshots were compacted to different revisions";
+    Err(format!(
+        "the keys were not compared, because {reason}; try again"
+    ))
 }
 
 async fn snapshot_of(

@@ -208,7 +208,8 @@ async fn while_connected<T>(
     work: impl AsyncFnOnce(Link) -> Result<T, String>,
 ) -> Result<T, String> {
     // The connection closes with its last link, so keep one until `work` is done.
-    tokio::select! { done = work(link.clone()) => done,
+    tokio::select! {
+        done = work(link.clone()) => done,
         ended = connection => Err(match ended {
             Ok(()) => "the server has closed the connection".to_owned(),
             Err(error) => error.to_string(),

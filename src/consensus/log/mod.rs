@@ -18,7 +18,8 @@ use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use raft_engine::OldFiles;
 
 /// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
-/// that the store has applied, and `members` is the size of its member list. See [`Wal::open`] for `history_entries`.
+/// that the store has applied, and `members` is the size of its member list. See [`Wal::open`] for
+/// `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,

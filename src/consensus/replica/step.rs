@@ -203,8 +203,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.step_proposal(entries);
     }
 
-    /// Appends one membership change on the leader, which must have no other one pending. Raft would
-    /// decode the change, and drop it if it has etcd's number for adding a learner.
+    /// Appends one membership change on the leader, which must have no other one pending. Raft
+    /// would decode the change, and drop it if it has etcd's number for adding a learner.
     fn append_conf_change(&mut self, mut entries: Vec<Entry>) {
         let raft = &mut self.node.raft;
         assert!(entries.len() == 1 && !raft.has_pending_conf());

@@ -1,8 +1,8 @@
 //! Snapshots to and from members that run etcd. Such a snapshot is etcd's database file.
 //!
-//! The sender produces the file while it sends it, from a consistent view of the store. The receiver
-//! stores the file and converts it into a state, which is then installed like any other. Until the
-//! conversion ends, the receiver's disk holds both.
+//! The sender produces the file while it sends it, from a consistent view of the store. The
+//! receiver stores the file and converts it into a state, which is then installed like any other.
+//! Until the conversion ends, the receiver's disk holds both.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -161,8 +161,8 @@ impl Write for ChunkWriter<'_> {
     }
 }
 
-/// Stores the database that follows raft's `snapshot`, and converts it. Returns the directory of the
-/// new state, which is durable.
+/// Stores the database that follows raft's `snapshot`, and converts it. Returns the directory of
+/// the new state, which is durable.
 pub(super) async fn receive(
     parent: &Path,
     snapshot: Snapshot,

@@ -2,8 +2,8 @@
 //!
 //! Raft's request for a snapshot must not block, but a checkpoint needs a flush. So the first
 //! request starts a checkpoint in the background and returns nothing, and raft asks again at the
-//! next heartbeat. A recent checkpoint is reused for all followers. A follower that runs etcd needs no
-//! checkpoint, and is offered a snapshot at once.
+//! next heartbeat. A recent checkpoint is reused for all followers. A follower that runs etcd needs
+//! no checkpoint, and is offered a snapshot at once.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

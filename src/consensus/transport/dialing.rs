@@ -87,11 +87,11 @@ impl Dialing {
         loop {
             tokio::select! {
                             () = tokio::time::sleep(self.delay) => {}
-                            // The senders outlive the task, so waiting does not fail.
-            _ = self.urls.changed() => {}
-            // The peer has called us, so it is up.
-            _ = self.calls.changed() => {}
-                        }
+                // The senders outlive the task, so waiting does not fail.
+                _ = self.urls.changed() => {}
+                // The peer has called us, so it is up.
+                _ = self.calls.changed() => {}
+            }
             let urls = self.urls.borrow_and_update().clone();
             self.lengthen_pause();
             for url in urls {
@@ -144,8 +144,13 @@ impl Dialing {
         };
         match pinged {
             Ok(()) => Ok(PeerConnection::Stele(link, connection)),
-            // Only stele refuses a handshake. etcd 3.5 serves gRPC here too, but not this service.
-            Err(status) if status.code() == Code::FailedPrecondition => {
+            // Only stele refuses a handshake, and a running etcd fails the call at once.
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Code::FailedPrecondition | Code::DeadlineExceeded
+                ) =>
+            {
                 Err(DialFailure::Final(status.into()))
             }
             Err(status) => Err(DialFailure::Protocol(status.into())),
