@@ -118,11 +118,13 @@ func records(answer *dns.Msg) string {
 	return strings.Join(all, " ")
 }
 
+// freeAddress asks for a TCP port. CoreDNS needs both TCP and UDP, but only TCP ports stay taken
+// for a while after other tests have closed their connections.
 func freeAddress() string {
-	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(err)
-	defer socket.Close()
-	return socket.LocalAddr().String()
+	defer listener.Close()
+	return listener.Addr().String()
 }
 
 func must(err error) {
