@@ -13,7 +13,8 @@ use crate::auth::ROOT;
 use crate::machine::command::{
     AuthChangeKind as Change, Body, Command, Header, MemberChange, MemberChangeKind as Kind,
 };
-use crate::proto::etcdserverpb::LeaseRevokeRequest;
+use crate::proto::etcdserverpb::{LeaseRevokeRequest, Member};
+use crate::snapshot::JsonMember;
 use crate::wal::{Entry, EntryType};
 
 /// Makes an entry in etcd's format. `stele_members` returns the ids of the members if all of them
@@ -86,6 +87,18 @@ pub fn encode(
         data: extended(data, body, stele_members),
         ..Entry::default()
     }
+}
+
+/// Makes the entry that adds a founder. Every founder writes these entries by itself, so they have
+/// the same bytes as those of etcd 3.7.
+pub fn adding_founder(member: &Member) -> Entry {
+    let context = serde_json::to_vec(&JsonMember::from(member));
+    entry_of(&ConfChange {
+        proposal_id: 0,
+        kind: ConfChange::ADD_VOTER,
+        member_id: member.id,
+        context: context.expect("all fields are valid JSON").into(),
+    })
 }
 
 /// Makes an entry that earlier releases of stele can read.

@@ -100,7 +100,8 @@ pub(super) struct DowngradeInfo {
 pub(super) struct ConfChange {
     #[prost(uint64, tag = "1")]
     pub(super) proposal_id: u64,
-    #[prost(int32, tag = "2")]
+    /// `required` makes prost write a zero too, as etcd does.
+    #[prost(int32, required, tag = "2")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
     pub(super) member_id: u64,

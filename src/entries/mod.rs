@@ -32,7 +32,7 @@ mod txn;
 
 pub use beside_etcd::check_beside_etcd;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
-pub use encode::{encode, in_first_format};
+pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
 
 use crate::machine::command::Body;

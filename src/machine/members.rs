@@ -50,8 +50,7 @@ pub struct Conf {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     /// A founding member. The initial state is the same on all founders and counts as applied at
-    /// index 1, term 1. That state is not in the raft log, so members that join later get it as a
-    /// snapshot.
+    /// index 1, term 1. Members that join later get it as a snapshot.
     NewCluster,
     /// A member that joins an existing cluster. It stores only enough to reach the leader, which
     /// sends it a snapshot or, if the leader is etcd, perhaps the whole log.

@@ -13,18 +13,20 @@ use std::sync::Arc;
 
 use super::error::ConsensusStartError;
 use super::replica::{Recovered, StoredLog};
+use crate::entries::adding_founder;
 use crate::machine::members::FIRST_APPLIED;
+use crate::proto::etcdserverpb::Member;
 use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use raft_engine::OldFiles;
 
 /// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
-/// that the store has applied, and `members` is the size of its member list. See [`Wal::open`] for
+/// that the store has applied, and `members` is its member list, sorted by id. See [`Wal::open`] for
 /// `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
     applied: (u64, u64),
-    members: u64,
+    members: &[Member],
     history_entries: u64,
 ) -> Result<Wal, ConsensusStartError> {
     let old_files = OldFiles::find(&*settings.dir)?;
@@ -39,8 +41,8 @@ pub(super) fn open(
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
-    // No log entry adds the founding members, so a joining member can learn of them only from a
-    // snapshot. Trimming the first entry forces the leader to send one.
+    // The first state may hold more than the log tells, for example after a restore, so a joining
+    // member needs a snapshot. Trimming the first entry forces the leader to send one.
     log.trim(FIRST_APPLIED.0.min(applied.0));
     Ok(log)
 }
@@ -49,7 +51,7 @@ fn create(
     settings: &WalSettings,
     owner: Metadata,
     applied: (u64, u64),
-    members: u64,
+    members: &[Member],
 ) -> Result<Wal, WalError> {
     let (index, term) = applied;
     if index > FIRST_APPLIED.0 {
@@ -62,16 +64,15 @@ fn create(
         commit: index,
         ..HardState::default()
     };
-    // A founder that runs etcd starts with one committed entry per founder. The founders' logs must
-    // agree in indexes and terms, so this log has as many entries. They are empty, because the
-    // state already has the members.
-    let last = if index > 0 { members.max(index) } else { 0 };
-    let empty = |index| Entry {
+    // As in etcd, a founder's log begins with one entry per founder, so all founders have the same
+    // log. Applying these entries changes nothing, because the state already has the members.
+    let founders = if index > 0 { members } else { &[] };
+    let adding = |(index, founder)| Entry {
         index,
         term,
-        ..Entry::default()
+        ..adding_founder(founder)
     };
-    let entries: Vec<Entry> = (1..=last).map(empty).collect();
+    let entries: Vec<Entry> = (1..).zip(founders).map(adding).collect();
     Wal::create(settings, owner, (0, 0), &hard_state, &entries)
 }
 

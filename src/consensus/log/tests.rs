@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::consensus::NoSnapshots;
 use crate::consensus::replica::LogView;
+use crate::wal::EntryType;
 use crate::wal::tests::{OWNER, state};
 
 /// Entries like those in `tests/data/raft-engine`.
@@ -25,7 +26,8 @@ fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {
 }
 
 fn open_at(dir: &TempDir, applied: (u64, u64)) -> Result<Wal, ConsensusStartError> {
-    open(&WalSettings::on_disk(dir.path()), OWNER, applied, 1, 0)
+    let settings = WalSettings::on_disk(dir.path());
+    open(&settings, OWNER, applied, &[Member::default()], 0)
 }
 
 /// A log with the entries 2 to 10 of term 2, committed up to 4, and a vote in term 3.
@@ -163,18 +165,29 @@ fn a_torn_end_of_an_old_log_is_dropped() {
     assert_eq!(open_at(&dir, OLD_BASE).unwrap().last_index(), 334);
 }
 
-/// A founder that runs etcd would panic if a leader replaced one of its founding entries.
+/// A founder that runs etcd would panic if a leader replaced one of its founding entries. The
+/// expected bytes are from the log of etcd 3.7.4.
 #[test]
-fn a_new_log_has_one_entry_per_founder() {
+fn a_new_log_begins_with_etcds_entry_for_each_founder() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(
-        &WalSettings::on_disk(dir.path()),
-        OWNER,
-        FIRST_APPLIED,
-        3,
-        0,
-    )
-    .unwrap();
-    assert_eq!((log.last_index(), log.term(3)), (3, Some(1)));
+    let founder = |id, name: &str, port| Member {
+        id,
+        name: name.to_owned(),
+        peer_ur_ls: vec![format!("https://localhost:{port}")],
+        ..Member::default()
+    };
+    let founders = [
+        founder(0xac4e_c652_f10e_5b49, "TestMixed-test-1", 20008),
+        founder(0xbf19_ae44_19db_00dc, "TestMixed-test-2", 20013),
+    ];
+    let settings = WalSettings::on_disk(dir.path());
+    let log = open(&settings, OWNER, FIRST_APPLIED, &founders, 0).unwrap();
+    assert_eq!((log.last_index(), log.term(2)), (2, Some(1)));
     assert_eq!(log.hard_state().commit, 1);
+    let expected = b"\x10\x00\x18\xdc\x81\xec\xce\xc1\xc8\xeb\x8c\xbf\x01\x22\x5c\
+        {\"id\":13770228943176794332,\"peerURLs\":[\"https://localhost:20013\"],\
+        \"name\":\"TestMixed-test-2\"}";
+    let entries = log.read(2, 3, u64::MAX).unwrap();
+    assert_eq!(entries[0].entry_type, EntryType::EntryConfChange);
+    assert_eq!(entries[0].data, expected[..]);
 }

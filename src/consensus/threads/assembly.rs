@@ -70,21 +70,14 @@ pub fn open_log(
         cluster_id: Identity::load(engine)?.map_or(0, |identity| identity.cluster_id),
         is_stele: true,
     };
-    let members = machine.published().members().len();
-    let history_entries = match members {
+    let members = machine.published().members();
+    let history_entries = match members.len() {
         1 => 0,
         _ => settings
             .catch_up_entries
             .unwrap_or(settings.entries_per_flush),
     };
-    log::open(
-        wal,
-        owner,
-        machine.applied(),
-        members as u64,
-        history_entries,
-    )
-    .map(Arc::new)
+    log::open(wal, owner, machine.applied(), &members, history_entries).map(Arc::new)
 }
 
 /// Connects the parts of a member. Nothing runs yet.
