@@ -53,18 +53,21 @@ var layouts = []layout{
 type fault struct {
 	name      string
 	failpoint failpoint.Failpoint
+	// Whether peers connect through the suite's proxy. It stops accepting connections after 16 errors,
+	// which a member that is down for a few tenths of a second can cause.
+	needsProxy bool
 }
 
 // Seven faults and eight layouts have no common divisor, so 56 consecutive runs cover all pairs. The
 // suite's other failpoints need gofail, or downgrade the cluster to another release of etcd.
 var faults = []fault{
-	{"Kill", failpoint.KillFailpoint},
-	{"Pause", pause{}},
-	{"Blackhole", failpoint.BlackholePeerNetwork},
-	{"BlackholeUntilSnapshot", failpoint.BlackholeUntilSnapshot},
-	{"Delay", failpoint.DelayPeerNetwork},
-	{"Drop", failpoint.DropPeerNetwork},
-	{"MemberReplace", replaceMinority{failpoint.MemberReplace}},
+	{"Kill", failpoint.KillFailpoint, false},
+	{"Pause", pause{}, false},
+	{"Blackhole", failpoint.BlackholePeerNetwork, true},
+	{"BlackholeUntilSnapshot", failpoint.BlackholeUntilSnapshot, true},
+	{"Delay", failpoint.DelayPeerNetwork, true},
+	{"Drop", failpoint.DropPeerNetwork, true},
+	{"MemberReplace", replace{failpoint.MemberReplace}, false},
 }
 
 func TestMixed(t *testing.T) {
@@ -108,6 +111,7 @@ func chooseScenario(t *testing.T, layout layout, fault fault) scenarios.TestScen
 	scenario.Cluster.Version = layout.version
 	scenario.Cluster.InitialLeaderIndex = layout.leader
 	scenario.Cluster.GoFailEnabled = false
+	scenario.Cluster.PeerProxy = fault.needsProxy
 	if fault.failpoint == failpoint.BlackholeUntilSnapshot {
 		// The suite offers this fault only if 200 entries are enough to force a snapshot.
 		scenario.Cluster.ServerConfig.SnapshotCount = 50
@@ -148,31 +152,10 @@ func (pause) Inject(_ context.Context, _ *testing.T, _ *zap.Logger, cluster *e2e
 	return nil, member.Resume()
 }
 
-// Applies the suite's MemberReplace to the member that is the only one of its kind.
-//
-// The suite merges the members' WALs by majority. The first entries of a founding member differ: etcd
-// has the initial ConfChanges there, and stele has empty entries. If a snapshot replaced the log of
-// another member, the two remaining founders would tie on these entries.
-type replaceMinority struct{ failpoint.Failpoint }
+// The suite's MemberReplace, for all layouts. The suite excludes some because an older release may be
+// unable to join. Here both kinds must be able to.
+type replace struct{ failpoint.Failpoint }
 
-// The suite excludes some layouts because an older release may be unable to join. Here both kinds must
-// be able to.
-func (replaceMinority) Available(e2e.EtcdProcessClusterConfig, e2e.EtcdProcess, traffic.Profile) bool {
+func (replace) Available(e2e.EtcdProcessClusterConfig, e2e.EtcdProcess, traffic.Profile) bool {
 	return true
 }
-
-func (replace replaceMinority) Inject(ctx context.Context, t *testing.T, logger *zap.Logger,
-	cluster *e2e.EtcdProcessCluster, baseTime time.Time, ids identity.Provider) ([]report.ClientReport, error) {
-	// The failpoint picks a random member and sends its requests to the next one in the list.
-	only := *cluster
-	only.Procs = []e2e.EtcdProcess{redirected{cluster.Procs[minority], cluster.Procs[rand.Intn(minority)]}}
-	return replace.Failpoint.Inject(ctx, t, logger, &only, baseTime, ids)
-}
-
-// A member that reports the client endpoints of another member.
-type redirected struct {
-	e2e.EtcdProcess
-	other e2e.EtcdProcess
-}
-
-func (member redirected) EndpointsGRPC() []string { return member.other.EndpointsGRPC() }
