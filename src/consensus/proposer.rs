@@ -27,7 +27,7 @@ use super::replica::{Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use crate::machine::Published;
-use crate::machine::command::{Body, Command, Origin, Reply, Request};
+use crate::machine::command::{Body, Command, CommandError, Header, Origin, Reply, Request};
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::{entries, metrics};
@@ -152,8 +152,18 @@ impl Consensus {
         if priority == Priority::Ordinary && inner.shared.raft.apply_backlog() > MAX_APPLY_BACKLOG {
             return Err(ProposeError::TooManyRequests);
         }
+        let header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
+        let body = request.into();
+        match self.check_txn(&header, &body) {
+            // This member may lag behind a change of permissions that has been acknowledged.
+            Err(ProposeError::Rejected(CommandError::Denied(_))) => {
+                Box::pin(self.read_barrier()).await?;
+                self.check_txn(&header, &body)?;
+            }
+            checked => checked?,
+        }
         let (reply, outcome) = oneshot::channel();
-        let mut proposal = self.encode(origin, request.into(), reply)?;
+        let mut proposal = self.encode(header, body, reply)?;
         if priority == Priority::Ordinary {
             let bytes = proposal.entry.data.len();
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
@@ -162,10 +172,25 @@ impl Consensus {
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
+    /// Refuses a transaction that some member could not apply like the others.
+    fn check_txn(&self, header: &Header, body: &Body) -> Result<(), ProposeError> {
+        let Body::Txn(txn) = body else {
+            return Ok(());
+        };
+        if is_too_deep(txn) {
+            return Err(ProposeError::TooLarge);
+        }
+        let published = &*self.inner.published;
+        if !published.uses_etcd_format() || published.is_stele_only() {
+            return Ok(());
+        }
+        entries::check_beside_etcd(txn, header, published).map_err(ProposeError::Rejected)
+    }
+
     /// Encodes a command in the format that all members can read.
     fn encode(
         &self,
-        origin: Origin,
+        header: Header,
         body: Body,
         reply: oneshot::Sender<Result<Reply, ProposeError>>,
     ) -> Result<Proposal<Waiter>, ProposeError> {
@@ -173,18 +198,7 @@ impl Consensus {
         if !inner.published.may_propose(&body) {
             return Err(ProposeError::NotCapable);
         }
-        let id = inner.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let header = origin.header(id);
-        let published = &*inner.published;
-        if let Body::Txn(txn) = &body {
-            if is_too_deep(txn) {
-                return Err(ProposeError::TooLarge);
-            }
-            if published.uses_etcd_format() && !published.is_stele_only() {
-                entries::check_beside_etcd(txn, &header, published)
-                    .map_err(ProposeError::Rejected)?;
-            }
-        }
+        let (id, published) = (header.id, &*inner.published);
         let leader_term = body.leader_term();
         let waiter = Waiter {
             reply,

@@ -145,6 +145,15 @@ fn no_seed_violates_anything() {
     );
 }
 
+/// In these runs, a member beside etcd gets a transaction before it has applied the change of
+/// permissions that allows it.
+#[test]
+fn a_lagging_member_denies_no_allowed_transaction() {
+    for seed in [355, 807, 927] {
+        assert_eq!(run_seed(seed, None, false).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in [0, 1, 2, 3, 10113] {
