@@ -8,11 +8,14 @@
 
 pub mod codec;
 pub mod cost;
+mod json_member;
 mod wire_types;
 
 use std::sync::LazyLock;
 
 use prost_reflect::DescriptorPool;
+
+pub use json_member::JsonMember;
 
 /// Includes one generated package. `$set` is its output folder, such as `server` or `client`.
 macro_rules! package {

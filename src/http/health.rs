@@ -12,8 +12,9 @@ use http::{StatusCode, header};
 use tracing::{debug, warn};
 
 use super::response::{GetOnly, NOSNIFF, error};
-use super::{Alarm, MemberProbe, RouteState};
+use super::{MemberProbe, RouteState};
 use crate::metrics;
+use crate::proto::etcdserverpb::AlarmType;
 
 /// The pairs of a query string, in order, repeated names included.
 type QueryPairs = Query<Vec<(String, String)>>;
@@ -40,7 +41,7 @@ impl HealthCheck {
     async fn run(self, member: Option<&dyn MemberProbe>) -> Result<(), String> {
         let member = member.ok_or(STARTING)?;
         match self {
-            HealthCheck::DataCorruption if member.alarms().contains(&Alarm::Corrupt) => {
+            HealthCheck::DataCorruption if member.alarms().contains(&AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             HealthCheck::NonLearner if member.status().is_learner => {
@@ -135,12 +136,11 @@ async fn examine(
     let member = member.ok_or(STARTING)?;
     for alarm in member.alarms() {
         let name = match alarm {
-            Alarm::NoSpace => "NOSPACE",
-            Alarm::Corrupt => "CORRUPT",
-            Alarm::Unknown => "UNKNOWN",
+            AlarmType::None => "UNKNOWN",
+            known => known.as_str_name(),
         };
         // Unknown alarms cannot be excluded.
-        if alarm == Alarm::Unknown || !is_excluded(query, name) {
+        if alarm == AlarmType::None || !is_excluded(query, name) {
             return Err(format!("ALARM {name}"));
         }
     }

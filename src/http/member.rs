@@ -3,14 +3,15 @@
 use std::sync::{Arc, OnceLock};
 
 pub use futures_util::future::BoxFuture;
-use serde::Serialize;
+
+use crate::proto::etcdserverpb::{AlarmType, Member};
 
 /// The node implements this, so that `http` needs neither the store nor the machine.
 pub trait MemberProbe: Send + Sync + 'static {
     fn status(&self) -> MemberStatus;
 
-    /// The active alarms, in any order.
-    fn alarms(&self) -> Vec<Alarm>;
+    /// The active alarms, in any order. An alarm of an unknown type is [`AlarmType::None`].
+    fn alarms(&self) -> Vec<AlarmType>;
 
     /// Reads one key locally, without a barrier. The error text appears in the probe's response.
     fn read_local(&self) -> Result<(), String>;
@@ -18,8 +19,8 @@ pub trait MemberProbe: Send + Sync + 'static {
     /// Waits for a read barrier, then reads one key.
     fn read_linearizable(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// The cluster, as this member knows it. Only the peer port reports it.
-    fn cluster(&self) -> ClusterInfo;
+    /// The cluster's id, and its members sorted by id. Only the peer port reports them.
+    fn members(&self) -> (u64, Vec<Member>);
 
     fn is_auth_enabled(&self) -> bool;
 
@@ -40,35 +41,6 @@ pub struct MemberStatus {
     pub committed_index: u64,
     pub applied_index: u64,
     pub is_learner: bool,
-}
-
-/// A cluster, as `/members` of the peer port shows it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterInfo {
-    pub id: u64,
-    /// Sorted by id.
-    pub members: Vec<ClusterMember>,
-}
-
-/// Serialises like etcd's member (`server/etcdserver/api/membership/member.go`).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct ClusterMember {
-    pub id: u64,
-    #[serde(rename = "peerURLs")]
-    pub peer_urls: Vec<String>,
-    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
-    pub is_learner: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub name: String,
-    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
-    pub client_urls: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Alarm {
-    NoSpace,
-    Corrupt,
-    Unknown,
 }
 
 /// This member's own versions, for `/version`.

@@ -15,6 +15,7 @@ use super::{
     access, health, paths,
 };
 use crate::metrics;
+use crate::proto::JsonMember;
 
 /// The paths of a client listener. Without a gateway there is nothing below
 /// `/v3/` (`--enable-grpc-gateway=false`).
@@ -75,9 +76,10 @@ async fn members(_: GetOnly, State(state): State<RouteState>) -> Response {
     let Some(member) = state.member() else {
         return error(StatusCode::SERVICE_UNAVAILABLE, "the member is starting");
     };
-    let cluster = member.cluster();
-    let headers = [("X-Etcd-Cluster-ID", format!("{:x}", cluster.id))];
-    let body = serde_json::to_string(&cluster.members).expect("members are plain data") + "\n";
+    let (cluster_id, members) = member.members();
+    let members: Vec<JsonMember> = members.iter().map(JsonMember::from).collect();
+    let headers = [("X-Etcd-Cluster-ID", format!("{cluster_id:x}"))];
+    let body = serde_json::to_string(&members).expect("members are plain data") + "\n";
     (headers, json(StatusCode::OK, body)).into_response()
 }
 

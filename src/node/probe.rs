@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::consensus::Consensus;
-use crate::http::{self, Alarm, BoxFuture};
+use crate::http::{self, BoxFuture};
 use crate::machine::Published;
 use crate::metrics;
 use crate::mvcc::Store;
-use crate::proto::etcdserverpb::{AlarmType, Member, RangeRequest};
+use crate::proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use crate::rpc::status;
 
 pub(super) struct Probe {
@@ -33,15 +33,9 @@ impl http::MemberProbe for Probe {
         }
     }
 
-    fn alarms(&self) -> Vec<Alarm> {
+    fn alarms(&self) -> Vec<AlarmType> {
         let alarms = self.published.alarms();
-        let kinds = alarms.iter().map(|each| AlarmType::try_from(each.alarm));
-        let kinds = kinds.map(|kind| match kind {
-            Ok(AlarmType::Nospace) => Alarm::NoSpace,
-            Ok(AlarmType::Corrupt) => Alarm::Corrupt,
-            Ok(AlarmType::None) | Err(_) => Alarm::Unknown,
-        });
-        kinds.collect()
+        alarms.iter().map(AlarmMember::alarm).collect()
     }
 
     fn read_local(&self) -> Result<(), String> {
@@ -71,19 +65,8 @@ impl http::MemberProbe for Probe {
         self.published.permissions().is_enabled()
     }
 
-    fn cluster(&self) -> http::ClusterInfo {
-        let members = self.published.members();
-        let member = |member: &Member| http::ClusterMember {
-            id: member.id,
-            peer_urls: member.peer_ur_ls.clone(),
-            is_learner: member.is_learner,
-            name: member.name.clone(),
-            client_urls: member.client_ur_ls.clone(),
-        };
-        http::ClusterInfo {
-            id: self.cluster_id,
-            members: members.iter().map(member).collect(),
-        }
+    fn members(&self) -> (u64, Vec<Member>) {
+        (self.cluster_id, self.published.members().to_vec())
     }
 
     fn cluster_version(&self) -> Option<String> {

@@ -2,9 +2,10 @@
 //! snapshot from etcd need them.
 
 use super::file::{FileError, RowResult, SnapshotFile, visit_rows};
-use super::schema::{self, CLUSTER, JsonMember, MEMBERS, MEMBERS_REMOVED, META};
+use super::schema::{self, CLUSTER, MEMBERS, MEMBERS_REMOVED, META};
 use crate::machine::ImportedCluster;
 use crate::machine::version::Version;
+use crate::proto::JsonMember;
 
 #[derive(Debug, Default)]
 pub struct ClusterRows {

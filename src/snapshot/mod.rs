@@ -25,6 +25,7 @@ mod stream;
 mod tests;
 pub mod v2_store;
 
+pub use crate::proto::JsonMember;
 pub use cluster::{ClusterRows, parse_version};
 pub use compare::{Comparison, DifferingItem, compare};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};
@@ -32,5 +33,5 @@ pub use hash::{HashError, hash_kv};
 pub use peer::{PeerSnapshot, PeerSnapshotError, load_from_peer};
 pub use restore::{Founding, RestoreError, Restored, check, load, quotas, restore};
 pub use save::SaveError;
-pub use schema::{JsonMember, STORAGE_VERSION};
+pub use schema::STORAGE_VERSION;
 pub use stream::{Piece, stream};

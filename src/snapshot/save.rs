@@ -3,11 +3,12 @@
 //! The file's header contains the file's size, so a dry run computes the size first. The dry run
 //! needs only the length of each record, so it avoids reading large values.
 
-use super::schema::{self, JsonConfState, JsonMember, Lease};
+use super::schema::{self, JsonConfState, Lease};
 use crate::bolt::{BoltWriter, Layout};
 use crate::machine::Contents;
 use crate::machine::version::Version;
 use crate::mvcc::{ChangeKey, Changes, ReadError};
+use crate::proto::JsonMember;
 use crate::storage::StorageError;
 use prost::Message as _;
 use std::cell::{Cell, RefCell};

@@ -7,13 +7,12 @@
 //! | `alarm` | `etcdserverpb.AlarmMember` | nothing |
 //! | `auth` | `authEnabled`, `authRevision` | 1 or 0 (1 byte), the revision (8, big-endian) |
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` |
-//! | `members` | id in hexadecimal | [`JsonMember`] |
+//! | `members` | id in hexadecimal | [`JsonMember`](crate::proto::JsonMember) |
 //! | `members_removed` | id in hexadecimal | `removed` |
 //! | `cluster` | `clusterVersion`, `downgrade` | the version, [`Downgrade`] in JSON |
 //! | `steleQuotas` | position (8, big-endian) | `stele.space.Quota`; only if there are any, and etcd ignores it |
 //! | `meta` | names | applied index and term, members of the consensus group, compacted revisions, version of the schema |
 
-use crate::proto::etcdserverpb::Member;
 use serde::{Deserialize, Serialize};
 
 pub(super) const KEY: &[u8] = b"key";
@@ -67,45 +66,6 @@ pub(super) struct Lease {
     /// The remaining time at the last checkpoint. 0 means the full TTL.
     #[prost(int64, tag = "3")]
     pub(super) remaining_seconds: i64,
-}
-
-/// A member in etcd's JSON.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct JsonMember {
-    id: u64,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Option<Vec<String>>,
-    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
-    is_learner: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    name: String,
-    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
-    client_urls: Vec<String>,
-}
-
-impl From<&Member> for JsonMember {
-    fn from(member: &Member) -> JsonMember {
-        JsonMember {
-            id: member.id,
-            peer_urls: Some(member.peer_ur_ls.clone()),
-            is_learner: member.is_learner,
-            name: member.name.clone(),
-            client_urls: member.client_ur_ls.clone(),
-        }
-    }
-}
-
-impl From<JsonMember> for Member {
-    fn from(member: JsonMember) -> Member {
-        Member {
-            id: member.id,
-            name: member.name,
-            peer_ur_ls: member.peer_urls.unwrap_or_default(),
-            client_ur_ls: member.client_urls,
-            is_learner: member.is_learner,
-        }
-    }
 }
 
 #[derive(Serialize, Deserialize)]

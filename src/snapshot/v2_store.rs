@@ -10,9 +10,10 @@ use std::error::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::parse_version;
 use super::save::to_json;
-use super::{JsonMember, parse_version};
 use crate::machine::{Contents, ImportedCluster};
+use crate::proto::JsonMember;
 use crate::proto::etcdserverpb::Member;
 
 #[derive(Serialize, Deserialize)]

@@ -9,17 +9,18 @@ use parking_lot::Mutex;
 use tower::ServiceExt as _;
 
 use super::*;
+use crate::proto::etcdserverpb::{AlarmType, Member};
 
 const NOT_FOUND: &str = "404 page not found\n";
 
 #[derive(Default)]
 pub(super) struct FakeMember {
     status: Mutex<MemberStatus>,
-    alarms: Mutex<Vec<Alarm>>,
+    alarms: Mutex<Vec<AlarmType>>,
     linearizable_error: Mutex<Option<String>>,
     is_refreshed: AtomicBool,
     is_auth_enabled: AtomicBool,
-    cluster: Mutex<ClusterInfo>,
+    members: Mutex<Vec<Member>>,
 }
 
 impl FakeMember {
@@ -36,7 +37,7 @@ impl MemberProbe for FakeMember {
         *self.status.lock()
     }
 
-    fn alarms(&self) -> Vec<Alarm> {
+    fn alarms(&self) -> Vec<AlarmType> {
         self.alarms.lock().clone()
     }
 
@@ -48,8 +49,8 @@ impl MemberProbe for FakeMember {
         Box::pin(async { self.linearizable_error.lock().clone().map_or(Ok(()), Err) })
     }
 
-    fn cluster(&self) -> ClusterInfo {
-        self.cluster.lock().clone()
+    fn members(&self) -> (u64, Vec<Member>) {
+        (0x5c5d_d39c_8569_06c6, self.members.lock().clone())
     }
 
     fn is_auth_enabled(&self) -> bool {
@@ -111,24 +112,20 @@ async fn ask(
 #[tokio::test]
 async fn the_peer_port_shows_members_and_versions_and_no_more() {
     let fake = FakeMember::healthy();
-    *fake.cluster.lock() = ClusterInfo {
-        id: 0x5c5d_d39c_8569_06c6,
-        members: vec![
-            ClusterMember {
-                id: 14_483_362_809_049_966_137,
-                peer_urls: vec!["http://127.0.0.1:31980".to_owned()],
-                name: "n1".to_owned(),
-                client_urls: vec!["http://127.0.0.1:31979".to_owned()],
-                is_learner: false,
-            },
-            ClusterMember {
-                id: 2,
-                peer_urls: vec!["http://b:1".to_owned()],
-                is_learner: true,
-                ..ClusterMember::default()
-            },
-        ],
+    let voter = Member {
+        id: 14_483_362_809_049_966_137,
+        peer_ur_ls: vec!["http://127.0.0.1:31980".to_owned()],
+        name: "n1".to_owned(),
+        client_ur_ls: vec!["http://127.0.0.1:31979".to_owned()],
+        is_learner: false,
     };
+    let learner = Member {
+        id: 2,
+        peer_ur_ls: vec!["http://b:1".to_owned()],
+        is_learner: true,
+        ..Member::default()
+    };
+    *fake.members.lock() = vec![voter, learner];
     let router = peer_router(state(&fake), no_members());
     let (status, headers, body) = ask(&router, "GET", "/members", &[]).await;
     let expected = concat!(
@@ -168,11 +165,11 @@ async fn health_reports_its_first_failure() {
     fake.status.lock().leader = 1;
     *fake.linearizable_error.lock() = Some("etcdserver: request timed out".into());
     check("", "RANGE ERROR:etcdserver: request timed out").await;
-    *fake.alarms.lock() = vec![Alarm::NoSpace];
+    *fake.alarms.lock() = vec![AlarmType::Nospace];
     check("", "ALARM NOSPACE").await;
     check("?exclude=CORRUPT", "ALARM NOSPACE").await;
     check("?exclude=NOSPACE&serializable=true", "").await;
-    *fake.alarms.lock() = vec![Alarm::Unknown];
+    *fake.alarms.lock() = vec![AlarmType::None];
     check("?exclude=UNKNOWN", "ALARM UNKNOWN").await;
 }
 
@@ -196,9 +193,9 @@ async fn checks_are_listed_on_request_and_on_failure() {
     check(&router, "/readyz/linearizable_read", 200, "ok\n").await;
     check(&router, "/livez/linearizable_read", 404, NOT_FOUND).await;
 
-    *fake.alarms.lock() = vec![Alarm::NoSpace];
+    *fake.alarms.lock() = vec![AlarmType::Nospace];
     check(&router, "/readyz", 200, "ok\n").await;
-    *fake.alarms.lock() = vec![Alarm::Corrupt];
+    *fake.alarms.lock() = vec![AlarmType::Corrupt];
     fake.status.lock().is_learner = true;
     let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\
                   [+]serializable_read ok\n\
