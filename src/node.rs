@@ -44,9 +44,9 @@ use crate::auth::JwtError;
 use crate::config::{AutoTls, Config, ConfigError};
 use crate::consensus::transfer::OutgoingSnapshots;
 use crate::consensus::{self, Consensus, Peers, ProposeError};
+use crate::http;
 use crate::http::listener::{BindError, PortServices};
 use crate::http::tls::{SelfMadeError, TlsError};
-use crate::http::{self, OwnVersions};
 use crate::import::ImportError;
 use crate::logging::AuditLog;
 use crate::machine::Published;
@@ -170,7 +170,7 @@ impl Node {
         let ports = Ports::bind(&config)?;
         let client_addrs = ports.client_addrs();
         let (mut listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
-        let probes = http::RouteState::new(versions());
+        let probes = http::RouteState::new(SERVER_VERSION, STORAGE_VERSION);
         listeners.serve_probes(ports.metrics, probes.clone(), &config);
 
         let opened = founding::open(&config, data_dir).await?;
@@ -370,14 +370,6 @@ const REMOVED_STAY: Duration = Duration::from_secs(1);
 /// The timeout for handing over leadership at shutdown. A healthy cluster needs milliseconds.
 /// Waiting longer gains little, because the peers can elect a leader by themselves.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
-
-/// The response of `/version`.
-fn versions() -> OwnVersions {
-    OwnVersions {
-        server: SERVER_VERSION.to_owned(),
-        storage: STORAGE_VERSION.to_owned(),
-    }
-}
 
 /// Opens the audit log, if enabled. An error fails the start, so that no call goes unaudited.
 fn open_audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> {

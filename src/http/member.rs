@@ -43,29 +43,24 @@ pub struct MemberStatus {
     pub is_learner: bool,
 }
 
-/// This member's own versions, for `/version`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnVersions {
-    /// The served API version, such as `3.7.3`. Clients parse each part as an integer.
-    pub server: String,
-    /// etcd's storage version, such as `3.7.0`.
-    pub storage: String,
-}
-
 /// The state that all routes share. Cheap to clone.
 ///
 /// The state has no member at first, because the metrics ports open before the store does. Probes
 /// fail with 503 until [`RouteState::serve`] is called.
 #[derive(Clone)]
 pub struct RouteState {
-    pub(super) versions: Arc<OwnVersions>,
+    /// The served API version, such as `3.7.3`. Clients parse each part as an integer.
+    pub(super) server_version: &'static str,
+    /// etcd's storage version, such as `3.7.0`.
+    pub(super) storage_version: &'static str,
     member: Arc<OnceLock<Arc<dyn MemberProbe>>>,
 }
 
 impl RouteState {
-    pub fn new(versions: OwnVersions) -> RouteState {
+    pub fn new(server_version: &'static str, storage_version: &'static str) -> RouteState {
         RouteState {
-            versions: Arc::new(versions),
+            server_version,
+            storage_version,
             member: Arc::default(),
         }
     }

@@ -39,7 +39,7 @@ pub use axum::Router;
 pub use console::{Console, ConsoleMode};
 pub use extensions::{CallTimeout, ClientInfo, ResponseMemory};
 pub use gateway::Gateway;
-pub use member::{BoxFuture, MemberProbe, MemberStatus, OwnVersions, RouteState};
+pub use member::{BoxFuture, MemberProbe, MemberStatus, RouteState};
 pub use routes::{metrics_router, peer_router, router};
 pub use services::{GrpcChannel, GrpcServer};
 pub use slots::Slots;

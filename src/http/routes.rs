@@ -11,8 +11,8 @@ use tower::ServiceExt as _;
 
 use super::response::{GetOnly, error, json, method_not_allowed, not_found};
 use super::{
-    AllowLists, ClientInfo, Console, Gateway, GrpcChannel, MemberProbe, OwnVersions, RouteState,
-    access, health, paths,
+    AllowLists, ClientInfo, Console, Gateway, GrpcChannel, MemberProbe, RouteState, access, health,
+    paths,
 };
 use crate::metrics;
 use crate::proto::JsonMember;
@@ -63,7 +63,7 @@ fn probes() -> Router<RouteState> {
 }
 
 async fn version(_: GetOnly, State(state): State<RouteState>) -> Response {
-    let OwnVersions { server, storage } = &*state.versions;
+    let (server, storage) = (state.server_version, state.storage_version);
     let cluster = state.member().and_then(MemberProbe::cluster_version);
     let cluster = cluster.as_deref().unwrap_or("not_decided");
     // The keys are in etcd's order. Versions need no escaping.

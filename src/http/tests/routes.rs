@@ -67,8 +67,7 @@ impl MemberProbe for FakeMember {
 }
 
 fn starting() -> RouteState {
-    let (server, storage) = ("3.7.3".into(), "3.7.0".into());
-    RouteState::new(OwnVersions { server, storage })
+    RouteState::new("3.7.3", "3.7.0")
 }
 
 pub(super) fn state(fake: &Arc<FakeMember>) -> RouteState {
