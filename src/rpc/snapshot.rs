@@ -29,9 +29,6 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 /// Each piece adds this much to the timeout, so a client must read at least 1 MiB/s to keep up.
 const TIME_PER_PIECE: Duration = Duration::from_millis(31);
 
-const TOO_SLOW: &str = "stele: the snapshot was read too slowly; try again, without pauses \
-                        of 60 s and at 1 MiB/s or more";
-
 /// The number of concurrent snapshots. Each takes a thread and tens of megabytes.
 const TURNS: usize = 3;
 
@@ -77,6 +74,7 @@ impl Snapshots {
             }
         }
     }
+
     /// Blocks while the queue is full.
     fn send(&self, queue: &mpsc::Sender<Result<SnapshotResponse>>, runtime: &Handle) -> Result<()> {
         let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
@@ -113,7 +111,7 @@ impl Snapshots {
                 info!(seconds, "the snapshot was given up");
                 Err(match is_cancelled() {
                     true => status::STOPPED.into(),
-                    false => Status::unavailable(TOO_SLOW),
+                    false => status::SNAPSHOT_TOO_SLOW.into(),
                 })
             }
             Err(error) => {

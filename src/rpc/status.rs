@@ -29,7 +29,6 @@ macro_rules! refusals {
             pub const $name: Refusal = Refusal { code: Code::$code, text: $text };
         )*
 
-        /// Every refusal that mimics one of etcd's.
         #[cfg(test)]
         const ALL: &[Refusal] = &[$($name),*];
     };
@@ -123,47 +122,27 @@ refusals! {
     STOPPED = Unavailable, "etcdserver: server stopped";
     WATCH_CANCELED = Cancelled, "etcdserver: watch canceled";
     DEADLINE_EXCEEDED = DeadlineExceeded, "context deadline exceeded";
-}
 
-/// This error and the following ones have no equivalent in etcd.
-pub const HISTORY_FAILED: Refusal = Refusal {
-    code: Code::Unavailable,
-    text: "stele: failed to read the watched history",
-};
-/// A stored record cannot be decoded. This indicates corruption that no checksum detected.
-pub const RECORD_DAMAGED: Refusal = Refusal {
-    code: Code::Unknown,
-    text: "stele: a stored record does not decode",
-};
-pub const CONSOLE_ONLY: Refusal = Refusal {
-    code: Code::Unimplemented,
-    text: "stele: this service is private to the web console",
-};
-pub const REVISIONS_OUT_OF_ORDER: Refusal = Refusal {
-    code: Code::InvalidArgument,
-    text: "stele: from_revision must be between 1 and to_revision",
-};
-pub const INVALID_QUOTA: Refusal = Refusal {
-    code: Code::InvalidArgument,
-    text: "stele: a quota needs a positive max_keys or max_bytes, and neither may be negative",
-};
-pub const QUOTA_PREFIX_TOO_LONG: Refusal = Refusal {
-    code: Code::InvalidArgument,
-    text: "stele: the prefix of a quota can have at most 1024 bytes",
-};
-pub const SEPARATOR_TOO_LONG: Refusal = Refusal {
-    code: Code::InvalidArgument,
-    text: "stele: a separator can have at most 16 bytes",
-};
-pub const QUOTAS_NOT_SUPPORTED: Refusal = Refusal {
-    code: Code::FailedPrecondition,
-    text: "stele: not every member supports quotas; start or upgrade all members first",
-};
-pub const REVISION_BESIDE_ETCD: Refusal = Refusal {
-    code: Code::FailedPrecondition,
-    text: "stele: a transaction that writes cannot read at a given revision while a member may run \
-           etcd 3.5 or 3.6; read in a separate request",
-};
+    // Errors that etcd does not have, all with the prefix `stele: `
+    HISTORY_FAILED = Unavailable, "stele: failed to read the watched history";
+    // This indicates corruption that no checksum detected.
+    RECORD_DAMAGED = Unknown, "stele: a stored record does not decode";
+    CONSOLE_ONLY = Unimplemented, "stele: this service is private to the web console";
+    REVISIONS_OUT_OF_ORDER = InvalidArgument, "stele: from_revision must be between \
+        1 and to_revision";
+    INVALID_QUOTA = InvalidArgument, "stele: a quota needs a positive max_keys or max_bytes, \
+        and neither may be negative";
+    QUOTA_PREFIX_TOO_LONG = InvalidArgument, "stele: the prefix of a quota can have at most 1024 bytes";
+    SEPARATOR_TOO_LONG = InvalidArgument, "stele: a separator can have at most 16 bytes";
+    QUOTAS_NOT_SUPPORTED = FailedPrecondition, "stele: not every member supports quotas; \
+        start or upgrade all members first";
+    REVISION_BESIDE_ETCD = FailedPrecondition, "stele: a transaction that writes cannot read at a \
+        given revision while a member may run etcd 3.5 or 3.6; read in a separate request";
+    // This code makes clients reconnect, log in, and resume after their last event.
+    LOGIN_REQUIRED = Unavailable, "stele: authentication was enabled; log in and watch again";
+    SNAPSHOT_TOO_SLOW = Unavailable, "stele: the snapshot was read too slowly; \
+        try again, without pauses of 60 s and at 1 MiB/s or more";
+}
 
 pub(super) fn refuse_if(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
     if condition { Err(refusal) } else { Ok(()) }
@@ -369,11 +348,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_have_unique_texts_and_are_in_the_table_of_etcd() {
+    fn refusals_are_unique_and_marked_as_ours_unless_etcd_has_them() {
         let table = include_str!("../../tests/data/errors.tsv");
         for &Refusal { code, text } in ALL {
             let cells = format!("\t{}\t{}\t{text}\t", code_name(code), code as i32);
-            assert!(table.contains(&cells), "{text:?} is not in errors.tsv");
+            let is_ours = text.starts_with("stele: ");
+            assert_eq!(table.contains(&cells), !is_ours, "{text:?} in errors.tsv");
             assert_eq!(ALL.iter().filter(|other| other.text == text).count(), 1);
         }
     }

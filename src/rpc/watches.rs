@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tonic::{Code, Result, Status};
+use tonic::{Result, Status};
 
 use super::authorizer::Authorizer;
 use super::caller::Caller;
@@ -25,12 +25,6 @@ use crate::watch::{Body, CreateRequest, Filters, Hub, Responses, StreamEnd, Stre
 /// restored. That is long enough for a script to replace a role.
 const GRACE_TICKS: u32 = 3;
 const GRACE_TICK: Duration = Duration::from_secs(1);
-
-/// This status code makes clients reconnect, log in, and resume after their last event.
-const LOGIN_REQUIRED: Refusal = Refusal {
-    code: Code::Unavailable,
-    text: "stele: authentication was enabled; log in and watch again",
-};
 
 #[derive(Clone)]
 pub(super) struct Watches {
@@ -201,6 +195,6 @@ pub(super) fn end_status(end: StreamEnd) -> Status {
     match end {
         StreamEnd::Stopped => status::STOPPED.into(),
         StreamEnd::HistoryFailed => status::HISTORY_FAILED.into(),
-        StreamEnd::LoginRequired => LOGIN_REQUIRED.into(),
+        StreamEnd::LoginRequired => status::LOGIN_REQUIRED.into(),
     }
 }
