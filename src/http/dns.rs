@@ -78,16 +78,6 @@ impl Resolver {
         })
     }
 
-    pub fn of_server(server: SocketAddr, timeout: Duration) -> Resolver {
-        Resolver {
-            hosts: String::new(),
-            servers: vec![server],
-            search: Vec::new(),
-            timeout,
-            attempts: 1,
-        }
-    }
-
     /// Returns the hosts of a TCP `service` (such as `etcd-server`) in `domain`, sorted by
     /// priority and name.
     pub async fn offers(&self, service: &str, domain: &str) -> Result<Vec<SrvRecord>, DnsError> {
@@ -246,6 +236,16 @@ mod tests {
 
     const NAME: &str = "_etcd-server._tcp.example.com";
 
+    fn client_of(server: SocketAddr, timeout: Duration) -> Resolver {
+        Resolver {
+            hosts: String::new(),
+            servers: vec![server],
+            search: Vec::new(),
+            timeout,
+            attempts: 1,
+        }
+    }
+
     /// Answers a DNS query from a fake zone that lists two members.
     fn answer(query: &[u8], is_cut: bool) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
@@ -303,7 +303,7 @@ mod tests {
                 stream.write_all(&answer).await.unwrap();
             }
         });
-        Resolver::of_server(address, Duration::from_secs(60))
+        client_of(address, Duration::from_secs(60))
     }
 
     #[tokio::test]
@@ -342,7 +342,7 @@ mod tests {
     async fn a_timeout_names_the_server() {
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap();
-        let resolver = Resolver::of_server(address, Duration::from_millis(1));
+        let resolver = client_of(address, Duration::from_millis(1));
         let failure = resolver.offers("etcd-server", "example.com").await;
         let failure = failure.unwrap_err().to_string();
         assert!(failure.contains(&format!("on {address}: ")), "{failure}");

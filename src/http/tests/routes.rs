@@ -80,6 +80,12 @@ fn paths(fake: &Arc<FakeMember>) -> Router {
     router(state(fake), Arc::default(), Some(gateway()), None)
 }
 
+/// The peer port's paths. The stand-in for etcd's protocol between members knows no path.
+fn peer_paths(fake: &Arc<FakeMember>) -> Router {
+    let not_found = async |_| Ok(response::not_found().map(tonic::body::Body::new));
+    peer_router(state(fake), GrpcChannel::new(tower::service_fn(not_found)))
+}
+
 async fn get(router: &Router, path: &str) -> (u16, String) {
     let (status, _, body) = ask(router, "GET", path, &[]).await;
     (status, body)
@@ -125,7 +131,7 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
         ..Member::default()
     };
     *fake.members.lock() = vec![voter, learner];
-    let router = peer_router(state(&fake), no_members());
+    let router = peer_paths(&fake);
     let (status, headers, body) = ask(&router, "GET", "/members", &[]).await;
     let expected = concat!(
         r#"[{"id":14483362809049966137,"peerURLs":["http://127.0.0.1:31980"],"name":"n1","#,
@@ -138,13 +144,6 @@ async fn the_peer_port_shows_members_and_versions_and_no_more() {
     let version = r#"{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     check(&router, "/version", 200, version).await;
     assert_eq!(get(&router, "/health").await.0, 404);
-}
-
-/// Stands in for etcd's protocol between members, and knows no path.
-fn no_members() -> GrpcChannel {
-    GrpcChannel::new(tower::service_fn(async |_| {
-        Ok(response::not_found().map(tonic::body::Body::new))
-    }))
 }
 
 #[tokio::test]
@@ -268,10 +267,9 @@ async fn a_name_in_a_certificate_is_refused_by_the_gateway() {
     let router = paths(&fake);
     let ask = async |common_name: Option<&str>| {
         let connection = Arc::new(ClientInfo {
-            is_console: false,
             is_tls: true,
             common_name: common_name.map(Into::into),
-            remote: None,
+            ..ClientInfo::default()
         });
         let request = Request::post("/v3/kv/range").extension(connection);
         let request = request.body(Body::from(r#"{"key":"YQ"}"#)).unwrap();
@@ -337,10 +335,5 @@ async fn paths_with_dots_or_empty_segments_are_redirected() {
         check(&router, &format!("/{path}"), 404, NOT_FOUND).await;
     }
     assert_eq!(get(&metrics_router(state(&fake)), "//health").await.0, 307);
-    assert_eq!(
-        get(&peer_router(state(&fake), no_members()), "//members")
-            .await
-            .0,
-        307
-    );
+    assert_eq!(get(&peer_paths(&fake), "//members").await.0, 307);
 }

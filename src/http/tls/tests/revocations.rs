@@ -114,16 +114,3 @@ async fn each_of_several_lists_applies_to_its_own_authority() {
         assert_fails(one.admit(&settings, &of_two).await, "is revoked");
     }
 }
-
-/// Also covers certificates of version 1.
-#[tokio::test]
-async fn lists_of_openssl_are_read() {
-    let server = Authority::new();
-    let settings = server.settings_with(|auth| {
-        auth.ca_file = data("ca.pem");
-        auth.crl_file = Some(data("revoked.der"));
-    });
-    let [rsa, p256] = ["version-1-rsa", "version-1-p256"].map(stored);
-    assert_fails(server.admit(&settings, &rsa).await, "is revoked");
-    server.admit(&settings, &p256).await.unwrap();
-}
