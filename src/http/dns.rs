@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::BoxError;
 use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -180,13 +180,16 @@ async fn by_stream(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Returns the records of a response, or `None` if it is truncated.
 fn read(answer: &[u8], id: u16) -> Result<Option<Vec<DnsRecord>>, BoxError> {
+    // Check this flag first, because a truncated response may end inside a record.
+    if header_buffer::has_flags(answer, PacketFlag::TRUNCATION)? {
+        return Ok(None);
+    }
     let packet = Packet::parse(answer)?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
         return Err("the answer is to another question".into());
     }
     let records = packet.answers.iter().map(|record| record.rdata.clone());
     match packet.rcode() {
-        _ if packet.has_flags(PacketFlag::TRUNCATION) => Ok(None),
         RCODE::NoError => Ok(Some(records.map(RData::into_owned).collect())),
         RCODE::NameError => Ok(Some(Vec::new())),
         code => Err(format!("the server answers {code:?}").into()),
@@ -260,8 +263,6 @@ mod tests {
             }
         } else if name != NAME {
             *answer.rcode_mut() = RCODE::NameError;
-        } else if is_cut {
-            answer.set_flags(PacketFlag::TRUNCATION);
         } else {
             for (priority, target) in [(1, "m2.example.com"), (0, "m1.example.com")] {
                 let data = RData::SRV(SRV {
@@ -273,7 +274,12 @@ mod tests {
                 answer.answers.push(record(data));
             }
         }
-        answer.build_bytes_vec().unwrap()
+        let is_cut = is_cut && !answer.answers.is_empty();
+        if is_cut {
+            answer.set_flags(PacketFlag::TRUNCATION);
+        }
+        let bytes = answer.build_bytes_vec().unwrap();
+        bytes[..bytes.len() - usize::from(is_cut)].to_vec()
     }
 
     /// Starts a fake name server, which truncates its UDP responses if `is_cut` is true.
