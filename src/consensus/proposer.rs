@@ -13,9 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use prost::Message as _;
-
 use tokio::sync::oneshot;
 
 use super::error::ProposeError;
@@ -27,7 +24,7 @@ use super::replica::{Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
 use crate::machine::Published;
-use crate::machine::command::{Body, Command, CommandError, Header, Origin, Reply, Request};
+use crate::machine::command::{Body, CommandError, Header, Origin, Reply, Request};
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::{entries, metrics};
@@ -47,6 +44,10 @@ const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 
 /// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
 const MAX_APPLY_BACKLOG: u64 = 5000;
+
+/// prost decodes at most this many levels of messages inside a command. An undecodable command in
+/// the log would stop every member that runs an earlier release.
+const MAX_MESSAGE_LEVELS: usize = 100;
 
 /// The public handle of consensus. Cheap to clone.
 #[derive(Clone)]
@@ -177,7 +178,7 @@ impl Consensus {
         let Body::Txn(txn) = body else {
             return Ok(());
         };
-        if is_too_deep(txn) {
+        if message_levels(txn) > MAX_MESSAGE_LEVELS {
             return Err(ProposeError::TooLarge);
         }
         let published = &*self.inner.published;
@@ -377,15 +378,16 @@ fn add_or_fail<T>(
     false
 }
 
-/// Whether a command with this transaction is nested too deeply to decode. prost decodes at most
-/// 100 levels, and a command is one level deeper than its request. An undecodable command in the
-/// log would stop every member that runs an earlier release.
-fn is_too_deep(txn: &TxnRequest) -> bool {
-    let mut ops = txn.success.iter().chain(&txn.failure);
-    ops.any(|op| matches!(op.request, Some(Op::RequestTxn(_)))) && {
-        let body = Some(Body::Txn(txn.clone()));
-        Command::decode(Bytes::from(Command { header: None, body }.encode_to_vec())).is_err()
-    }
+/// How deeply messages are nested in a transaction, counting the transaction itself.
+fn message_levels(txn: &TxnRequest) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let of_ops = ops.map(|op| match &op.request {
+        Some(Op::RequestTxn(nested)) => 1 + message_levels(nested),
+        Some(_) => 2,
+        None => 1,
+    });
+    let of_compares = usize::from(!txn.compare.is_empty());
+    1 + of_ops.fold(of_compares, usize::max)
 }
 
 /// A guard that counts a proposal in the pending metric until it is dropped.

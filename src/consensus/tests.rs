@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use super::queues::inbox::DriveEvent;
 use super::stepped::{MemberParts, Stepped, open_log};
 use super::*;
 use crate::machine::members::Start;
-use crate::machine::{CommandError, LeaseChange, Machine};
+use crate::machine::{Command, CommandError, LeaseChange, Machine};
 use crate::proto::command::Publish;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
@@ -225,24 +226,22 @@ async fn the_limit_is_on_the_encoded_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_is_too_deep_to_decode_is_refused() {
     let member = new_member().await;
-    let mut txn = TxnRequest::default();
-    let mut refused = 0;
-    for _ in 0..100 {
-        txn = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Op::RequestTxn(txn)),
-            }],
-            ..TxnRequest::default()
-        };
-        match member.propose(txn.clone()).await {
-            Ok(_) => assert_eq!(refused, 0),
-            Err(error) => {
-                assert_eq!(error, ProposeError::TooLarge);
-                refused += 1;
-            }
+    let around = |op| TxnRequest {
+        success: vec![RequestOp { request: op }],
+        ..TxnRequest::default()
+    };
+    let with_put = around(Some(Op::RequestPut(put("k", "v"))));
+    for mut txn in [TxnRequest::default(), around(None), with_put] {
+        for _ in 0..52 {
+            txn = around(Some(Op::RequestTxn(txn)));
+            let body = Some(txn.clone().into());
+            let encoded = Command { header: None, body }.encode_to_vec();
+            let is_undecodable = Command::decode(&encoded[..]).is_err();
+            let refusal = member.propose(txn.clone()).await.err();
+            assert_eq!(refusal, is_undecodable.then_some(ProposeError::TooLarge));
         }
+        assert!(member.propose(txn).await.is_err());
     }
-    assert!(refused > 0 && refused < 100, "{refused}");
     assert!(!member.consensus.has_failed());
 }
 
@@ -407,7 +406,7 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
 fn the_apply_queue_is_bounded_in_bytes() {
     const ENTRIES: usize = 24;
     let value = vec![0; threads::apply_queue::CAPACITY_BYTES / ENTRIES];
-    let command = crate::machine::Command {
+    let command = Command {
         header: None,
         body: Some(put("k", value).into()),
     };

@@ -34,12 +34,16 @@ fn check_ranges(
     header: &Header,
     published: &Published,
 ) -> Result<(), CommandError> {
-    let mut ops = txn.success.iter().chain(&txn.failure);
+    let ops = txn.success.iter().chain(&txn.failure);
+    let mut ranges = ops.filter_map(|op| match &op.request {
+        Some(Op::RequestRange(range)) => Some(range),
+        _ => None,
+    });
     // A compaction may remove the revision before the entry is applied.
-    if ops.any(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.revision != 0)) {
+    if ranges.clone().any(|range| range.revision != 0) {
         return Err(CommandError::RevisionBesideEtcd);
     }
-    if header.is_member {
+    if header.is_member || ranges.next().is_none() {
         return Ok(());
     }
     // If permissions change after this check, the user's auth revision is out of date, and every

@@ -599,6 +599,7 @@ fn transactions_that_etcd_mishandles_are_not_proposed_beside_it() {
     assert_eq!(check(read(0), &own), Ok(()));
     assert_eq!(check(read(1), &own), Err(CommandError::RevisionBesideEtcd));
     assert_eq!(check(read(0), &nobody), Err(Denied::UserEmpty.into()));
+    assert_eq!(check(txn([Op::RequestPut(put())]), &nobody), Ok(()));
     fixture.propose(release(7)).unwrap();
     assert_eq!(check(read(1), &nobody), Ok(()));
 }
