@@ -18,11 +18,12 @@ use crate::machine::command::{
     Login, MemberChange, MemberChangeKind as Kind, Publish,
 };
 use crate::machine::version::{self, UnknownCommand};
+use crate::proto::JsonMember;
 use crate::proto::codec;
 use crate::proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, LeaseGrantRequest, Member,
 };
-use crate::snapshot::{JsonMember, parse_version};
+use crate::snapshot::parse_version;
 use crate::wal::{Entry, EntryType};
 
 type Decoded<T> = Result<T, EntryError>;

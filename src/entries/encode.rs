@@ -13,8 +13,8 @@ use crate::auth::ROOT;
 use crate::machine::command::{
     AuthChangeKind as Change, Body, Command, Header, MemberChange, MemberChangeKind as Kind,
 };
+use crate::proto::JsonMember;
 use crate::proto::etcdserverpb::{LeaseRevokeRequest, Member};
-use crate::snapshot::JsonMember;
 use crate::wal::{Entry, EntryType};
 
 /// Makes an entry in etcd's format. `stele_members` returns the ids of the members if all of them

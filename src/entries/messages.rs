@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::snapshot::JsonMember;
+use crate::proto::JsonMember;
 
 /// The field numbers of `etcdserverpb.InternalRaftRequest`.
 pub(super) mod field {

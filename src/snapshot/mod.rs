@@ -25,7 +25,6 @@ mod stream;
 mod tests;
 pub mod v2_store;
 
-pub use crate::proto::JsonMember;
 pub use cluster::{ClusterRows, parse_version};
 pub use compare::{Comparison, DifferingItem, compare};
 pub use file::{CHECKSUM_LEN, FileError, SnapshotFile, SnapshotStatus};

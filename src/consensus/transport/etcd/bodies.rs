@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::proto::JsonMember;
 use crate::proto::etcdserverpb::{
     HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member, ResponseHeader,
 };
-use crate::snapshot::JsonMember;
 
 /// etcd's texts for a refused promotion. Both come with the same HTTP status.
 pub(super) const NOT_LEARNER: &str = "can only promote a learner member";

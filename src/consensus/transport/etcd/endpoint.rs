@@ -30,8 +30,8 @@ use crate::consensus::transport::service::PeerService;
 use crate::consensus::transport::wire::from_wire;
 use crate::http::GrpcChannel;
 use crate::machine::version::Version;
+use crate::proto::JsonMember;
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader};
-use crate::snapshot::JsonMember;
 
 /// Limit on the body of a call, as in etcd. Such a body holds a lease's id or a revision.
 const MAX_CALL_BYTES: usize = 64 << 10;
