@@ -25,7 +25,7 @@ pub struct Engine {
     pub(super) memory: Memory,
     write_options: WriteOptions,
     failure: OnceLock<StorageError>,
-    /// [`Engine::compact_all`] holds this mutex while it runs. The flag inside is true once the
+    /// A manual compaction holds this mutex while it runs. The flag inside is true once the
     /// engine is closed.
     compacting: Mutex<bool>,
     pub(super) sizes: Sizes,
@@ -216,6 +216,15 @@ impl Engine {
             tracing::warn!(%error, "a compaction of all files was not completed");
         }
         self.sizes.forget();
+    }
+
+    /// Speeds up lists by merging the files of the current keys, if that is cheap. Runs on the
+    /// caller's thread, for up to a second.
+    pub fn merge_if_listed(&self) -> Result<(), StorageError> {
+        match self.compacting.try_lock() {
+            Some(is_closed) if !*is_closed => Ok(self.generation().merge_if_listed()?),
+            _ => Ok(()),
+        }
     }
 
     /// Cancels all of RocksDB's compactions and waits for them, so that the process can

@@ -13,6 +13,7 @@ use rocksdb::{
 };
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) struct Generation {
     pub(super) db: DB,
@@ -21,7 +22,14 @@ pub(crate) struct Generation {
     /// Ranges for which files have been dropped. A file that is only partly inside such a range was
     /// kept, so some rows of the range may still exist.
     dropped: Mutex<Vec<RowRange>>,
+    /// Whether [`options::rewrites_after_reads`] is on for `Log`.
+    rewrites_log: AtomicBool,
+    /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
+    pub(super) is_listed: AtomicBool,
 }
+
+/// `Current` is merged for the sake of lists only up to this size, which takes about a second.
+const MAX_MERGED_BYTES: usize = 64 << 20;
 
 /// Pending file removals; see [`Generation::drop_files_after_flush`].
 #[derive(Default)]
@@ -79,6 +87,8 @@ impl Generation {
             read_options: ReadOptions::default(),
             droppable: Mutex::default(),
             dropped: Mutex::default(),
+            rewrites_log: AtomicBool::new(false),
+            is_listed: AtomicBool::new(false),
         }
     }
 
@@ -114,6 +124,8 @@ impl Generation {
             let mut dropped = self.dropped.lock();
             dropped.retain(|earlier| !range.covers(earlier));
             dropped.push(range);
+            drop(dropped);
+            self.set_rewrites_log(false)?;
         }
         Ok(())
     }
@@ -167,12 +179,42 @@ impl Generation {
         compaction.set_exclusive_manual_compaction(false);
         compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         self.set_blob_gc_age_cutoff(1.0)?;
+        // A running read may keep dead rows of `Log` in the new files. Let RocksDB remove them when
+        // that read ends, until the next drop of files makes this unnecessary.
+        self.set_rewrites_log(true)?;
         let unbounded = None::<&[u8]>;
         for handle in Column::ALL.map(|column| self.handle(column)) {
             self.db
                 .compact_range_cf_opt(handle, unbounded, unbounded, &compaction);
         }
         self.set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)
+    }
+
+    /// Merges the files of `Current` if it has been listed since the last call, and a good part of
+    /// it is on level 0. A list reads every file of level 0, and RocksDB merges them only once there
+    /// are four. The merge writes at most four times the bytes that were flushed.
+    pub(super) fn merge_if_listed(&self) -> Result<(), rocksdb::Error> {
+        if !self.is_listed.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut files = self.db.live_files()?;
+        files.retain(|file| file.column_family_name == Column::Current.name());
+        let bytes: usize = files.iter().map(|file| file.size).sum();
+        let new_files = files.iter().filter(|file| file.level == 0);
+        let new_bytes: usize = new_files.map(|file| file.size).sum();
+        if files.len() > 1 && bytes <= MAX_MERGED_BYTES.min(4 * new_bytes) {
+            let (handle, unbounded) = (self.handle(Column::Current), None::<&[u8]>);
+            self.db.compact_range_cf(handle, unbounded, unbounded);
+        }
+        Ok(())
+    }
+
+    fn set_rewrites_log(&self, is_on: bool) -> Result<(), rocksdb::Error> {
+        if self.rewrites_log.swap(is_on, Ordering::Relaxed) == is_on {
+            return Ok(());
+        }
+        let option = options::rewrites_after_reads(is_on);
+        self.db.set_options_cf(self.handle(Column::Log), &[option])
     }
 
     fn set_blob_gc_age_cutoff(&self, part: f64) -> Result<(), rocksdb::Error> {

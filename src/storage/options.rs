@@ -173,6 +173,8 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // the same compression on every level, files move down without being rewritten,
             // which saves a tenth of a put's CPU time.
             table.set_block_size(32 << 10);
+            let (name, value) = rewrites_after_reads(false);
+            options = options.get_options_from_string(format!("{name}={value}"))?;
         }
         Column::Values => {
             table.set_block_size(8 << 10);
@@ -196,6 +198,14 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
     }
     options.set_block_based_table_factory(&table);
     Ok(options)
+}
+
+/// By default, when a read ends, RocksDB rewrites the last level's files to drop the rows that only
+/// that read could see. It does so even for files without such rows, so each file of `Log` would be
+/// written twice. Returns the option that turns this on or off.
+pub(super) fn rewrites_after_reads(is_on: bool) -> (&'static str, &'static str) {
+    let delay_seconds = if is_on { "0" } else { "4294967295" };
+    ("bottommost_file_compaction_delay", delay_seconds)
 }
 
 /// A flush writes each value to a blob file, and compactions move only a 30-byte reference.

@@ -6,6 +6,7 @@ use super::{Column, Sorter, StorageError, keys};
 use rocksdb::{DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 type KeyAndValue = (Vec<u8>, Vec<u8>);
 
@@ -180,6 +181,9 @@ impl<'a> Columns<'a> {
         let mut options = bounds.into_options();
         if let Some(snapshot) = self.snapshot {
             options.set_snapshot(&snapshot.snapshot);
+            if column == Column::Current {
+                self.generation.is_listed.store(true, Ordering::Relaxed);
+            }
         }
         Rows {
             iterator: db.raw_iterator_cf_opt(handle, options),

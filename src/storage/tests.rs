@@ -374,6 +374,68 @@ fn overwritten_large_values_are_counted_and_their_space_comes_back() {
     assert!(read[0] == 2 && read[1..] == value);
 }
 
+/// The names of a column's table files.
+fn files_of(engine: &Engine, column: Column) -> Vec<String> {
+    let files = engine.generation().db.live_files().unwrap().into_iter();
+    let files = files.filter(|file| file.column_family_name == column.name());
+    files.map(|file| file.name).collect()
+}
+
+fn wait_for_compactions(engine: &Engine) {
+    let options = rocksdb::WaitForCompactOptions::default();
+    engine.generation().db.wait_for_compact(&options).unwrap();
+}
+
+#[test]
+fn log_files_are_rewritten_after_a_read_only_if_it_kept_dead_rows() {
+    let engine = TempEngine::new();
+    for main in 1..=4 {
+        put(
+            &engine,
+            Column::Log,
+            &keys::log(main, 0),
+            &incompressible(1 << 20),
+        );
+        engine.flush().unwrap();
+    }
+    wait_for_compactions(&engine);
+    put(&engine, Column::Meta, b"later", b"");
+    let written = files_of(&engine, Column::Log);
+    drop(engine.generation().snapshot());
+    wait_for_compactions(&engine);
+    assert_eq!(files_of(&engine, Column::Log), written);
+
+    let read = engine.generation().snapshot();
+    let mut batch = Batch::new();
+    batch.delete_range(Column::Log, &keys::log(1, 0), &keys::log(5, 0));
+    engine.write(batch).unwrap();
+    engine.compact_all();
+    put(&engine, Column::Meta, b"later", b"");
+    assert!(engine.stats().table_bytes > 4 << 20);
+    drop(read);
+    wait_for_compactions(&engine);
+    assert_eq!(files_of(&engine, Column::Log), [""; 0]);
+}
+
+#[test]
+fn the_current_keys_are_merged_once_they_are_listed_and_partly_new() {
+    let engine = TempEngine::new();
+    let files_after = |new_bytes, is_listed| {
+        put(&engine, Column::Current, b"key", &incompressible(new_bytes));
+        engine.flush().unwrap();
+        if is_listed {
+            let snapshot = engine.generation().snapshot();
+            drop(snapshot.rows(Column::Current, Bounds::default()));
+        }
+        engine.merge_if_listed().unwrap();
+        files_of(&engine, Column::Current).len()
+    };
+    assert_eq!(files_after(100_000, true), 1);
+    assert_eq!(files_after(100_000, false), 2);
+    assert_eq!(files_after(100_000, true), 1);
+    assert_eq!(files_after(10_000, true), 2);
+}
+
 #[test]
 fn a_closed_engine_stops_compacting() {
     let engine = TempEngine::new();

@@ -87,7 +87,10 @@ impl Trimmer {
             }
             match request {
                 Ok(applied) => self.flush(applied)?,
-                Err(RecvTimeoutError::Timeout) => self.flush_if_useful(&mut checks)?,
+                Err(RecvTimeoutError::Timeout) => {
+                    self.flush_if_useful(&mut checks)?;
+                    self.engine.merge_if_listed()?;
+                }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         }
