@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
+use stele::proto::space::UsageRequest;
 
 use crate::history;
 use crate::keys::{KeySpace, random_value};
@@ -30,6 +31,8 @@ pub enum List {
         revisions: usize,
     },
     Count,
+    /// The size of a random prefix and of its history. Only stele has this call.
+    PrefixSize,
     /// All keys in one response.
     Whole,
     /// All keys as a stream.
@@ -75,7 +78,7 @@ pub async fn run(target: &Target, list: List, clients: usize, timing: Timing) ->
             };
             repeat(client, space.len() / PAGE, target.processes()).await
         }
-        List::Page | List::PinnedPages | List::Count => {
+        List::Page | List::PinnedPages | List::Count | List::PrefixSize => {
             closed_loop(clients, timing, target.processes()).await
         }
     }
@@ -135,6 +138,7 @@ impl Client for ListClient {
                 self.next = (first + listed) % self.space.len();
             }
             List::Count => self.count().await,
+            List::PrefixSize => self.prefix_size().await,
             List::Whole => self.whole().await,
             List::Stream => self.stream().await,
         }
@@ -181,6 +185,19 @@ impl ListClient {
         let answer = self.wire.range(request).await;
         assert_eq!(usize::try_from(answer.count), Ok(self.space.len()));
         assert!(answer.kvs.is_empty(), "a count lists nothing");
+    }
+
+    async fn prefix_size(&mut self) {
+        // Dropping `digits` digits from a key gives a prefix of up to 10^digits keys.
+        let digits = self.random.random_range(0..=self.space.len().ilog10());
+        let key = self.space.random_key(&mut self.random);
+        let prefix = key.slice(..key.len() - digits as usize);
+        let request = UsageRequest {
+            prefix,
+            serializable: false,
+        };
+        let usage = self.wire.usage(request).await.usage.unwrap_or_default();
+        assert_eq!(usage.keys, 10_i64.pow(digits), "keys with a prefix");
     }
 
     async fn whole(&mut self) {

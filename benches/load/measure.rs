@@ -63,6 +63,23 @@ pub struct Sample {
 }
 
 impl Sample {
+    /// Measures the start of processes, from `began` until now, as one operation.
+    pub fn of_start(processes: Processes, began: Instant) -> Sample {
+        let elapsed = began.elapsed();
+        let mut latencies = latencies();
+        record(&mut latencies, elapsed);
+        let started = Ended {
+            elapsed,
+            cpu_us: processes.cpu_us(),
+            // There is no reading of the disk counter from before the start.
+            disk_bytes: 0,
+            thread_us: processes.threads().cpu_us_since(&Threads::default()),
+            rss_bytes: processes.rss_bytes(),
+            peak_rss_bytes: processes.peak_rss_bytes(),
+        };
+        started.sample(&latencies)
+    }
+
     #[must_use]
     pub fn with(mut self, name: &'static str, value: f64) -> Sample {
         self.extra.insert(name, value);
@@ -88,19 +105,6 @@ impl Interval {
             cpu_us: processes.cpu_us(),
             processes,
             began: Instant::now(),
-        }
-    }
-
-    /// Begins a measurement that includes the startup of the processes. `began` is the time at
-    /// which they were started.
-    pub fn of_start(processes: Processes, began: Instant) -> Interval {
-        Interval {
-            processes,
-            cpu_us: 0,
-            // There is no earlier reading of the disk counter, so disk writes are counted from now.
-            disk_bytes: disk_bytes(),
-            threads: Threads::default(),
-            began,
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use stele::proto::client::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, StatusRequest};
 
-use crate::measure::{Interval, Sample, latencies, record};
+use crate::measure::Sample;
 use crate::target::Target;
 use crate::usage::Processes;
 
@@ -39,8 +39,5 @@ pub async fn run(target: &mut Target) -> Sample {
     lost.restart().await;
     // Measure only the new member's process.
     let process = Processes::new(lost.process_id().into_iter());
-    let interval = Interval::of_start(process, began);
-    let mut latencies = latencies();
-    record(&mut latencies, began.elapsed());
-    interval.end().sample(&latencies)
+    Sample::of_start(process, began)
 }

@@ -9,7 +9,7 @@ use rustix::fs::{Advice, fadvise};
 use stele::proto::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
 
-use crate::measure::{Interval, Sample, Timing, latencies, record, repeat};
+use crate::measure::{Sample, Timing, repeat};
 use crate::points::{self, Point, VALUE_BYTES, clients};
 use crate::target::{Kind, Target};
 use crate::usage::Processes;
@@ -35,10 +35,7 @@ pub async fn run(target: &mut Target, stop: Stop, writers: usize) -> Sample {
     }
     let began = Instant::now();
     target.server.restart().await;
-    let interval = Interval::of_start(target.processes(), began);
-    let mut latencies = latencies();
-    record(&mut latencies, began.elapsed());
-    let sample = interval.end().sample(&latencies);
+    let sample = Sample::of_start(target.processes(), began);
 
     let count = RangeRequest {
         key: target.keys.prefix(),
@@ -88,12 +85,9 @@ pub async fn catch_up(target: &mut Target, writers: usize) -> Sample {
     let began = Instant::now();
     follower.restart().await;
     let process = Processes::new(follower.process_id().into_iter());
-    let interval = Interval::of_start(process, began);
     target.others.push(follower);
     target.settle().await;
-    let mut latencies = latencies();
-    record(&mut latencies, began.elapsed());
-    interval.end().sample(&latencies)
+    Sample::of_start(process, began)
 }
 
 async fn put_some(target: &Target, writers: usize) {

@@ -32,7 +32,8 @@ pub struct Row {
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
     pub target: Kind,
-    /// The round with the median rate.
+    /// The round with the median rate, but with the CPU time of all rounds. RocksDB compacts only in
+    /// some rounds, so a single round would show too much or too little.
     pub median: Sample,
     pub rounds: Vec<Sample>,
 }
@@ -124,6 +125,8 @@ async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [T
             median: sample.clone(),
             rounds: vec![sample],
         });
+        // The work that a load leaves behind must not slow down the next target.
+        target.wait_until_idle().await;
     }
     let row = Row {
         scenario: name.to_owned(),
@@ -145,7 +148,7 @@ async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options)
     let mut measured: Vec<Measured> = Vec::new();
     for _ in 0..rounds {
         for target in targets.iter_mut() {
-            if !target.kind.stores() && !scenario.has_limit {
+            if !scenario.runs_on(target.kind) {
                 continue;
             }
             let sample = scenario.run(target, timing).await;
@@ -187,5 +190,19 @@ impl Row {
 fn median(rounds: &[Sample]) -> Sample {
     let mut sorted: Vec<&Sample> = rounds.iter().collect();
     sorted.sort_by(|a, b| a.operations_per_s.total_cmp(&b.operations_per_s));
-    sorted[sorted.len() / 2].clone()
+    let operations: u64 = rounds.iter().map(|round| round.operations).sum();
+    let mut median = sorted[sorted.len() / 2].clone();
+    median.cpu_us_per_operation = 0.0;
+    median.thread_us_per_operation.clear();
+    for round in rounds {
+        let share = round.operations as f64 / operations as f64;
+        median.cpu_us_per_operation += share * round.cpu_us_per_operation;
+        for (name, us) in &round.thread_us_per_operation {
+            *median
+                .thread_us_per_operation
+                .entry(name.clone())
+                .or_default() += share * us;
+        }
+    }
+    median
 }

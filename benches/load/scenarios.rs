@@ -31,7 +31,7 @@ use crate::rejoin;
 use crate::restarts::{self, Stop};
 use crate::saving;
 use crate::sizes::Sizes;
-use crate::target::Target;
+use crate::target::{Kind, Target};
 use crate::watches::{self, Fan};
 
 /// The steps that run on one set of servers with one data set.
@@ -353,6 +353,13 @@ impl Step {
 }
 
 impl Scenario {
+    pub fn runs_on(&self, kind: Kind) -> bool {
+        match self.work {
+            Work::List(List::PrefixSize) => kind == Kind::Stele,
+            _ => kind.stores() || self.has_limit,
+        }
+    }
+
     /// Runs one round of the scenario against one target.
     pub async fn run(&self, target: &mut Target, timing: Timing) -> Sample {
         let clients = self.clients;

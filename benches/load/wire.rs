@@ -14,6 +14,7 @@ use stele::proto::etcdserverpb::{
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use stele::proto::mvccpb::{Event, KeyValue};
+use stele::proto::space::{UsageRequest, UsageResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
@@ -66,6 +67,10 @@ impl Wire {
 
     pub async fn range(&mut self, request: RangeRequest) -> RangeResponse {
         self.unary("/etcdserverpb.KV/Range", request).await
+    }
+
+    pub async fn usage(&mut self, request: UsageRequest) -> UsageResponse {
+        self.unary("/stele.space.Space/Usage", request).await
     }
 
     /// Retries the put if it times out on the server, which can happen in etcd while watchers catch

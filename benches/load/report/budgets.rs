@@ -35,7 +35,9 @@ enum Judge {
     P99Of(Kind, f64),
     /// Maximum CPU time per operation, in microseconds.
     Cpu(f64),
+    /// Maximum median and p99 latency, in microseconds.
     Median(f64),
+    P99(f64),
     /// Maximum peak memory, in bytes.
     Memory(f64),
     /// Maximum CPU time, relative to another scenario's.
@@ -56,6 +58,7 @@ const BUDGETS: &[Budget] = &[
     Budget { work: "list 500 of 10k keys, CPU", scenario: "list-500-of-10k/8", aim: "at most 200 us", judge: Judge::Cpu(200.0) },
     Budget { work: "list 500 of 1M keys, CPU", scenario: "list-500-of-1M/8", aim: "as of 10k (1.5 x)", judge: Judge::CpuOfScenario("list-500-of-10k/8", 1.5) },
     Budget { work: "count of 1M keys, CPU", scenario: "count-1M/1", aim: "at most 100 us", judge: Judge::Cpu(100.0) },
+    Budget { work: "size of a prefix of 10M keys, p99", scenario: "prefix-size-of-10M/1", aim: "at most 1 ms", judge: Judge::P99(1e3) },
     Budget { work: "watch fan-out to 100, CPU", scenario: "watch-fan-out-100", aim: "at most 2 us an event", judge: Judge::Cpu(2.0) },
     Budget { work: "watch fan-out to 100, p99", scenario: "watch-fan-out-100", aim: "half of etcd's", judge: Judge::P99Of(Kind::Etcd, 0.5) },
     Budget { work: "put of one client, p50", scenario: "put-256B/1", aim: "at most 500 us", judge: Judge::Median(500.0) },
@@ -108,6 +111,10 @@ pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
             Judge::Median(at_most) => {
                 let median_us = sample.p50_us as f64;
                 (time(median_us), median_us <= at_most)
+            }
+            Judge::P99(at_most) => {
+                let p99_us = sample.p99_us as f64;
+                (time(p99_us), p99_us <= at_most)
             }
             Judge::Memory(at_most) => {
                 let peak_bytes = sample.peak_rss_bytes as f64;

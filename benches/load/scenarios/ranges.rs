@@ -122,6 +122,7 @@ pub fn scale(sizes: Sizes) -> Suite {
         ),
         list(format!("list-500-of-{keys}/8"), List::Page, 8),
         list(format!("count-{keys}/1"), List::Count, 1),
+        list(format!("prefix-size-of-{keys}/1"), List::PrefixSize, 1),
     ];
     steps.extend(restarts(&keys));
     Suite {
