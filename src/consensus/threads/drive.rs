@@ -10,7 +10,7 @@
 //!
 //! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single member
 //! sends no heartbeats. Its drive thread writes the log itself, which saves two thread switches per
-//! group commit, and it also applies a small group while no other proposal waits.
+//! group commit, and it also applies a small group if the apply thread would gain nothing.
 //!
 //! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
 //! group commit.
@@ -20,6 +20,7 @@
 //! accumulate until the permits run out.
 
 use std::sync::Arc;
+use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use super::apply::ApplyBatch;
@@ -41,6 +42,10 @@ const EVENTS_PER_ROUND: usize = 8192;
 
 /// Larger groups are applied by the apply thread, so that the next sync need not wait for them.
 const INLINE_APPLY_BYTES: usize = 32 << 10;
+
+/// With at most this many processors, the clients' calls keep them busy during a sync. Applying on
+/// another thread then adds a tenth to the CPU time of a put, and does not raise the rate.
+const FEW_PROCESSORS: usize = 2;
 
 /// How often the loop checks whether a full log queue or apply queue has room again.
 const FULL_QUEUE_RETRY: Duration = Duration::from_millis(1);
@@ -82,6 +87,7 @@ pub(in crate::consensus) struct Drive {
     parts: DriveParts,
     /// True if the loop runs on its own thread. False in a simulation, where it must not block.
     may_block: bool,
+    has_few_processors: bool,
     /// The write that waits for [`DriveEvent::SnapshotInstalled`].
     snapshot_write: Option<LogWrite>,
     last_tick: Instant,
@@ -97,6 +103,7 @@ impl Drive {
             next_tick: now + parts.tick_interval,
             parts,
             may_block: false,
+            has_few_processors: available_parallelism().is_ok_and(|n| n.get() <= FEW_PROCESSORS),
             snapshot_write: None,
             stop_deadline: None,
         }
@@ -316,7 +323,8 @@ impl Drive {
         for (_, readers) in batch.reads.extract_if(.., is_applied) {
             readers.into_iter().for_each(Reader::answer);
         }
-        if is_inline && shared.waiting.proposals.is_empty() && is_small_change(&batch) {
+        let gains_nothing = || self.has_few_processors || shared.waiting.proposals.is_empty();
+        if is_inline && gains_nothing() && is_small_change(&batch) {
             apply.apply_or_send(batch);
         } else if !batch.is_empty() {
             apply.send(batch);
