@@ -215,10 +215,32 @@ impl Machine {
     }
 
     /// Does a bounded step of physical compaction. Returns whether work remains.
-    pub fn background_step(&mut self) -> Result<bool, StorageError> {
+    pub fn compaction_step(&mut self) -> Result<bool, StorageError> {
         /// Keeps a step well under a millisecond.
         const ROWS_PER_STEP: usize = 512;
         self.writer.compaction_step(ROWS_PER_STEP)
+    }
+
+    /// Does a bounded step of merging the history index.
+    pub fn merge_step(&mut self) -> Result<(), StorageError> {
+        /// Keeps a step well under a millisecond.
+        const KEYS_PER_STEP: usize = 2048;
+        self.writer.merge_step(KEYS_PER_STEP)
+    }
+
+    /// Whether [`Machine::merge_step`] has work.
+    pub fn can_merge(&self) -> bool {
+        self.writer.can_merge()
+    }
+
+    /// See [`mvcc::Writer::prepare_flush`].
+    pub fn prepare_flush(&mut self) -> Result<(), StorageError> {
+        self.writer.prepare_flush()
+    }
+
+    /// See [`mvcc::Writer::prepare_close`].
+    pub fn prepare_close(&mut self) -> Result<(), StorageError> {
+        self.writer.prepare_close()
     }
 
     /// Checks alarms and permissions, then runs the command.

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
 
 use super::command::{
     LeaseCheckpoint, LeaseCheckpoints, LeaseExpiry, MemberChange, MemberChangeKind, Publish,
@@ -80,7 +83,7 @@ impl Fixture {
     fn compact(&mut self, revision: i64) {
         let physical = true;
         self.run(CompactionRequest { revision, physical }).unwrap();
-        while self.machine.background_step().unwrap() {}
+        while self.machine.compaction_step().unwrap() {}
     }
 
     fn count(&self, key: &'static str) -> i64 {
@@ -648,6 +651,43 @@ fn quotas_refuse_only_growth_beyond_their_limit() {
     let outcomes = ["1", "2", "3", "4", "5", "6", "7", "8"].map(|it| fixture.run(quota(it, 1, 0)));
     let too_many = CommandError::Quota(QuotaError::TooMany);
     assert_eq!(outcomes[6..], [Ok(()), Err(too_many)]);
+}
+
+#[test]
+fn a_predicted_quota_error_is_the_one_that_the_machine_returns() {
+    const KEYS: [&str; 6] = ["a1", "a2", "a3", "ab1", "ab2", "b"];
+    let mut fixture = Fixture::new();
+    fixture.run(quota("a", 3, 0)).unwrap();
+    fixture.run(quota("ab", 0, 10)).unwrap();
+    let mut random = StdRng::seed_from_u64(1);
+    let mut predictions = 0;
+    for _ in 0..1000 {
+        let mut has_deletion = false;
+        let [success, failure] = [(); 2].map(|()| {
+            let keys = KEYS.choose_multiple(&mut random, 2);
+            let ops = keys.map(|&key| match random.random_range(0..10) {
+                0 | 1 => {
+                    has_deletion = true;
+                    Op::RequestDeleteRange(delete(key))
+                }
+                2 => Op::RequestRange(get(key)),
+                len => Op::RequestPut(put(key, &"123456"[..len - 3])),
+            });
+            txn(ops.collect()).success
+        });
+        let request = TxnRequest {
+            compare: vec![absent(KEYS.choose(&mut random).unwrap())],
+            success,
+            failure,
+        };
+        let predicted = txn::exceeded_quota(&fixture.store, &request).unwrap();
+        let refusal = fixture.run(request).err();
+        if predicted.is_some() || !has_deletion {
+            assert_eq!(predicted.map(CommandError::Quota), refusal);
+        }
+        predictions += usize::from(predicted.is_some());
+    }
+    assert!(predictions > 100, "{predictions}");
 }
 
 #[test]

@@ -16,13 +16,13 @@ use std::ops::ControlFlow;
 use super::kv::KvCommand;
 use super::{ApplyError, CommandError, Machine, header};
 use crate::metrics;
-use crate::mvcc::{ReadError, Reads};
+use crate::mvcc::{QuotaError, ReadError, Reads, Store};
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{
-    Compare, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
-    TxnResponse,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 use crate::proto::mvccpb::KeyValue;
 
@@ -85,6 +85,37 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
         succeeded,
         responses,
     })
+}
+
+/// The error that the transaction would get from a quota if it were applied to the store's present
+/// state. Also returns `None` if finding that out could be slow, or needs more than the puts' sizes.
+pub fn exceeded_quota(
+    store: &Store,
+    request: &TxnRequest,
+) -> Result<Option<QuotaError>, ReadError> {
+    let is_quick = |compare: &Compare| {
+        compare.range_end.is_empty() && compare.target != CompareTarget::Value as i32
+    };
+    let [success, failure] = [&request.success, &request.failure].map(|ops| plain_puts(ops));
+    let may_exceed = store.may_exceed_quota(&success) || store.may_exceed_quota(&failure);
+    if !may_exceed || !request.compare.iter().all(is_quick) {
+        return Ok(None);
+    }
+    let view = store.view()?;
+    match holds(&view, &request.compare)? {
+        true => view.exceeded_quota(&success),
+        false => view.exceeded_quota(&failure),
+    }
+}
+
+/// The puts of a branch. Empty if the branch deletes, keeps a value or has a nested transaction.
+fn plain_puts(ops: &[RequestOp]) -> Vec<&PutRequest> {
+    let writes = ops.iter().filter(|op| as_range(op).is_none());
+    let puts = writes.map(|op| match &op.request {
+        Some(Op::RequestPut(put)) if !put.ignore_value => Some(put),
+        _ => None,
+    });
+    puts.collect::<Option<_>>().unwrap_or_default()
 }
 
 fn as_range(op: &RequestOp) -> Option<&RangeRequest> {

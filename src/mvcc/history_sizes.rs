@@ -12,13 +12,15 @@
 //! ```
 //!
 //! A change only appends to the [`tail`]. A full tail is sorted once and becomes a [`segment`]. A
-//! query seeks twice in each segment and scans the tail. A compaction deletes whole segments. The
+//! query seeks twice in each segment and scans the tail, and [`merge`] keeps the segments few. A
+//! compaction deletes whole segments. The
 //! blocks of [`counts`](super::counts) cannot do this job: one block's history can grow without
 //! limit, and a compaction would have to read every log row that it drops.
 //!
 //! The index is derived from the log. Startup replays the log written since the last save, or the
 //! whole log if the state has no saved index.
 
+mod merge;
 pub(super) mod segment;
 mod tail;
 
@@ -27,6 +29,7 @@ use super::revision::FIRST_MAIN;
 use super::size::{self, MAX_UNPUBLISHED_CHANGES, Size, SizeChange};
 use crate::storage::{Batch, Column, Columns, StorageError};
 use bytes::Bytes;
+use merge::SegmentMerge;
 use prost::Message;
 use segment::{HistorySegment, SegmentBuilder};
 use std::sync::Arc;
@@ -84,6 +87,7 @@ impl HistorySizes {
 pub(super) struct HistoryIndex {
     segments: Arc<Vec<HistorySegment>>,
     tail: HistoryTail,
+    merge: Option<SegmentMerge>,
     published: Arc<HistorySizes>,
     unpublished_changes: usize,
     log_bytes_since_save: usize,
@@ -103,6 +107,7 @@ impl HistoryIndex {
         Ok(HistoryIndex {
             segments: Arc::clone(&published.segments),
             tail: HistoryTail::from_chunks(&published.tail),
+            merge: None,
             published: Arc::new(published),
             unpublished_changes: 0,
             log_bytes_since_save: 0,
@@ -177,20 +182,70 @@ impl HistoryIndex {
         Ok(())
     }
 
-    /// Deletes compacted segments. The compacted revision must already be published to readers.
+    /// Saves the index, unless nothing has changed since the last save.
+    pub(super) fn save_if_changed(
+        &mut self,
+        revision: i64,
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        match self.log_bytes_since_save {
+            0 => Ok(()),
+            _ => self.save(revision, Batch::new(), write),
+        }
+    }
+
+    /// Deletes compacted segments, and replaces partly compacted merges by their parts. The compacted
+    /// revision must already be published to readers.
     pub(super) fn compact(
         &mut self,
         revision: i64,
         compacted_revision: i64,
         write: WriteRows<'_>,
     ) -> Result<(), StorageError> {
-        let is_kept = |segment: &HistorySegment| segment.last_revision > compacted_revision;
-        if self.segments.iter().all(is_kept) {
+        let is_reached = |segment: &HistorySegment| segment.first_revision <= compacted_revision;
+        self.merge
+            .take_if(|merge| merge.parts().iter().any(is_reached));
+        let must_go = |segment: &HistorySegment| match segment.level() {
+            0 => segment.last_revision <= compacted_revision,
+            _ => is_reached(segment),
+        };
+        if !self.segments.iter().any(must_go) {
             return Ok(());
         }
-        Arc::make_mut(&mut self.segments).retain(is_kept);
+        let kept = segment::uncompacted(&self.segments, compacted_revision);
+        self.segments = Arc::new(kept.into_iter().cloned().collect());
         let mut batch = Batch::new();
         segment::delete(&mut batch, 0..compacted_revision + 1);
+        self.save(revision, batch, write)
+    }
+
+    /// Whether [`HistoryIndex::merge_step`] has work.
+    pub(super) fn can_merge(&self, compacted_revision: i64) -> bool {
+        merge::next_parts(&self.segments, compacted_revision).is_some()
+    }
+
+    /// Merges up to `max_keys` keys of some segments. Saves and publishes the index when a merge is
+    /// complete.
+    pub(super) fn merge_step(
+        &mut self,
+        max_keys: usize,
+        columns: Columns<'_>,
+        (revision, compacted_revision): (i64, i64),
+        write: WriteRows<'_>,
+    ) -> Result<(), StorageError> {
+        let mut batch = Batch::new();
+        let parts = merge::next_parts(&self.segments, compacted_revision);
+        let mut merge = match (self.merge.take(), parts) {
+            (Some(merge), _) => merge,
+            (None, Some(parts)) => SegmentMerge::begin(parts, columns, &mut batch)?,
+            (None, None) => return Ok(()),
+        };
+        merge.step(max_keys, columns, &mut batch)?;
+        if !merge.is_complete() {
+            self.merge = Some(merge);
+            return write(batch);
+        }
+        merge.finish(Arc::make_mut(&mut self.segments), &mut batch);
         self.save(revision, batch, write)
     }
 

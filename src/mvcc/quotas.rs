@@ -6,6 +6,7 @@
 use super::counts::Counts;
 use super::range::{KeyRange, prefix_range};
 use super::size::Size;
+use crate::proto::etcdserverpb::PutRequest;
 use crate::proto::space::{Quota, QuotaStatus};
 use crate::storage::{Column, Generation, Lookup, MetaRows, StorageError};
 use bytes::Bytes;
@@ -137,6 +138,24 @@ impl Quotas {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Quotas::check`], for puts of distinct keys. `size_of` returns a key's present size.
+    pub(super) fn check_puts<E>(
+        &self,
+        puts: &[&PutRequest],
+        size_of: impl Fn(&[u8]) -> Result<Size, E>,
+    ) -> Result<Option<QuotaError>, E> {
+        let mut sums = QuotaGrowth::new();
+        for put in puts {
+            let after = Size::one(put.key.len() + put.value.len());
+            self.note(&mut sums, &put.key, after - size_of(&put.key)?);
+        }
+        Ok(self.check(&sums).err())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.quotas.is_empty()
     }
 
     pub(super) fn grow(&mut self, sums: &QuotaGrowth) {

@@ -5,14 +5,16 @@ use super::record::current_row;
 use super::revision::FIRST_MAIN;
 use super::select::{self, OnProgress};
 use super::shared::Shared;
+use super::size::Size;
 use super::usage::UsageReader;
 use super::values::Values;
 use super::{EventsPage, EventsRequest, HashKv, RangeResult, ReadError, View, Writer};
 use super::{events, hash};
-use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
 use crate::storage::{Batch, Bounds, Column, Engine, EngineStats, StorageError, keys};
 use bytes::Bytes;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -95,6 +97,17 @@ impl Store {
     /// The quotas and their usage, sorted by prefix.
     pub fn quotas(&self) -> Vec<QuotaStatus> {
         self.shared.load().quotas.list()
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        !self.shared.load().quotas.is_empty()
+    }
+
+    /// Whether the puts would exceed a quota if all their keys were new. Reads no keys.
+    pub fn may_exceed_quota(&self, puts: &[&PutRequest]) -> bool {
+        let quotas = &self.shared.load().quotas;
+        let Ok(exceeded) = quotas.check_puts::<Infallible>(puts, |_| Ok(Size::ZERO));
+        exceeded.is_some()
     }
 
     /// The size of the state on disk and in memtables.

@@ -10,13 +10,14 @@ use super::range::KeyRange;
 use super::record::{self, current_row};
 use super::select::{self, OnProgress};
 use super::shared::{Committed, Shared};
+use super::size::Size;
 use super::source::Source;
 use super::unread::Unread;
 use super::values::Values;
-use super::{RangeResult, ReadError};
-use crate::proto::etcdserverpb::RangeRequest;
+use super::{QuotaError, RangeResult, ReadError};
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::mvccpb::KeyValue;
-use crate::storage::Snapshot;
+use crate::storage::{Column, Snapshot};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -99,6 +100,19 @@ impl View {
         let mut result = self.range_stored(request, on_progress)?;
         let stored = std::mem::take(&mut result.kvs);
         Ok((result, Unread::new(self.snapshot, stored)))
+    }
+
+    /// The error that these puts of distinct keys would get from a quota in this state. Also
+    /// returns `None` if the view was taken during a commit, when the quotas' usage is out of date.
+    pub fn exceeded_quota(&self, puts: &[&PutRequest]) -> Result<Option<QuotaError>, ReadError> {
+        if self.committed.revision != self.revision {
+            return Ok(None);
+        }
+        let size_of = |key: &[u8]| match self.snapshot.get(Column::Current, key)? {
+            Some(row) => Size::of_current_row(key, &row),
+            None => Ok(Size::ZERO),
+        };
+        Ok(self.committed.quotas.check_puts(puts, size_of)?)
     }
 
     /// Answers a range request. The result may contain stubs in place of large records.

@@ -12,7 +12,7 @@ use super::shared::{Committed, Shared};
 use super::staged::Staged;
 use super::{ReadError, meta, sweep};
 use crate::proto::space::Quota;
-use crate::storage::{Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
+use crate::storage::{Batch, Column, Engine, Generation, MetaRows, NextState, StorageError, keys};
 use std::sync::Arc;
 
 /// The only writer of a store, owned by the apply thread. Its staged changes become visible
@@ -182,6 +182,40 @@ impl Writer {
     pub fn compaction_step(&mut self, max_rows: usize) -> Result<bool, StorageError> {
         let generation = &self.committed.generation;
         self.compaction.step(&self.shared, generation, max_rows)
+    }
+
+    /// Whether [`Writer::merge_step`] has work.
+    pub fn can_merge(&self) -> bool {
+        self.history.can_merge(self.committed.compacted_revision)
+    }
+
+    /// Merges about `max_keys` keys in the history index, which makes size queries faster.
+    pub fn merge_step(&mut self, max_keys: usize) -> Result<(), StorageError> {
+        let committed = &mut self.committed;
+        let revisions = (committed.revision, committed.compacted_revision);
+        let write = |batch| self.shared.engine.write(batch);
+        let columns = committed.generation.columns();
+        self.history
+            .merge_step(max_keys, columns, revisions, &write)?;
+        committed.history = self.history.sizes();
+        self.shared.publish(committed.clone());
+        Ok(())
+    }
+
+    /// Saves the history index. Call this before a flush, so that a start from the flushed state
+    /// need not replay the log for that index.
+    pub fn prepare_flush(&mut self) -> Result<(), StorageError> {
+        let write = |batch| self.shared.engine.write(batch);
+        self.history
+            .save_if_changed(self.committed.revision, &write)
+    }
+
+    /// Like [`Writer::prepare_flush`], but also saves the count index, which can be large.
+    pub fn prepare_close(&mut self) -> Result<(), StorageError> {
+        let mut batch = Batch::new();
+        self.counts.save(&mut batch);
+        self.shared.engine.write(batch)?;
+        self.prepare_flush()
     }
 
     /// Writes everything staged, with the index and term of the last applied entry, and

@@ -8,7 +8,7 @@ use tonic::Result;
 
 use super::authorizer::Authorizer;
 use super::blocking::run_blocking;
-use super::caller::Call;
+use super::caller::{Call, Caller};
 use super::grpc::Streaming;
 use super::guarded_read::guarded_read;
 use super::list::ListResponse;
@@ -18,9 +18,10 @@ use super::timing::{CallStep, RequestKind, Timer};
 use super::{range_stream, status, validate};
 use crate::consensus::Consensus;
 use crate::machine::txn;
+use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use crate::space::StoreLimit;
 
@@ -67,6 +68,9 @@ impl KvService {
         let Call { caller, message } = call;
         self.limit.admit(quota::put_cost(&message)).await?;
         validate::put(&message)?;
+        if self.reader.store.has_quotas() {
+            Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
+        }
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
         let mut reply = proposal.await?;
         self.reader.header.fill(&mut reply.header);
@@ -113,11 +117,28 @@ impl KvService {
             return outcome.inspect(|_| timer.succeed());
         }
         self.limit.admit(quota::txn_cost(&message)).await?;
+        if self.reader.store.has_quotas() {
+            Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
+        }
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);
         let mut reply = proposal.await?;
         self.reader.header.fill(&mut reply.header);
         let response = ListResponse::measure(reply).await?;
         Ok(self.reader.memory.hold_anyway(response))
+    }
+
+    /// Refuses a write that is certain to exceed the quota of a prefix. The machine would refuse it
+    /// too, but only after every member has synced it to disk, which delays other clients.
+    async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
+        let store = &self.reader.store;
+        if txn::exceeded_quota(store, &write)?.is_none() {
+            return Ok(());
+        }
+        // This member may lag behind a deletion that has made room, so check again like a read.
+        let read = |write| ready(txn::exceeded_quota(store, &write));
+        let (exceeded, _) =
+            guarded_read(&self.consensus, &self.authorizer, caller, write, read).await?;
+        exceeded?.map_or(Ok(()), |error| Err(error.into()))
     }
 
     pub(super) async fn compact(
@@ -150,5 +171,13 @@ impl KvService {
         }
         self.reader.header.fill(&mut reply.header);
         Ok(reply)
+    }
+}
+
+fn as_txn(put: PutRequest) -> TxnRequest {
+    let request = Some(Op::RequestPut(put));
+    TxnRequest {
+        success: vec![RequestOp { request }],
+        ..TxnRequest::default()
     }
 }

@@ -47,7 +47,11 @@ async fn a_quota_refuses_only_its_prefix_and_survives_a_kill_and_a_restore() {
     put(&server, "/a/2").await.unwrap();
     server.kill();
     server.restart().await;
+    let raft_index =
+        async || post(&server, "maintenance/status", json!({})).await["raftIndex"].clone();
+    let before = raft_index().await;
     let refused = put(&server, "/a/3").await.unwrap_err();
+    assert_eq!(raft_index().await, before, "a refused write is not logged");
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
     let text = "stele: prefix quota exceeded: the prefix would have 3 keys, but its limit is 2;";
     assert!(refused.message().starts_with(text), "{refused}");
@@ -146,8 +150,15 @@ async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
     for line in ["top /a", "quota set /a/ --keys 9", "quota remove /a/"] {
         assert!(by("a", line).unwrap_err().contains("permission denied"));
     }
-    for path in ["stele/usage", "stele/children", "stele/quota/list"] {
-        let response = post(&server, path, json!({})).await;
+    // The put is of "/b/3". Its error must not reveal the usage of a full prefix.
+    by("root", "quota set /b/ --keys 2").unwrap();
+    for (path, body) in [
+        ("stele/usage", json!({})),
+        ("stele/children", json!({})),
+        ("stele/quota/list", json!({})),
+        ("kv/put", json!({"key": "L2IvMw=="})),
+    ] {
+        let response = post(&server, path, body).await;
         assert_eq!(response["message"], "etcdserver: user name is empty");
     }
 }

@@ -50,7 +50,7 @@ impl Member {
         self.machine.apply(index, 1, &command).unwrap().unwrap();
         if index.is_multiple_of(16) {
             self.machine.commit().unwrap();
-            self.machine.background_step().unwrap();
+            self.machine.compaction_step().unwrap();
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::apply_times::ApplyTimes;
 use crate::consensus::error::ProposeError;
-use crate::consensus::queues::channel::{Sender, TrySendError};
+use crate::consensus::queues::channel::Sender;
 use crate::consensus::queues::inbox::DriveEvent;
 use crate::consensus::queues::waiter::{Outcome, Reader, Waiter};
 use crate::consensus::replica::ApplyWork;
@@ -146,6 +146,10 @@ impl Applier {
         self.has_background_work
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.shared.lifecycle.has_failed()
+    }
+
     pub(super) fn machine(&mut self) -> &mut Machine {
         &mut self.machine
     }
@@ -186,9 +190,12 @@ impl Applier {
     /// Runs one short step of the machine's background work.
     pub(super) fn work_in_background(&mut self) -> Result<(), ApplyFailure> {
         let began = Instant::now();
-        self.has_background_work = self.machine.background_step()?;
-        self.times
-            .removed(began.elapsed(), self.has_background_work);
+        let is_compacting = self.machine.compaction_step()?;
+        self.times.removed(began.elapsed(), is_compacting);
+        if !is_compacting {
+            self.machine.merge_step()?;
+        }
+        self.has_background_work = is_compacting || self.machine.can_merge();
         Ok(())
     }
 
@@ -300,6 +307,7 @@ impl Applier {
         metrics::DISK_BACKEND_COMMIT_DURATION_SECONDS.observe(began.elapsed().as_secs_f64());
         fail_point!("apply_after_commit", |_| std::process::abort());
         (self.on_effects)(&effects);
+        self.has_background_work |= self.machine.can_merge();
         let applied = self.machine.applied();
         if self.has_opened_term || !self.confs.is_empty() {
             // Update the shared membership before raft or a caller learns of a second member,
@@ -326,25 +334,21 @@ impl Applier {
         if self.is_removed {
             self.shared.membership.set_removed();
         }
-        self.flush_if_due(applied.0);
-        Ok(())
+        self.flush_if_due(applied.0)
     }
 
     /// Sends the replies. If there are several, one task on the callers' runtime sends them all. If
     /// this thread sent them, each reply would wake its connection and cause a separate socket
     /// write.
     fn send_replies(&mut self) {
-        let count = self.replies.len();
-        let replies = std::mem::replace(&mut self.replies, Vec::with_capacity(count));
-        let send = || {
-            for (reply, outcome) in replies {
-                // Sending fails if the caller has given up.
-                let _ = reply.send(outcome);
-            }
-        };
+        // Sending fails if the caller has given up.
+        let send = |(reply, outcome): (oneshot::Sender<_>, _)| drop(reply.send(outcome));
         match &self.runtime {
-            Some(runtime) if count > 1 => drop(runtime.spawn(async { send() })),
-            _ => send(),
+            Some(runtime) if self.replies.len() > 1 => {
+                let replies: Vec<_> = self.replies.drain(..).collect();
+                runtime.spawn(async move { replies.into_iter().for_each(send) });
+            }
+            _ => self.replies.drain(..).for_each(send),
         }
     }
 
@@ -364,19 +368,16 @@ impl Applier {
     }
 
     /// Requests a flush of the store once enough entries or bytes have been applied.
-    fn flush_if_due(&mut self, applied: u64) {
-        let has_few_entries = self.entries_since_flush < self.entries_per_flush;
-        if has_few_entries && self.bytes_since_flush < BYTES_PER_FLUSH {
-            return;
+    fn flush_if_due(&mut self, applied: u64) -> Result<(), ApplyFailure> {
+        let is_due = self.entries_since_flush >= self.entries_per_flush
+            || self.bytes_since_flush >= BYTES_PER_FLUSH;
+        // If the trim thread is busy, a later commit makes the request.
+        if is_due && self.flusher.room() > 0 {
+            self.machine.prepare_flush()?;
+            // Sending fails only if the trim thread has failed, which stops the member.
+            let _ = self.flusher.try_send(applied);
+            (self.entries_since_flush, self.bytes_since_flush) = (0, 0);
         }
-        match self.flusher.try_send(applied) {
-            Ok(()) => {
-                self.entries_since_flush = 0;
-                self.bytes_since_flush = 0;
-            }
-            // If the trim thread is busy, the next commit repeats the request. If that thread has
-            // failed, the member is stopping anyway.
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
-        }
+        Ok(())
     }
 }

@@ -1,8 +1,9 @@
 //! The queue of committed entries, and the choice of the thread that applies them.
 //!
 //! Usually the apply thread applies them, while the next group of entries is being synced. If no
-//! proposal waits, there is no next group, and waking a thread would only add work. The drive loop
-//! then applies a small group itself, provided that the apply thread is idle.
+//! proposal waits, there is no next group, and waking a thread would only add work. The same is
+//! true on a machine with few processors. The drive loop then applies a small group itself, provided
+//! that the apply thread is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -108,6 +109,9 @@ impl ApplyLoop {
     fn apply_all(&self) -> Result<(), ApplyFailure> {
         while let Some(batch) = self.next_batch()? {
             self.apply_queued(batch)?;
+        }
+        if !self.shared.applier.lock().has_failed() {
+            self.machine().prepare_close()?;
         }
         Ok(())
     }

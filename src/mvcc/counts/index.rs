@@ -24,8 +24,8 @@ pub(in crate::mvcc) struct CountIndex {
     log_bytes_since_save: usize,
 }
 
-/// Startup replays the log written since the last save. This many bytes take about 0.1 s to replay.
-const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 32 << 20 };
+/// Startup replays the log written since the last save. This many bytes take about 10 ms.
+const SAVE_EVERY_LOG_BYTES: usize = if cfg!(test) { 2 << 10 } else { 2 << 20 };
 /// A large index is saved less often, so that saves add at most a twelfth to the bytes written. A
 /// saved block takes about 56 bytes.
 const SAVE_EVERY_LOG_BYTES_PER_BLOCK: usize = if cfg!(test) { 1 } else { 12 * 56 };

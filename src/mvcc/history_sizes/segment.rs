@@ -7,11 +7,13 @@
 //! | row | value |
 //! |---|---|
 //! | `history/pages/`, id, the page's last key | the size of all earlier pages; then for each key: the length of the prefix shared with the previous key, the suffix length, the suffix, its size |
+//! | `history/merged/`, id, level (u8), the page's last key | the same, for a [merged](super::merge) segment |
 //! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
 //!
 //! Numbers in a page are varints. A size is two numbers: a version count and a byte count. The
 //! `versions` row is read only while the segment is partly compacted. A sweep's segment covers a
-//! single revision, so it does not need that row.
+//! single revision, so it does not need that row. Neither does a merged segment, whose parts are read
+//! instead.
 
 use super::tail::OldVersion;
 use crate::mvcc::range::DisjointRanges;
@@ -22,6 +24,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use std::ops::Range;
 
+const MERGED_PAGES: &[u8] = b"history/merged/";
 const PAGES: &[u8] = b"history/pages/";
 const VERSIONS: &[u8] = b"history/versions/";
 const VERSION_BYTES: usize = 8;
@@ -35,7 +38,7 @@ const MAX_BOUND_BYTES: usize = if cfg!(test) { 2 } else { 64 };
 #[derive(Clone, prost::Message)]
 pub(in crate::mvcc) struct HistorySegment {
     #[prost(int64, tag = "1")]
-    first_revision: i64,
+    pub(super) first_revision: i64,
     #[prost(int64, tag = "2")]
     pub(super) last_revision: i64,
     #[prost(uint32, tag = "3")]
@@ -48,11 +51,30 @@ pub(in crate::mvcc) struct HistorySegment {
     lowest_key: Bytes,
     #[prost(bytes = "bytes", tag = "7")]
     highest_key: Bytes,
+    /// The segments that were merged into this one, if any.
+    #[prost(message, repeated, tag = "8")]
+    parts: Vec<HistorySegment>,
 }
 
 impl HistorySegment {
-    fn row_key(&self, prefix: &[u8], key: &[u8]) -> Vec<u8> {
-        [prefix, &keys::log(self.last_revision, self.sub), key].concat()
+    pub(super) fn id(&self) -> Revision {
+        Revision::new(self.last_revision, self.sub)
+    }
+
+    /// 0 for a segment that was not made by a merge.
+    pub(super) fn level(&self) -> u8 {
+        self.parts.first().map_or(0, |part| part.level() + 1)
+    }
+
+    fn page_key(&self, key: &[u8]) -> Vec<u8> {
+        match self.level() {
+            0 => [PAGES, &self.id().to_bytes(), key].concat(),
+            level => [MERGED_PAGES, &self.id().to_bytes(), &[level], key].concat(),
+        }
+    }
+
+    fn versions_key(&self) -> Vec<u8> {
+        [VERSIONS, &self.id().to_bytes()].concat()
     }
 
     fn total(&self) -> Size {
@@ -61,7 +83,7 @@ impl HistorySegment {
     }
 
     /// Sums the uncompacted versions in a part of the `versions` row. `positions` selects the part.
-    fn uncompacted(&self, row: &[u8], positions: Range<i64>, compacted: i64) -> Option<Size> {
+    fn sum_versions(&self, row: &[u8], positions: Range<i64>, compacted: i64) -> Option<Size> {
         let offset = |position: i64| position as usize * VERSION_BYTES;
         let versions = row.get(offset(positions.start)..offset(positions.end))?;
         let size = |mut version: &[u8]| {
@@ -70,11 +92,28 @@ impl HistorySegment {
         };
         Some(versions.chunks(VERSION_BYTES).filter_map(size).sum())
     }
+}
 
-    fn corrupt(&self, prefix: &[u8]) -> StorageError {
-        let problem = "the row is missing or malformed";
-        StorageError::corrupt(Column::Meta, &self.row_key(prefix, b""), problem)
+fn corrupt(row_key: &[u8]) -> StorageError {
+    StorageError::corrupt(Column::Meta, row_key, "the row is missing or malformed")
+}
+
+/// The segments that contain uncompacted versions. A merged segment that is partly compacted is
+/// replaced by its parts.
+pub(super) fn uncompacted(segments: &[HistorySegment], compacted: i64) -> Vec<&HistorySegment> {
+    let mut found = Vec::new();
+    for segment in segments.iter().filter(|it| it.last_revision > compacted) {
+        match segment.parts.is_empty() || segment.first_revision > compacted {
+            true => found.push(segment),
+            false => found.extend(uncompacted(&segment.parts, compacted)),
+        }
     }
+    found
+}
+
+/// An iterator that can reach the pages of all segments.
+pub(super) fn pages(columns: Columns<'_>) -> Rows<'_> {
+    columns.rows(Column::Meta, Bounds::until(VERSIONS))
 }
 
 /// For each range, sums the size of the uncompacted history over all segments.
@@ -85,12 +124,12 @@ pub(super) fn measure(
     compacted: i64,
 ) -> Result<Vec<Size>, StorageError> {
     let mut sizes = vec![Size::ZERO; ranges.iter().len()];
-    let mut rows = columns.rows(Column::Meta, Bounds::until(VERSIONS));
-    for segment in segments.iter().filter(|it| it.last_revision > compacted) {
+    let mut rows = pages(columns);
+    for segment in uncompacted(segments, compacted) {
         let mut versions = None;
         if segment.first_revision <= compacted {
-            let row = columns.get(Column::Meta, &segment.row_key(VERSIONS, b""))?;
-            versions = Some(row.ok_or_else(|| segment.corrupt(VERSIONS))?);
+            let row = columns.get(Column::Meta, &segment.versions_key())?;
+            versions = Some(row.ok_or_else(|| corrupt(&segment.versions_key()))?);
         }
         let mut cursor = PageCursor::default();
         for (size, (start, end)) in sizes.iter_mut().zip(ranges.iter()) {
@@ -102,8 +141,8 @@ pub(super) fn measure(
             *size += match &versions {
                 None => until - below,
                 Some(row) => segment
-                    .uncompacted(row, below.keys..until.keys, compacted)
-                    .ok_or_else(|| segment.corrupt(VERSIONS))?,
+                    .sum_versions(row, below.keys..until.keys, compacted)
+                    .ok_or_else(|| corrupt(&segment.versions_key()))?,
             };
         }
     }
@@ -112,14 +151,14 @@ pub(super) fn measure(
 
 /// Whether any stored segment ends after `revision`.
 pub(super) fn any_after(columns: Columns<'_>, revision: i64) -> Result<bool, StorageError> {
-    let mut rows = columns.rows(Column::Meta, Bounds::until(VERSIONS));
+    let mut rows = pages(columns);
     rows.seek(&[PAGES, &keys::log(revision + 1, 0)].concat());
     Ok(rows.row()?.is_some())
 }
 
 /// Deletes the segments whose last revision is within `revisions`.
 pub(in crate::mvcc) fn delete(batch: &mut Batch, revisions: Range<i64>) {
-    for prefix in [PAGES, VERSIONS] {
+    for prefix in [MERGED_PAGES, PAGES, VERSIONS] {
         let key = |main| [prefix, &keys::log(main, 0)].concat();
         batch.delete_range(Column::Meta, &key(revisions.start), &key(revisions.end));
     }
@@ -127,9 +166,9 @@ pub(in crate::mvcc) fn delete(batch: &mut Batch, revisions: Range<i64>) {
 
 /// Moves forward through the keys of one segment.
 #[derive(Default)]
-struct PageCursor {
-    key: Vec<u8>,
-    size: Size,
+pub(super) struct PageCursor {
+    pub(super) key: Vec<u8>,
+    pub(super) size: Size,
     /// The size of all keys before `key`.
     below: Size,
     /// The page's entries after `key`.
@@ -151,35 +190,61 @@ impl PageCursor {
         if cut(bound) > &segment.highest_key[..] {
             return Ok(segment.total());
         }
-        let corrupt = || segment.corrupt(PAGES);
-        if bound > &self.last_key_of_page[..] {
-            let target = segment.row_key(PAGES, bound);
-            let prefix = &target[..target.len() - bound.len()];
-            rows.seek(&target);
-            let Some((row_key, mut page)) = rows.row()?.filter(|row| row.0.starts_with(prefix))
-            else {
-                return Ok(segment.total());
-            };
-            *self = PageCursor {
-                below: take_size(&mut page).ok_or_else(corrupt)?,
-                rest: Bytes::copy_from_slice(page),
-                last_key_of_page: row_key[prefix.len()..].to_vec(),
-                ..PageCursor::default()
-            };
+        if bound > &self.last_key_of_page[..] && !self.load_page(bound, segment, rows)? {
+            return Ok(segment.total());
         }
-        self.advance_to(bound).ok_or_else(corrupt)
+        while &self.key[..] < bound {
+            if !self.step(segment, rows)? {
+                return Err(corrupt(&segment.page_key(bound)));
+            }
+        }
+        Ok(self.below)
     }
 
-    fn advance_to(&mut self, bound: &[u8]) -> Option<Size> {
-        let mut rest = &self.rest[..];
-        while &self.key[..] < bound {
-            self.key.truncate(decode_varint(&mut rest).ok()? as usize);
-            let suffix_len = decode_varint(&mut rest).ok()? as usize;
-            self.key.extend_from_slice(rest.split_off(..suffix_len)?);
-            self.below += std::mem::replace(&mut self.size, take_size(&mut rest)?);
+    /// Moves to the next key. Returns false if there is none.
+    pub(super) fn step(
+        &mut self,
+        segment: &HistorySegment,
+        rows: &mut Rows<'_>,
+    ) -> Result<bool, StorageError> {
+        if self.rest.is_empty() && !self.load_page(&keys::successor(&self.key), segment, rows)? {
+            return Ok(false);
         }
+        let entry = self.read_entry();
+        entry.ok_or_else(|| corrupt(&segment.page_key(&self.last_key_of_page)))?;
+        Ok(true)
+    }
+
+    /// Moves to the start of the first page that has a key `>= key`. Returns false if there is none.
+    fn load_page(
+        &mut self,
+        key: &[u8],
+        segment: &HistorySegment,
+        rows: &mut Rows<'_>,
+    ) -> Result<bool, StorageError> {
+        let target = segment.page_key(key);
+        let prefix = &target[..target.len() - key.len()];
+        rows.seek(&target);
+        let Some((row_key, mut page)) = rows.row()?.filter(|row| row.0.starts_with(prefix)) else {
+            return Ok(false);
+        };
+        *self = PageCursor {
+            below: take_size(&mut page).ok_or_else(|| corrupt(row_key))?,
+            rest: Bytes::copy_from_slice(page),
+            last_key_of_page: row_key[prefix.len()..].to_vec(),
+            ..PageCursor::default()
+        };
+        Ok(true)
+    }
+
+    fn read_entry(&mut self) -> Option<()> {
+        let mut rest = &self.rest[..];
+        self.key.truncate(decode_varint(&mut rest).ok()? as usize);
+        let suffix_len = decode_varint(&mut rest).ok()? as usize;
+        self.key.extend_from_slice(rest.split_off(..suffix_len)?);
+        self.below += std::mem::replace(&mut self.size, take_size(&mut rest)?);
         self.rest.advance(self.rest.len() - rest.len());
-        Some(self.below)
+        Some(())
     }
 }
 
@@ -204,6 +269,25 @@ impl SegmentBuilder {
         }
     }
 
+    /// Starts the segment that replaces `parts`. An interrupted merge may have left pages with the
+    /// same id, so their deletion is added to `rows`.
+    pub(super) fn merging(parts: &[HistorySegment], rows: &mut Batch) -> SegmentBuilder {
+        let id = parts.iter().map(HistorySegment::id).max();
+        let mut builder = SegmentBuilder::new(id.expect("a merge has parts"));
+        let segment = &mut builder.segment;
+        let first_revisions = parts.iter().map(|part| part.first_revision);
+        segment.first_revision = first_revisions.fold(i64::MAX, i64::min);
+        segment.parts = parts.to_vec();
+        let prefix = segment.page_key(b"");
+        let end = keys::prefix_end(&prefix).expect("the prefix begins with text");
+        rows.delete_range(Column::Meta, &prefix, &end);
+        builder
+    }
+
+    pub(super) fn parts(&self) -> &[HistorySegment] {
+        &self.segment.parts
+    }
+
     /// Makes a segment and its rows from versions in key order.
     pub(super) fn build(id: Revision, versions: &[OldVersion<'_>]) -> (HistorySegment, Batch) {
         let (mut builder, mut rows) = (SegmentBuilder::new(id), Batch::new());
@@ -221,7 +305,7 @@ impl SegmentBuilder {
             row.put_u32(version.bytes);
             segment.first_revision = segment.first_revision.min(version.revision);
         }
-        rows.put_shared(Column::Meta, &segment.row_key(VERSIONS, b""), row.into());
+        rows.put_shared(Column::Meta, &segment.versions_key(), row.into());
         (segment, rows)
     }
 
@@ -255,7 +339,7 @@ impl SegmentBuilder {
     }
 
     fn write_page(&self, rows: &mut Batch) {
-        let row_key = self.segment.row_key(PAGES, &self.last_key);
+        let row_key = self.segment.page_key(&self.last_key);
         rows.put(Column::Meta, &row_key, &self.page);
     }
 }

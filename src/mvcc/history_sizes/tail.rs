@@ -7,8 +7,8 @@ use crate::mvcc::size::SizeChange;
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 /// The limits of a tail. A longer tail means fewer segments, but every query scans the tail (about
-/// 0.2 ms), and writes wait while it is sorted (about 3 ms).
-const MAX_VERSIONS: usize = if cfg!(test) { 12 } else { 32 << 10 };
+/// 0.1 ms), and writes wait while it is sorted (about 1.5 ms).
+const MAX_VERSIONS: usize = if cfg!(test) { 12 } else { 16 << 10 };
 const MAX_BYTES: usize = 4 << 20;
 
 /// Chunks are small, because publishing the tail copies its last chunk.

@@ -1,7 +1,7 @@
 //! Checks that an operation's cost depends on the size of its result, not on the history's size.
 
 use super::{Fixture, bytes, get, list, temp_dir};
-use crate::mvcc::{EventsRequest, ReadError, Reads as _};
+use crate::mvcc::{EventsRequest, ReadError, Reads as _, Store};
 use crate::proto::mvccpb::KeyValue;
 use crate::storage::{Column, Lookup as _, Settings, rows_touched};
 use prost::Message as _;
@@ -57,6 +57,28 @@ fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
         fixture.put("key", "2");
     };
     assert_eq!(rows_touched(update), 0);
+}
+
+#[test]
+fn a_start_after_a_clean_stop_replays_no_log() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 2, 500);
+    fixture.writer.prepare_close().unwrap();
+    assert_touches_at_most(30, || drop(Store::open(fixture.engine.clone()).unwrap()));
+}
+
+#[test]
+fn the_size_of_a_prefix_with_a_long_history() {
+    let mut fixture = fixture();
+    fill(&mut fixture, "a", 20, 300);
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(100).unwrap();
+    }
+    for (compacted, versions) in [(21, 2990), (2021, 1990)] {
+        fixture.compact(compacted);
+        let usage = || fixture.store.usage(b"a/000").unwrap();
+        assert_touches_at_most(60, || assert_eq!(usage().history_versions, versions));
+    }
 }
 
 #[test]

@@ -36,7 +36,11 @@ enum Step {
     RemoveMore {
         rows: usize,
     },
+    MergeHistory {
+        steps: usize,
+    },
     Flush,
+    SaveIndexes,
     Reopen,
     /// Reopens the store from the files that would be left if the process were killed.
     Crash,
@@ -136,7 +140,9 @@ fn any_step() -> impl Strategy<Value = Step> {
         8 => Just(Step::Commit),
         2 => (0.0..1.2, 0..4usize).prop_map(|(share, steps)| Step::Compact { share, steps }),
         2 => (1..5usize).prop_map(|rows| Step::RemoveMore { rows }),
+        4 => (1..12usize).prop_map(|steps| Step::MergeHistory { steps }),
         1 => Just(Step::Flush),
+        1 => Just(Step::SaveIndexes),
         1 => Just(Step::Reopen),
         1 => Just(Step::Crash),
         1 => Just(Step::PinView),
@@ -187,7 +193,11 @@ impl Pair {
             Step::RemoveMore { rows } => {
                 self.fixture().writer.compaction_step(*rows).unwrap();
             }
+            Step::MergeHistory { steps } => {
+                (0..*steps).for_each(|_| self.fixture().writer.merge_step(3).unwrap());
+            }
             Step::Flush => self.fixture().engine.flush().unwrap(),
+            Step::SaveIndexes => self.fixture().writer.prepare_close().unwrap(),
             Step::Reopen => {
                 self.commit();
                 self.check_views();

@@ -58,8 +58,9 @@ fn sizes_are_exact_during_commits_and_compactions() {
     let writing = std::thread::spawn(move || {
         for put in 0..1000 {
             fixture.put(&format!("a/{:02}", put % 20), &"v".repeat(put / 20 + 1));
-            if put % 50 == 49 {
-                fixture.compact(fixture.store.revision() - 17);
+            fixture.writer.merge_step(5).unwrap();
+            if put % 150 == 149 {
+                fixture.compact(fixture.store.revision() - 77);
             }
         }
         fixture
