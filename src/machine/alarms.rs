@@ -15,6 +15,7 @@ const PREFIX: &[u8] = b"alarm/";
 /// The active alarms, as pairs of member id and alarm type.
 pub(super) struct Alarms {
     active: BTreeSet<(u64, i32)>,
+    is_unpublished: bool,
 }
 
 impl Alarms {
@@ -25,7 +26,10 @@ impl Alarms {
                 .ok_or_else(|| StorageError::corrupt(Column::Meta, &key, "not an alarm"))?;
             active.insert(alarm);
         }
-        Ok(Alarms { active })
+        Ok(Alarms {
+            active,
+            is_unpublished: false,
+        })
     }
 
     pub(super) fn list(&self) -> Vec<AlarmMember> {
@@ -99,12 +103,20 @@ impl Machine {
             Ok(AlarmAction::Activate | AlarmAction::Deactivate) | Err(_) => Vec::new(),
         };
         if request.action != AlarmAction::Get as i32 {
-            self.published.set_alarms(self.alarms.list());
+            self.alarms.is_unpublished = true;
             self.show(alarm);
         }
         AlarmResponse {
             header: header(self.writer.revision()),
             alarms,
+        }
+    }
+
+    /// Must follow a commit. If an alarm were visible before the writes that caused it, a member that
+    /// replays its log could find enough room and clear the alarm.
+    pub(super) fn publish_alarms(&mut self) {
+        if std::mem::take(&mut self.alarms.is_unpublished) {
+            self.published.set_alarms(self.alarms.list());
         }
     }
 

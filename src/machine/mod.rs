@@ -209,6 +209,7 @@ impl Machine {
     pub fn commit(&mut self) -> Result<Effects, StorageError> {
         self.commit_staged()?;
         self.publish_permissions();
+        self.publish_alarms();
         self.effects.revision = self.writer.revision();
         self.effects.applied_index = self.applied.0;
         Ok(std::mem::take(&mut self.effects))

@@ -256,8 +256,12 @@ fn alarms_refuse_commands_and_survive_a_restart() {
         alarm: alarm as i32,
     };
     fixture
-        .run(alarm(AlarmAction::Activate, AlarmType::Nospace))
+        .stage(alarm(AlarmAction::Activate, AlarmType::Nospace))
         .unwrap();
+    // An alarm must not be visible before the writes that precede it.
+    assert_eq!(fixture.machine.published().alarms().len(), 0);
+    fixture.machine.commit().unwrap();
+    assert_eq!(fixture.machine.published().alarms().len(), 1);
     // Id 5 is not a member, so it must not get a metrics label.
     let gauge = &metrics::DEBUGGING_SERVER_ALARMS;
     assert!(gauge.remove_label_values(&["5", "NOSPACE"]).is_err());

@@ -110,9 +110,8 @@ fn main(key: Option<&[u8]>) -> i64 {
 /// per [`Sizes::MAX_AGE`].
 pub(super) struct Sizes {
     opened_at: Instant,
+    /// The last measured size, plus the bytes written since then.
     total: AtomicU64,
-    /// Bytes written since `total` was measured.
-    written_bytes: AtomicU64,
     /// Bytes written since the last completed flush.
     buffered_bytes: AtomicU64,
     /// When the next measurement is due, in milliseconds after `opened_at`.
@@ -134,7 +133,6 @@ impl Sizes {
         Sizes {
             opened_at: Instant::now(),
             total: AtomicU64::new(0),
-            written_bytes: AtomicU64::new(0),
             buffered_bytes: AtomicU64::new(0),
             due_ms: AtomicU64::new(0),
             garbage: Mutex::default(),
@@ -151,11 +149,11 @@ impl Sizes {
             let total = generation.file_bytes() + buffered;
             self.total.store(total, Ordering::Relaxed);
         }
-        self.total.load(Ordering::Relaxed) + self.written_bytes.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed)
     }
 
     pub(super) fn count_written(&self, bytes: u64) {
-        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.total.fetch_add(bytes, Ordering::Relaxed);
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -179,15 +177,11 @@ impl Sizes {
         let now_ms = self.opened_at.elapsed().as_millis() as u64;
         let due_ms = self.due_ms.load(Ordering::Relaxed);
         let next_ms = now_ms + Sizes::MAX_AGE.as_millis() as u64;
-        let is_mine = now_ms >= due_ms
+        now_ms >= due_ms
             && self
                 .due_ms
                 .compare_exchange(due_ms, next_ms, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok();
-        if is_mine {
-            self.written_bytes.store(0, Ordering::Relaxed);
-        }
-        is_mine
+                .is_ok()
     }
 
     /// Invalidates the cached sizes.

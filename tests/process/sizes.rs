@@ -51,6 +51,7 @@ impl Member {
         if index.is_multiple_of(16) {
             self.machine.commit().unwrap();
             self.machine.compaction_step().unwrap();
+            self.machine.merge_step().unwrap();
         }
     }
 
