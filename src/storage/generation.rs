@@ -22,8 +22,8 @@ pub(crate) struct Generation {
     /// Ranges for which files have been dropped. A file that is only partly inside such a range was
     /// kept, so some rows of the range may still exist.
     dropped: Mutex<Vec<RowRange>>,
-    /// Whether [`options::rewrites_after_reads`] is on for `Log`.
-    rewrites_log: AtomicBool,
+    /// Whether [`options::rewrites_after_reads`] is on.
+    rewrites_after_reads: AtomicBool,
     /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
     pub(super) is_listed: AtomicBool,
 }
@@ -87,7 +87,7 @@ impl Generation {
             read_options: ReadOptions::default(),
             droppable: Mutex::default(),
             dropped: Mutex::default(),
-            rewrites_log: AtomicBool::new(false),
+            rewrites_after_reads: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
         }
     }
@@ -125,7 +125,7 @@ impl Generation {
             dropped.retain(|earlier| !range.covers(earlier));
             dropped.push(range);
             drop(dropped);
-            self.set_rewrites_log(false)?;
+            self.set_rewrites_after_reads(false)?;
         }
         Ok(())
     }
@@ -179,9 +179,9 @@ impl Generation {
         compaction.set_exclusive_manual_compaction(false);
         compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         self.set_blob_gc_age_cutoff(1.0)?;
-        // A running read may keep dead rows of `Log` in the new files. Let RocksDB remove them when
-        // that read ends, until the next drop of files makes this unnecessary.
-        self.set_rewrites_log(true)?;
+        // A running read may keep dead rows in the new files. Let RocksDB remove them when that
+        // read ends. This stays on until the history is next compacted.
+        self.set_rewrites_after_reads(true)?;
         let unbounded = None::<&[u8]>;
         for handle in Column::ALL.map(|column| self.handle(column)) {
             self.db
@@ -209,12 +209,13 @@ impl Generation {
         Ok(())
     }
 
-    fn set_rewrites_log(&self, is_on: bool) -> Result<(), rocksdb::Error> {
-        if self.rewrites_log.swap(is_on, Ordering::Relaxed) == is_on {
+    fn set_rewrites_after_reads(&self, is_on: bool) -> Result<(), rocksdb::Error> {
+        if self.rewrites_after_reads.swap(is_on, Ordering::Relaxed) == is_on {
             return Ok(());
         }
         let option = options::rewrites_after_reads(is_on);
-        self.db.set_options_cf(self.handle(Column::Log), &[option])
+        let set = |column| self.db.set_options_cf(self.handle(column), &[option]);
+        options::APPENDED.into_iter().try_for_each(set)
     }
 
     fn set_blob_gc_age_cutoff(&self, part: f64) -> Result<(), rocksdb::Error> {

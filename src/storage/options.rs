@@ -11,6 +11,9 @@ use std::thread;
 /// The fraction of the blob files, oldest first, that RocksDB's compactions garbage-collect.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
+/// The columns whose new rows sort last. Their files reach the last level without being rewritten.
+pub(super) const APPENDED: [Column; 2] = [Column::Log, Column::Values];
+
 /// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
 /// the key cache, and some tens of MB for table readers and compaction buffers.
 #[derive(Clone, Debug)]
@@ -173,8 +176,6 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             // the same compression on every level, files move down without being rewritten,
             // which saves a tenth of a put's CPU time.
             table.set_block_size(32 << 10);
-            let (name, value) = rewrites_after_reads(false);
-            options = options.get_options_from_string(format!("{name}={value}"))?;
         }
         Column::Values => {
             table.set_block_size(8 << 10);
@@ -190,6 +191,10 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
             options.set_target_file_size_base(4 << 20);
         }
     }
+    if APPENDED.contains(&column) {
+        let (name, value) = rewrites_after_reads(false);
+        options = options.get_options_from_string(format!("{name}={value}"))?;
+    }
     if column == Column::Current {
         // Format 1 kept large values in blob files of this column. Compactions move the
         // live ones back into the tables, so that those files can be deleted.
@@ -201,8 +206,8 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
 }
 
 /// By default, when a read ends, RocksDB rewrites the last level's files to drop the rows that only
-/// that read could see. It does so even for files without such rows, so each file of `Log` would be
-/// written twice. Returns the option that turns this on or off.
+/// that read could see. It does so even for files without such rows, so each file of an [`APPENDED`]
+/// column would be written twice. Returns the option that turns this on or off.
 pub(super) fn rewrites_after_reads(is_on: bool) -> (&'static str, &'static str) {
     let delay_seconds = if is_on { "0" } else { "4294967295" };
     ("bottommost_file_compaction_delay", delay_seconds)
