@@ -1,6 +1,6 @@
 //! Applies committed entries to the machine.
 //!
-//! All entries committed so far, up to a few megabytes of changes, become one write to the store.
+//! All entries committed so far, up to half a megabyte of changes, become one write to the store.
 //! Then watchers and the lessor are told, and then the replies are sent. So a client that has its
 //! reply finds the change reflected in reads, watches and leases (invariants 1 and 2). Readers are
 //! released once their index is applied. Between batches, the machine does its background work in
@@ -36,9 +36,10 @@ use crate::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::metrics;
 use crate::storage::StorageError;
 
-/// Staged changes are written to the store when they reach this size. Larger writes gain nothing
-/// and make the first reply of the batch wait longer.
-const MAX_STAGED_BYTES: usize = 4 << 20;
+/// Staged changes are written to the store when they reach this size. Larger writes gain nothing,
+/// and make the first reply of the batch wait longer. Clients then send their next writes later, so
+/// the apply thread idles.
+const MAX_STAGED_BYTES: usize = 512 << 10;
 
 /// The store is flushed after this many bytes of entries. After a crash, up to this many bytes are
 /// applied again, at about 100 MB/s.
