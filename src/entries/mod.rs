@@ -4,8 +4,8 @@
 //! log. A normal entry holds an `InternalRaftRequest`, and a membership change holds a `ConfChange`
 //! with JSON in it.
 //!
-//! etcd stops on a request that it does not know, but skips fields that it does not know. So what
-//! only stele needs is in one extra field, the *extension*, beside a request that etcd knows:
+//! etcd stops on an unknown request, but skips unknown fields. Data that only stele needs therefore
+//! goes into one extra field, the *extension*, beside a request that etcd knows:
 //!
 //! | command | etcd applies | the extension adds |
 //! |---|---|---|

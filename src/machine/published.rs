@@ -49,8 +49,8 @@ impl Published {
         self.permissions.load()
     }
 
-    /// The cluster version to report. `None` until a member has published itself. While founders
-    /// that may run etcd have not started yet, it is this member's own version.
+    /// The cluster version to report. `None` until a member has published its version. A founder that
+    /// has not started yet might run etcd. While there is one, this is this member's own version.
     pub fn cluster_version(&self) -> Option<Version> {
         self.versions.load().cluster.map(Version::or_own)
     }

@@ -10,7 +10,7 @@
 //!
 //! Files that were saved while clients wrote differ in their newest changes. The keys are therefore
 //! hashed at a revision that all files have. For the other data the caller must tell a lasting
-//! difference from a passing one.
+//! difference from a temporary one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ pub struct Comparison {
     /// The revision up to which the keys were compared. `None` if the files are compacted to
     /// different revisions, in which case their hashes say nothing.
     pub revision: Option<i64>,
-    /// Set if the hashes of the keys differ. This is never a passing difference.
+    /// Set if the hashes of the keys differ. Such a difference is never temporary.
     pub keys: Option<DifferingItem>,
     pub others: Vec<DifferingItem>,
 }

@@ -75,9 +75,9 @@ impl Ledger {
     }
 }
 
-/// Runs a seed until the result is conclusive. `attempt` receives the unresolved doubt, if any. On
-/// failure it returns the difference. On success it returns its result and whether the doubt was
-/// resolved.
+/// Runs a seed until the result is conclusive. Each run calls `attempt` with the unresolved doubt, if
+/// any. `attempt` returns either the difference that it found, or its result and whether the doubt
+/// was resolved.
 pub async fn certain<T, E, F>(
     mut attempt: impl FnMut(Option<Doubt>) -> F,
     cause: impl Fn(&E) -> Cause,

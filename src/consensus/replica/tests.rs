@@ -511,7 +511,8 @@ fn a_membership_change_waits_for_the_machine_and_the_disk() {
     assert_eq!(group.at(1).voters(), [1, 2]);
 }
 
-/// etcd would apply a forwarded expiry, although the new leader has renewed the lease.
+/// A lease expiry is proposed for one term only. If a former leader forwarded it, etcd would apply it
+/// even though the new leader has renewed the lease.
 #[test]
 fn a_proposal_for_one_term_is_never_forwarded() {
     let mut group = Group::led(3);
