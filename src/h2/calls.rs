@@ -1,7 +1,8 @@
 //! The open calls of a connection: which one runs next, their memory and their timers.
 //!
-//! Ready calls run first. A call is ready if it has new data, was woken, or has an expired timer.
-//! Next, the partly sent responses take turns, so a large response cannot hold up a small one.
+//! Ready calls run first. A call is ready if it has new data, was woken, or has an expired
+//! timer. Next, the partly sent responses take turns to send, so a large response cannot
+//! hold up a small one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -57,7 +58,7 @@ struct OpenCall<C> {
 /// Memory use in bytes. Each field counts against a different limit.
 #[derive(Default)]
 struct MemoryUse {
-    /// Received data is counted here in the connection's total, but not in a single call's usage.
+    /// Header fields and stream overhead. The connection's total also includes unread request data.
     request: usize,
     granted: usize,
     backlog: usize,
@@ -392,8 +393,8 @@ impl<C> OpenCall<C> {
         }
     }
 
-    /// Grants memory to a message that exceeds the stream window. A grant covers the whole
-    /// message, so half-received messages cannot block each other.
+    /// Reserves memory for an incoming message that exceeds the stream window. The whole message is
+    /// reserved at once, so that half-received messages never wait for each other's memory.
     fn grant(&mut self, window_bytes: usize, total: &mut MemoryUse, queue: &mut VecDeque<u32>) {
         let wanted = self.stream.wanted_bytes;
         if wanted == self.memory.granted {

@@ -76,7 +76,8 @@ pub async fn serve<S: Service>(
             }
             task.poll_slice(cx)
         });
-        // Turn off Tokio's cooperative budget, or all calls would share 128 operations per poll.
+        // Turn off Tokio's cooperative budget. It allows a task only 128 operations per poll, and
+        // all calls of the connection run in this one task.
         match tokio::task::unconstrained(slice).await {
             Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
             Ok(SliceEnd::Closed) => break Ok(()),

@@ -23,8 +23,9 @@ use super::stream::Stream;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A request to a tower service, and its response. The response's body and extensions are kept
-/// until the call is closed, so their memory reservations last while data is still queued.
+/// A request to a tower service, and its response. The response's body and extensions
+/// are kept until the call is closed, because they may hold memory reservations for data
+/// that is still queued.
 pub struct Exchange {
     pipe: Arc<Mutex<BodyPipe>>,
     stage: ExchangeStage,

@@ -18,7 +18,7 @@ pub struct Head {
     /// `:method`, `:scheme`, `:path` and `:authority`.
     pseudo: [Option<FieldSpan>; 4],
     regular: Vec<FieldSpan>,
-    /// The size of all fields. Those beyond the limit are counted but not kept.
+    /// The total size of all fields. Fields beyond `MAX_HEADER_BYTES` are counted but not kept.
     pub(super) size_bytes: usize,
     pub(super) content_length: Option<usize>,
     pub(super) is_malformed: bool,

@@ -190,7 +190,8 @@ fn read_string(block: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
 /// newest entries of the client's table, and does not use Huffman coding.
 #[derive(Default)]
 pub(super) struct HeaderEncoder {
-    /// Recently inserted fields, newest first. They always fit into a table of the default size.
+    /// The fields most recently added to the client's table, newest first. Together they fit into a
+    /// table of the default size, so the client has not evicted any of them.
     recent: VecDeque<(Vec<u8>, Vec<u8>)>,
     is_table_off: bool,
     must_announce_resize: bool,

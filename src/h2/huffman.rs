@@ -1,7 +1,8 @@
 //! Decodes the Huffman code of header strings (RFC 7541, appendix B).
 //!
-//! This is a canonical Huffman code: when the codes are sorted by length and then by symbol, each
-//! follows from the one before. The code lengths are therefore enough to rebuild all codes.
+//! This is a canonical Huffman code: when the codes are sorted by length and then by symbol,
+//! each code can be computed from the previous code. The code lengths are therefore enough to
+//! rebuild all codes.
 
 use std::sync::LazyLock;
 

@@ -22,7 +22,8 @@ use super::frame::{ErrorCode, Violation};
 pub const MAX_HEADER_BYTES: usize = 1 << 20;
 
 /// Limit on an encoded header block, including its frame headers. Exceeding it ends the connection.
-/// It is twice `MAX_HEADER_BYTES`, so a slightly oversized request fails only its own stream.
+/// It is twice `MAX_HEADER_BYTES`, so that a slightly oversized request gets status 431 and the
+/// connection stays open.
 pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 
 /// Limit on the memory of all open requests: header fields, unread data, and [`STREAM_BYTES`] each.
@@ -32,23 +33,25 @@ pub(super) const STREAM_BYTES: usize = 1 << 10;
 /// Extra memory beyond `MAX_REQUEST_BYTES`, reserved for calls that a client cannot safely retry.
 pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
 
-/// A message larger than the stream window needs a grant of memory before it can be received. Once
-/// the grants add up to this size, further large messages wait.
+/// Memory is reserved (granted) for each incoming message that is larger than the stream window.
+/// Once the grants add up to this size, further large messages wait.
 pub(super) const MAX_GRANTED_BYTES: usize = 32 << 20;
 
 /// The connection's receive window. It is refilled as data arrives, even if no call has read the
-/// data yet, so that no stream can block another.
+/// data yet, so that one stream's unread data cannot block the other streams.
 pub(super) const CONNECTION_WINDOW_BYTES: usize = 32 << 20;
 
-/// New calls are postponed while this many bytes of finished responses wait for the client.
+/// The backlog is the data of finished responses that still waits to be sent. New calls are
+/// postponed while the backlog is at least this large.
 pub(super) const MAX_BACKLOG_BYTES: usize = 32 << 20;
 /// Calls that are already running can grow the backlog beyond `MAX_BACKLOG_BYTES`. At this size,
 /// the server resets a finished call instead of adding its response to the backlog.
 pub(super) const HARD_BACKLOG_BYTES: usize = 256 << 20;
-/// One response counts as at most this much backlog, so a huge one cannot postpone all new calls.
+/// One response adds at most this much to the backlog's size. Otherwise a single huge response
+/// would postpone all new calls.
 pub(super) const MAX_BACKLOG_SHARE_BYTES: usize = 1 << 20;
 
-/// DATA frames fill the output buffer only up to this size, so that it fits in the CPU cache.
+/// The output buffer takes DATA frames only up to this size, so that it fits in the CPU cache.
 pub(super) const OUTPUT_BYTES: usize = 256 << 10;
 /// Frames other than DATA are added to the output even if it is full. At this output size the
 /// server stops reading from the client, because more input would produce more such frames.
@@ -91,12 +94,12 @@ impl Default for Limits {
     }
 }
 
-/// Limits the rate of frames that do no useful work for a call. Ordinary clients send bursts of
-/// them too, for example when they cancel all calls, so the server slows down and does not
-/// disconnect.
+/// Limits the rate of frames that do no useful work for a call. The server reads more slowly
+/// instead of disconnecting, because ordinary clients also send bursts of such frames, for example
+/// when they cancel all calls.
 ///
-/// Each such frame adds to a debt, measured in time, which shrinks as real time passes. Reading
-/// pauses while the debt exceeds [`Self::BURST`].
+/// Each such frame adds its cost, a duration, to a debt. The debt shrinks by one second per second.
+/// Reading pauses while the debt exceeds [`Self::BURST`].
 pub(super) struct Throttle {
     paid_at: Instant,
 }

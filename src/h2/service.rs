@@ -22,7 +22,8 @@ pub trait Service {
     /// Runs once for every call, at its end.
     fn close(&mut self, _call: Self::Call, _end: End) {}
 
-    /// Runs at the end of a pass. Every request in a pass arrived before the pass polled any call.
+    /// Runs at the end of a pass. A pass reads all its input before it polls the first call, so no
+    /// request arrives between its polls.
     fn end_pass(&mut self) {}
 }
 

@@ -22,7 +22,7 @@ use super::stream::ResponsePhase;
 /// input bytes would not be enough, because a few bytes can decode to a large header block.
 const PASS_HEAD_BYTES: usize = 512 << 10;
 
-/// A header block above this size is charged to the throttle, as one costly frame per KiB.
+/// A header block above this size counts against the rate limit: `Throttle::COSTLY` for each KiB.
 const FREE_BLOCK_BYTES: usize = 64 << 10;
 
 /// The payload of the ping that follows the first GOAWAY.
@@ -119,9 +119,9 @@ impl<S: Service> Session<S> {
     pub fn pass(&mut self, input: &[u8], clock: impl Fn() -> Instant) -> Result<usize, Violation> {
         self.now = clock();
         let takes_input = self.takes_input(self.now);
-        // Schedule newly woken calls only after the previous pass's ready calls have all run. The
-        // session accepts no input while any call is ready. Without this check, calls that are
-        // woken constantly could keep it from ever accepting input.
+        // The session accepts input only when no call is ready. So let the queue of ready calls run
+        // empty before adding newly woken calls. Otherwise calls that are woken constantly could
+        // block input forever.
         if !self.calls.has_ready() {
             self.calls.collect_news(self.now);
         }
@@ -250,7 +250,8 @@ impl<S: Service> Session<S> {
             frame::RST_STREAM => self.on_reset(frame.id),
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
             frame::PING => self.on_ping(frame)?,
-            // GOAWAY is ignored too: the client closes the connection when its calls have ended.
+            // Other frames are ignored, including GOAWAY: the client closes the connection when
+            // its calls have ended.
             _ => self.charge(Throttle::CHEAP),
         }
         Ok(())

@@ -96,8 +96,9 @@ impl<'a> Stream<'a> {
         self.state.received.split_to(len).freeze()
     }
 
-    /// Declares that the service needs `len` bytes before it takes any. The window is widened to
-    /// fit them, and the stream is reset if the client stalls partway. The caller must limit `len`.
+    /// Declares that the service cannot continue until `len` request bytes have arrived. The
+    /// receive window is widened to fit them, and the stream is reset if the client stalls partway.
+    /// The caller must limit `len`.
     pub fn want(&mut self, len: usize) {
         self.state.wanted_bytes = len;
     }
@@ -275,8 +276,8 @@ impl StreamState {
         Ok(())
     }
 
-    /// Lets the client fill `received` up to `window_bytes`. To save frames, the window is
-    /// refilled when half of it is used, or when the wanted message would not fit.
+    /// Lets the client fill `received` up to `window_bytes`. To save frames, the window is refilled
+    /// only when half of it is used, or when it is too small for `wanted_bytes`.
     pub(super) fn refill_window(&mut self, window_bytes: usize, output: &mut Output) {
         let allowed = self.received.len() + self.receive_window;
         let increment = window_bytes

@@ -55,8 +55,8 @@ impl CallWaker {
     }
 
     pub(super) fn unschedule(&self) {
-        // Use a swap, not a store. Its acquire ordering lets the next poll see the writes of every
-        // waker that found the flag already set.
+        // Use a swap, not a store. A waker that finds the flag already set does not queue the call
+        // again. The swap's acquire ordering ensures that the coming poll sees that waker's writes.
         self.is_scheduled.swap(false, Ordering::AcqRel);
     }
 }

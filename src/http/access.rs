@@ -127,8 +127,8 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN) && !is_same
 }
 
-/// Whether the request comes from another origin that is not listed. `Sec-Fetch-Site` identifies
-/// our own pages even if the Host header is missing or a proxy has rewritten it.
+/// Whether the request is cross-origin and `origins` does not list its origin. `Sec-Fetch-Site`
+/// identifies our own pages even if the Host header is missing or a proxy has rewritten it.
 fn is_unnamed_origin(origins: &[String], headers: &HeaderMap) -> bool {
     let has = |name, wanted: &str| headers.get(name).is_some_and(|value| value == wanted);
     is_cross_origin(headers)

@@ -30,8 +30,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// instead of five.
 const TLS_READ_BYTES: usize = 20 << 10;
 
-/// TCP or a Unix socket, with or without TLS. It is boxed so that the protocols are compiled
-/// once, which costs one indirect call for each read or write.
+/// TCP or a Unix socket, with or without TLS. Streams are boxed, so that the HTTP code is not
+/// compiled again for each kind. That costs one indirect call for each read or write.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}

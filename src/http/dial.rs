@@ -133,7 +133,7 @@ impl Dialer {
             source,
         })?;
         tokio::spawn(async move {
-            // A request that was running gets the error too.
+            // Logging is enough, because any request in flight also fails with an error.
             if let Err(error) = connection.await {
                 debug!(%error, "an outgoing connection broke");
             }

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const HOSTS_FILE: &str = "/etc/hosts";
 const DNS_PORT: u16 = 53;
-/// The receive buffer for UDP. Without extensions a response has at most 512 bytes.
+/// The receive buffer for UDP. Without DNS extensions (EDNS), a response has at most 512 bytes.
 const DATAGRAM_BYTES: usize = 4096;
 
 type DnsRecord = RData<'static>;

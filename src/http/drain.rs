@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 /// long-lived streams themselves, and writes time out within a few seconds.
 pub(super) const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Shutdown lets a new connection reach this age first, because a request may be in flight.
+/// At shutdown, a connection stays open until it is at least this old, because its first request
+/// may still be in flight.
 const MIN_AGE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -47,7 +48,7 @@ pub(super) struct ConnectionGuard {
     _open: watch::Receiver<()>,
     stop: CancellationToken,
     accepted_at: Instant,
-    /// The bytes read, as counted by `http1`. A WebSocket uses it to detect an incomplete message.
+    /// Counts the bytes read from the socket. A WebSocket uses it to detect an incomplete message.
     pub(super) bytes_read: Arc<AtomicUsize>,
 }
 

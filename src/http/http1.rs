@@ -33,7 +33,8 @@ use crate::h2::{ConnectionError, MAX_HEADER_BYTES};
 /// How long a client may take to send the headers of a request, as in etcd.
 pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
 
-/// Bounded because hyper reserves 64 bytes per allowed header line when it parses a request.
+/// The most header lines in a request. A higher limit would cost memory, because hyper reserves 64
+/// bytes per allowed line when it parses a request.
 const MAX_HEADER_LINES: usize = 4096;
 
 /// How long to wait for the client to close its side. grpc-go uses the same limit.
@@ -70,7 +71,8 @@ pub(super) async fn serve(
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_LIMIT)
-        // Make hyper queue the chunks. Copying them would release their reservation too early.
+        // Make hyper queue the body's chunks instead of copying them. hyper drops a chunk once it
+        // is copied, which would release the memory reservation before the data is sent.
         .writev(true)
         .max_headers(MAX_HEADER_LINES)
         .max_buf_size(MAX_HEADER_BYTES)

@@ -24,8 +24,8 @@ pub trait GrpcServer: Clone + Send + Sync + 'static {
     fn connect(&self, client: Arc<ClientInfo>) -> Self::Service;
 }
 
-/// A tower service with tonic's bodies. The JSON gateway and gRPC-Web reach the gRPC services
-/// through one, and the peer port reaches etcd's protocol between members.
+/// A tower service with tonic's body type. The JSON gateway and gRPC-Web use it to call the gRPC
+/// services. The peer port uses it to serve etcd's HTTP protocol between members.
 pub type GrpcChannel =
     BoxCloneSyncService<Request<tonic::body::Body>, http::Response<tonic::body::Body>, Infallible>;
 

@@ -11,7 +11,8 @@
 //! | connections to the metrics ports | 8 + 1/256 | 12 |
 //! | connections to the client ports | the rest | 580 |
 //!
-//! Each kind of port has its own slots, so clients cannot lock out peers or probes.
+//! A slot is a permit for one connection. Each kind of port has its own slots, so clients cannot
+//! lock out peers or probes.
 
 use std::sync::{Arc, LazyLock};
 

@@ -117,7 +117,7 @@ impl Url {
         self.scheme.is_unix().then(|| rest.into())
     }
 
-    /// Requires an IP address or `localhost`, because another host name's address can change.
+    /// Requires an IP address or `localhost`, because other host names can change their address.
     pub fn check_bindable(&self) -> Result<(), UrlError> {
         match self.host_and_port() {
             Some((host, _)) if host != "localhost" && host.parse::<IpAddr>().is_err() => {

@@ -56,21 +56,21 @@ methods! {
         BidiStream "Watch" Keys => watch;
     }
     "etcdserverpb.Lease" lease {
-        Unary "LeaseGrant" InMethod => lease_grant; // any login, after the quota
+        Unary "LeaseGrant" InMethod => lease_grant; // any user, after the quota check
         Unary "LeaseRevoke" User => lease_revoke; // and access to the attached keys
         BidiStream "LeaseKeepAlive" Keys => lease_keep_alive;
-        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to listed keys
+        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to any keys it returns
         Unary "LeaseLeases" User => lease_leases; // and access to the attached keys
     }
     "etcdserverpb.Cluster" cluster {
         Unary "MemberAdd" InMethod => member_add; // root, after the URLs are validated
         Unary "MemberRemove" Root => member_remove;
         Unary "MemberUpdate" Root => member_update;
-        Unary "MemberList" InMethod => member_list; // any login, after the barrier
+        Unary "MemberList" InMethod => member_list; // any user, after the read barrier
         Unary "MemberPromote" Root => member_promote;
     }
     "etcdserverpb.Maintenance" maintenance {
-        Unary "Alarm" InMethod => alarm; // any login to list, root to change
+        Unary "Alarm" InMethod => alarm; // any user to list, root to change
         Unary "Status" User => status;
         Unary "Defragment" Root => defragment;
         Unary "Hash" Root => hash;
@@ -114,7 +114,7 @@ methods! {
         Unary "Children" Keys => children;
         Unary "QuotaSet" RootAtApply => quota_set;
         Unary "QuotaRemove" RootAtApply => quota_remove;
-        Unary "QuotaList" InMethod => quota_list; // any login; lists only readable prefixes
+        Unary "QuotaList" InMethod => quota_list; // any user; lists only readable prefixes
     }
     "stele.console.Console" console {
         Unary "Session" Console => session;

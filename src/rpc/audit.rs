@@ -25,7 +25,8 @@ use crate::proto::{
     console, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock,
 };
 
-/// `Snapshot` copies the whole database out, so it is logged as admin and not as a read.
+/// The audit class of a method. `Snapshot` counts as admin and not as a read, because it exports
+/// the whole database.
 fn class(path: &str) -> AuditClass {
     match path[1..].split_once('/').unwrap_or_default() {
         ("etcdserverpb.Auth", _) => AuditClass::Auth,

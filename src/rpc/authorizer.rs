@@ -28,13 +28,13 @@ pub(super) enum Right {
     User,
     /// The `root` role (AUT-40).
     Root,
-    /// Access to the keys that the request touches. Reads are checked after their barrier,
-    /// and writes when they are applied.
+    /// Access to the keys that the request touches. A read is checked after the read barrier. A
+    /// write is checked when it is applied.
     Keys,
     /// The `root` role, checked when the command is applied.
     RootAtApply,
-    /// The method does its own check, because the rule depends on the request or because etcd
-    /// reports another error first.
+    /// The method checks the permission itself. Either the rule depends on the request, or another
+    /// check must come first to match etcd's order of errors.
     InMethod,
     /// The call must come through the web console, even while authentication is off. The
     /// method checks the user.
@@ -212,8 +212,8 @@ impl Principal {
         self.confirm_revision(|known| Some(known.permissions.revision()))
     }
 
-    /// Fails if users or roles have changed since the caller was recognised. Must pass
-    /// before the result of a read is sent (GEN-25).
+    /// Fails if users or roles have changed since the caller was recognised, or since its JWT was
+    /// issued. This check must pass before the result of a read is sent (GEN-25).
     pub(super) fn confirm(&self) -> Result<(), Denied> {
         self.confirm_revision(|known| Some(known.identity.as_ref()?.auth_revision))
     }

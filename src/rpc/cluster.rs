@@ -110,7 +110,7 @@ impl ClusterService {
         let Call { caller, message } = call;
         let mut member = with_id(message.id);
         member.peer_ur_ls = checked_urls(&message.peer_ur_ls)?;
-        // Members that run etcd replace this flag along with the URLs.
+        // Send the current flag, because members that run etcd overwrite it along with the URLs.
         member.is_learner = self.is_learner(message.id);
         let origin = self.authorizer.origin(&caller).await?;
         let members = self.change(origin, Change::Update, member).await?;
@@ -287,8 +287,9 @@ fn started(voters: &[Member]) -> usize {
     voters.iter().filter(|each| !each.name.is_empty()).count()
 }
 
-/// The started voters must remain a quorum after an unstarted one is added. Adding the second voter
-/// is exempt, because a one-member cluster could not grow otherwise.
+/// The voters that have started must be a quorum of the enlarged cluster, because the added
+/// voter has not started yet. Adding the second voter is exempt, because a one-member cluster
+/// could not grow otherwise.
 fn may_add_voter(voters: &[Member]) -> bool {
     let is_second = voters.len() == 1 && started(voters) == 1;
     is_second || started(voters) >= quorum(voters.len() + 1)
@@ -300,7 +301,8 @@ fn may_grow(connected: usize, voters: usize) -> bool {
     voters == 1 || connected >= quorum(voters + 1)
 }
 
-/// The learner counts as started, because it has the leader's log.
+/// The started voters must be a quorum after the promotion. The learner counts as started, because
+/// it has the leader's log.
 fn may_promote(voters: &[Member]) -> bool {
     started(voters) + 1 >= quorum(voters.len() + 1)
 }

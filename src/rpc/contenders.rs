@@ -1,9 +1,10 @@
 //! The queue of keys that implements the Lock and Election services.
 //!
-//! A contender puts a key under the lock's or election's name and attaches it to a lease. The
-//! oldest key under that name wins. etcd's clients (client/v3/concurrency) use the same keys, so
-//! they can share a queue with these services. The keys are read and written by ordinary calls with
-//! the caller's permissions (LCK-11).
+//! A contender is a caller that wants the lock or the leadership. It puts a key under the
+//! lock's or election's name and attaches the key to a lease. The oldest key under that name
+//! wins. etcd's clients (client/v3/concurrency) use the same keys, so they can share a queue
+//! with these services. The keys are read and written by ordinary calls with the caller's
+//! permissions (LCK-11).
 //!
 //! If a caller disconnects while it waits, its key is deleted. If a waiting caller's key is deleted
 //! or its lease expires, that caller never wins.
@@ -110,8 +111,9 @@ impl Contenders {
     /// Joins the queue under `name`, or finds the lease's existing key (LCK-1 to LCK-4). The same
     /// transaction finds the head of the queue.
     ///
-    /// If the future is dropped, the key is still created and is then deleted, unless it heads the
-    /// queue. In that case it is kept: the caller may have retried with the same lease and won.
+    /// If the future is dropped, the transaction still runs, and the key is deleted afterwards.
+    /// But a key at the head of the queue is kept, because the caller may have retried with the
+    /// same lease and won.
     pub(super) async fn enter(
         self: &Arc<Self>,
         caller: &Caller,
@@ -249,8 +251,9 @@ impl Contenders {
     }
 }
 
-/// As in etcd, errors of the inner calls keep their text but get the code `Unknown` (LCK-5). The
-/// shutdown error keeps its code, so that clients retry on another member.
+/// Converts the error of a KV, lease or watch call that was made for a lock or an election. As in
+/// etcd, the text is kept and the code becomes `Unknown` (LCK-5). The shutdown error keeps its
+/// code, so that clients retry on another member.
 pub(super) fn outer(error: Status) -> Status {
     if error.message() == status::STOPPED.text {
         return error;

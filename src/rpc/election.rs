@@ -1,5 +1,5 @@
-//! The Election service. The oldest key under a name is the leader, and its value is the leader's
-//! proclamation. [`super::contenders`] implements the queue.
+//! The Election service. The oldest key under a name is the leader, and holds the value that the
+//! leader has proclaimed. [`super::contenders`] implements the queue.
 
 use std::sync::Arc;
 

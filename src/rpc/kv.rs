@@ -58,7 +58,8 @@ impl KvService {
     pub(super) async fn range_stream(&self, call: Call<RangeRequest>) -> Result<Streaming> {
         let Call { caller, message } = call;
         validate::range_stream(&message)?;
-        // This step authorizes but reads nothing. The stream reads, and reauthorizes each chunk.
+        // Only pass the barrier and check the permission here. The stream does the reading, and
+        // checks the permission again for each chunk.
         let (message, principal) =
             guarded_read(&self.consensus, &self.authorizer, &caller, message, ready).await?;
         range_stream::start(self.reader.clone(), message, principal, self.chunk_bytes).await
@@ -134,7 +135,8 @@ impl KvService {
         if txn::exceeded_quota(store, &write)?.is_none() {
             return Ok(());
         }
-        // This member may lag behind a deletion that has made room, so check again like a read.
+        // This member may not have applied a deletion that has made room. Check again
+        // after a read barrier.
         let read = |write| ready(txn::exceeded_quota(store, &write));
         let (exceeded, _) =
             guarded_read(&self.consensus, &self.authorizer, caller, write, read).await?;

@@ -70,8 +70,8 @@ impl LeaseService {
         Ok(reply)
     }
 
-    /// Answers in order. Ends after the client's last request (LEA-17, LEA-21), or with the
-    /// first error (AUT-43).
+    /// Responds to the requests in order. The stream ends after the client's last request (LEA-17,
+    /// LEA-21), or with the first error (AUT-43).
     pub(super) async fn lease_keep_alive(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {

@@ -7,12 +7,12 @@
 //! messages, so a thousand keep-alives cost little more than one. A single voter needs no messages.
 //! The barrier has three effects:
 //!
-//! - The next leader is elected after the confirmation. It restarts the lease's TTL, so the lease
+//! - Any later leader is elected after the confirmation. It restarts the lease's TTL, so the lease
 //!   lasts at least as long as the client was told.
 //! - Any revocation acknowledged before the call is applied here when the barrier ends, and the
 //!   response reports the lease as gone.
-//! - A grant through another member is applied by then too, so an unknown lease is looked up again
-//!   after a barrier.
+//! - Any grant acknowledged through another member is also applied here when the barrier ends. That
+//!   is why an unknown lease is looked up again after a barrier.
 //!
 //! etcd confirms its leadership only if it has seen no recent heartbeats (`ensureLeadership`).
 //! Otherwise it trusts its clock.
@@ -210,7 +210,7 @@ impl LeaseTimes {
     }
 }
 
-/// If consensus fails to confirm the leadership, the member responds as if it had lost it.
+/// Turns any failure to confirm this member's leadership into `NOT_LEADER`.
 fn not_leader(_: ProposeError) -> Status {
     status::NOT_LEADER.into()
 }

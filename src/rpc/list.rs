@@ -33,7 +33,8 @@ const SLICE_BYTES: usize = 64 << 10;
 /// Large values are read in blocks of this size, which take a few milliseconds each.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// The most records that a serving thread measures itself. That takes far less than a millisecond.
+/// The serving thread itself computes the encoded size of up to this many records. That takes far
+/// less than a millisecond.
 const QUICK_RECORDS: usize = 32_000;
 
 /// An open view keeps the store from removing old data. The view is therefore released if the
@@ -91,8 +92,8 @@ impl<M: Message> ListResponse<M> {
 }
 
 impl ListResponse<RangeResponse> {
-    /// Limits buffering for a slow client. A response larger than `max_bytes` keeps its view open
-    /// instead of reading all remaining records into memory.
+    /// Limits buffering. For a slow client, the remaining records are normally read into memory to
+    /// release the view. A response larger than `max_bytes` keeps its view open instead.
     pub(super) fn holding_at_most(mut self, max_bytes: usize) -> Self {
         if let Some(deferred) = &mut self.deferred {
             deferred.may_read_all = self.bytes <= max_bytes;
@@ -292,8 +293,8 @@ pub(super) trait Split: Message + 'static {
     /// Appends the message's fields to `parts`, in field number order.
     fn split(self, parts: &mut Parts);
 
-    /// The number of records, which decides whether the message is measured in the blocking pool.
-    /// It is 0 for message types that are measured on the thread that reads them from the store.
+    /// The number of records. If there are many, the message's size is computed in the blocking
+    /// pool. Returns 0 for message types whose size is computed while reading from the store.
     fn records(&self) -> usize {
         0
     }

@@ -104,8 +104,8 @@ impl MemoryBudget {
         }
     }
 
-    /// Reserves memory for a write's response, which cannot be refused or produced again. If too
-    /// little is free, reserves all that is left.
+    /// Reserves memory for a write's response. The write is already applied, so it can be neither
+    /// refused nor repeated. If too little is free, reserves all that is left.
     pub(super) fn hold_anyway<M>(&self, mut response: ListResponse<M>) -> ListResponse<M> {
         if response.bytes >= LARGE_BYTES {
             let (portion, permits) = self.portion(response.bytes);

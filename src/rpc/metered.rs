@@ -21,7 +21,8 @@ const RECORD_COST_BYTES: usize = 256;
 pub(super) struct Usage {
     /// The total size of the records returned so far. These records stay in memory.
     pub(super) held_bytes: usize,
-    /// Approximates the time spent. Also counts compared values and a fixed cost per record.
+    /// A measure of the time spent: `held_bytes`, plus the values read for compares, plus a
+    /// fixed cost per record.
     pub(super) work_bytes: usize,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn read_txn(
     };
     let outcome = txn::read_only(&view, request);
     Ok(match view.stopped_at.get() {
-        // After reaching its limit the view found no keys, so discard the result or error.
+        // The outcome is wrong, because the view returned no keys once it reached its limit.
         Some(usage) => Err(usage),
         None => Ok(outcome?),
     })

@@ -60,7 +60,8 @@ pub(super) async fn start(
     };
     let first = cursor.wait_and_read().await?;
     let send = |pipe| cursor.send_all(first, principal, pipe);
-    // Hold an empty reservation to turn on the stall limit. Each chunk reserves its own memory.
+    // `holding` makes the call end if the client stops reading. The reservation is empty, because
+    // each chunk reserves its own memory.
     Ok(Streaming::new(send).holding(Reservation::default()))
 }
 

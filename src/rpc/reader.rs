@@ -34,7 +34,7 @@ const SHORT_RANGE_KEYS: i64 = 1000;
 /// revision may cost a look-up of a few microseconds.
 const SHORT_HISTORY_REVISIONS: i64 = 200;
 
-/// The size of a transaction's range is estimated from this many records.
+/// The response size of a range in a transaction is estimated from this many records.
 const SAMPLE_RECORDS: usize = 64;
 
 struct ReadLimits {

@@ -26,7 +26,8 @@ const PIECES_AHEAD: usize = 16;
 /// How long a client may go without reading.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// Each piece adds this much to the timeout, so a client must read at least 1 MiB/s to keep up.
+/// Each 32 KiB piece that is sent adds this much to the client's remaining time. A client that
+/// reads less than 1 MiB/s therefore runs out of time (see [`next_timeout`]).
 const TIME_PER_PIECE: Duration = Duration::from_millis(31);
 
 /// The number of concurrent snapshots. Each takes a thread and tens of megabytes.
@@ -122,8 +123,9 @@ impl Snapshots {
     }
 }
 
-/// How long the client may take to read the next piece. While a snapshot slot is free, this is
-/// [`STALL_LIMIT`]. When all slots are taken, it shrinks if the client reads too slowly.
+/// How long the client may take to read the next piece. While fewer than [`TURNS`] snapshots run,
+/// this is [`STALL_LIMIT`]. Otherwise other callers may be waiting, so the time shrinks if the
+/// client reads too slowly.
 fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Duration {
     match has_free_turn {
         true => STALL_LIMIT,

@@ -333,8 +333,7 @@ pub fn exceeds_memory(max_bytes: usize) -> Status {
     ))
 }
 
-/// The code's name as Go's gRPC library spells it; dashboards and alerts
-/// select on it.
+/// The code's name as Go's gRPC library spells it; dashboards and alerts filter by this name.
 pub fn code_name(code: Code) -> String {
     match code {
         Code::Ok => "OK".to_owned(),

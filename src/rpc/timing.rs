@@ -67,7 +67,7 @@ impl Steps {
         }
     }
 
-    /// Runs `poll` with these steps installed as the thread's current call.
+    /// Runs `poll`, and records in `self` each step that finishes during it.
     pub(super) fn during<T>(&mut self, now: Instant, poll: impl FnOnce() -> T) -> T {
         self.now = self.now.max(now);
         CURRENT.set(Some(*self));

@@ -21,9 +21,9 @@ use crate::proto::etcdserverpb::{
 /// The maximum nesting depth of transactions, counting the outermost one.
 ///
 /// An accepted request must be decodable from the raft log, and prost decodes at most 100 nested
-/// messages. Each level uses two (the transaction and its operation) and the log entry uses one, so
-/// 2 * 48 + 1 leaves a margin. etcd limits nesting only through the operation budget, which allows
-/// 128 levels by default (TXN-28).
+/// messages. Each level takes two messages (the transaction and its operation), and the log entry
+/// takes one. That makes 97 for 48 levels. etcd limits nesting only through `--max-txn-ops`, which
+/// allows 128 levels by default (TXN-28).
 const MAX_TXN_DEPTH: usize = 48;
 
 pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
@@ -68,8 +68,8 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A nested transaction's budget is its parent's budget minus the parent's own operations (TXN-20,
-/// TXN-21).
+/// Validates a transaction's size and operations. For a nested transaction, `max_ops` is reduced by
+/// the number of its parent's operations (TXN-20, TXN-21).
 fn txn_shape(request: &TxnRequest, max_ops: usize, depth: usize) -> Result<(), Refusal> {
     let longer_branch = request.success.len().max(request.failure.len());
     let ops = longer_branch.max(request.compare.len());

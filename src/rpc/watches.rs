@@ -80,8 +80,9 @@ impl Watches {
         handle.create(request);
         // The permission may have been revoked between the check and the watcher's creation.
         if self.authorizer.has_changed_since(&principal) {
-            // Load the permissions under the hub's lock. Stale ones could resume a watcher that the
-            // apply thread has just suspended.
+            // Load the permissions inside the closure, which runs under the hub's lock.
+            // Permissions loaded earlier could be stale, and resume a watcher that the apply
+            // thread has just suspended.
             self.hub.review(&|user, key, range_end| {
                 may_watch(&self.authorizer.permissions(), user, key, range_end)
             });
@@ -151,7 +152,8 @@ impl RangeWatch {
     pub(super) async fn next(&mut self) -> Result<Option<(i64, Vec<Event>)>> {
         loop {
             let response = self.responses.recv().await.map_err(|end| match end {
-                // Clients do not resume Lock or Campaign calls, so return a final error.
+                // `LOGIN_REQUIRED` asks a client to resume its watch. Clients do not resume Lock or
+                // Campaign calls, so return a final error instead.
                 StreamEnd::LoginRequired => status::PERMISSION_DENIED.into(),
                 end => end_status(end),
             })?;

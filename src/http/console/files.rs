@@ -25,8 +25,9 @@ files! {
         "search.js" "tree.js" "users.js" "value.js";
 }
 
-/// The modules of the first view, each after those that it imports. They are served as one file,
-/// `main.js`, because a request costs the browser more time than running a module does.
+/// The JavaScript modules that the first view needs, with dependencies listed first. They
+/// are served as one file, `main.js`, because a request costs the browser more time than
+/// running a module does.
 ///
 /// They share one scope, so their top-level names must differ. Each of their imports must be on one
 /// line and must not rename anything.
@@ -57,7 +58,7 @@ static SERVED: LazyLock<HashMap<&str, (&str, String)>> = LazyLock::new(|| {
     files
 });
 
-/// Makes a module import from `main.js` what it imports from the modules of the first view.
+/// Rewrites each import of a `FIRST_VIEW` module to an import of `main.js`, which bundles them.
 fn redirect_imports(text: &str) -> String {
     FIRST_VIEW.iter().fold(text.to_owned(), |text, name| {
         text.replace(&format!(r#"from "./{name}""#), r#"from "./main.js""#)

@@ -15,8 +15,9 @@ use http::HeaderValue;
 
 use super::{Gateway, RouteState};
 
-/// The page may load only its own files and call only this server. Trusted Types are required but
-/// no policy is allowed, so the browser refuses every attempt to turn a string into markup.
+/// The page may load only its own files and call only this server. The header also requires Trusted
+/// Types but allows no policy that could create them. As a result, the browser refuses every
+/// attempt to turn a string into markup.
 const SECURITY_HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",

@@ -1,6 +1,6 @@
 //! Writes the status of a failed call as JSON.
 //!
-//! Clients of etcd up to 3.5 read the key `error`, and later ones `code` and `message`. In
+//! Clients of etcd up to 3.5 read the key `error`. Later clients read `code` and `message`. In
 //! streams `error` is an object, in which old clients read `grpc_code`, `http_code` and
 //! `http_status`. We send all of these keys.
 

@@ -18,8 +18,9 @@ use scalars::integer;
 use tokens::{Lexer, SyntaxError, Token};
 pub(super) use values::ValueSplitter;
 
-/// The maximum number of nested brackets, which bounds the recursion. A transaction needs three per
-/// nesting level, so the deepest one that the services accept (TXN-28) still fits.
+/// The maximum number of nested brackets, which bounds the recursion. Each level of a nested
+/// transaction opens three brackets. The limit fits the deepest transaction that the
+/// services accept (TXN-28).
 const MAX_DEPTH: usize = 200;
 
 /// In `Token` and `Field`, the first string is the error's position, as `line:column`.
@@ -146,8 +147,8 @@ impl<'a> JsonReader<'a> {
                 let problem = format!("invalid value for {kind} field {name}: {value}");
                 JsonError::Field(self.position(first), problem)
             })?;
-        // Go leaves out default values, so they must not count towards the size limit.
-        // Zero, false and an empty string are all encoded as one zero byte.
+        // Drop default values, as Go does, so that they do not count towards the request size
+        // limit. Zero, false and an empty string are all encoded as one zero byte.
         let is_default = self.encoded.get(start + key_len(field.number())..) == Some(&[0]);
         if is_default && !field.is_list() && !field.supports_presence() {
             self.encoded.truncate(start);
@@ -156,7 +157,8 @@ impl<'a> JsonReader<'a> {
     }
 
     /// Encodes a scalar token, or returns `None` if it is invalid for the field. For a string
-    /// token, `string` is the unescaped text. A test checks that requests use no other types.
+    /// token, `string` is the unescaped text. A test checks that this function covers every scalar
+    /// type that requests use.
     fn scalar(
         &mut self,
         number: u32,

@@ -18,8 +18,9 @@ use super::errors;
 use super::methods::GatewayMethod;
 use crate::http::response;
 
-/// If a line is longer than this, its newline is sent as a separate chunk, as in etcd. When a chunk
-/// exceeds nginx's buffer, nginx holds back the end of the chunk until more bytes arrive.
+/// If a line is longer than this, its newline is sent as a separate chunk, as in etcd. This
+/// helps behind nginx, which holds back the end of a chunk that exceeds its buffer until
+/// more bytes arrive.
 const MAX_WHOLE_LINE_BYTES: usize = 2048;
 
 /// The task yields after copying this many bytes of a long message.

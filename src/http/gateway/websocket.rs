@@ -88,8 +88,8 @@ pub(super) async fn upgrade(
 /// message for `stall_limit`.
 ///
 /// The WebSocket library hides incomplete messages, so we detect them with `pending_bytes`: the
-/// bytes read since the last complete message. Bytes that arrived in the same read as that message
-/// are not counted, but the read buffer bounds them.
+/// bytes read since the last complete message. This count misses any bytes that arrived in the same
+/// read as that message, which is at most one read buffer.
 async fn receive(
     incoming: &mut SplitStream<WebSocket>,
     requests: mpsc::Sender<Bytes>,

@@ -80,7 +80,7 @@ fn paths(fake: &Arc<FakeMember>) -> Router {
     router(state(fake), Arc::default(), Some(gateway()), None)
 }
 
-/// The peer port's paths. The stand-in for etcd's protocol between members knows no path.
+/// The peer port's paths. etcd's protocol between members is replaced by a stub that returns 404.
 fn peer_paths(fake: &Arc<FakeMember>) -> Router {
     let not_found = async |_| Ok(response::not_found().map(tonic::body::Body::new));
     peer_router(state(fake), GrpcChannel::new(tower::service_fn(not_found)))

@@ -1,9 +1,9 @@
-//! Checks that a certificate matches the remote address, so a stolen certificate is of less use.
+//! Checks that a certificate matches the remote address, which makes a stolen one harder to use.
 //!
 //! As in etcd (client/pkg/transport/listener_tls.go, `checkCertSAN`), one of these must hold:
 //! - The certificate has no alternative names.
 //! - It lists the remote address.
-//! - It lists a reverse name of the remote address. A wildcard matches any number of labels.
+//! - It lists a reverse DNS name of the remote address. A wildcard matches any number of labels.
 //! - One of its host names resolves to the remote address.
 //!
 //! Look-ups (`/etc/hosts`, DNS) are bounded by the time limit of a handshake.

@@ -3,8 +3,8 @@
 //! A file holds either one DER list (etcd's format) or any number of PEM lists. As in etcd
 //! (client/pkg/transport/listener_tls.go, `checkCRL`), every presented certificate is looked up by
 //! serial number. The list's signature and expiry are not checked: the operator controls the file,
-//! and a list can only reject certificates. With several lists, only those of the certificate's
-//! issuer apply, because authorities may use the same serial numbers.
+//! and a list can only reject certificates. If the file has several lists, a certificate is checked
+//! only against its issuer's lists, because different authorities may use the same serial numbers.
 //!
 //! A file without a list, or with a damaged one, is an error.
 

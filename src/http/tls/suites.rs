@@ -22,8 +22,8 @@ pub(super) fn provider(
 ) -> Result<CryptoProvider, TlsError> {
     let mut provider = aws_lc_rs::default_provider();
     if !cipher_suites.is_empty() {
-        // As in Go, the configured suites apply only to TLS 1.2. Configured weak suites, which
-        // rustls lacks, are ignored as long as one usable suite remains.
+        // As in Go, the configured suites apply only to TLS 1.2. rustls lacks the weak suites, so
+        // their names are ignored as long as one usable suite remains.
         provider.cipher_suites.retain(|suite| {
             suite.tls13().is_some() || cipher_suites.iter().any(|name| is_named(suite, name))
         });

@@ -2,8 +2,8 @@
 //! cannot parse them.
 //!
 //! They have no extensions, and thus no alternative names, key usage or constraints. As in etcd
-//! (Go's crypto/x509), a client may present one that a configured authority has signed directly. An
-//! intermediate must be version 3, because it needs CA:TRUE.
+//! (Go's crypto/x509), a client may present such a certificate if a configured authority has signed
+//! it directly. An intermediate must be version 3, because it needs CA:TRUE.
 //!
 //! This file checks the validity period, the issuer and its right to sign for clients. webpki
 //! verifies the signature with the authority's raw public key.

@@ -16,7 +16,8 @@ use crate::rpc::caller::{Call, Caller};
 use crate::rpc::status;
 use crate::undo::{Repair, Undo, UndoTarget};
 
-/// The most keys that one call restores. This is more than a page, as the keys are not displayed.
+/// The most keys that one call restores. It can exceed `PAGE_ITEMS`, because these keys
+/// are not displayed.
 const RESTORE_KEYS: usize = 1000;
 
 impl ConsoleService {

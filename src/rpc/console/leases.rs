@@ -1,7 +1,7 @@
 //! Lists leases, and the locks and elections that are built on them.
 //!
-//! Locks and elections are not registered anywhere, so they are recognised by their keys. A
-//! contender's key ends with a slash and the id of the lease that the key is attached to.
+//! Locks and elections are not registered anywhere, so they are recognised by their keys. Such a
+//! key ends with a slash and the id of the lease that it is attached to.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -26,6 +26,6 @@ pub(super) trait CallIo {
     fn is_writable(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
-    /// Aborts the response. Used mid-message, where a client would not read trailers.
+    /// Aborts the response. Used inside a message, where a client would not read trailers.
     fn abort(&mut self, status: &Status);
 }

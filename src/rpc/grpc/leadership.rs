@@ -34,8 +34,8 @@ impl Leadership {
                     };
                     if misses >= CHECKS_WITHOUT_LEADER {
                         sender.send_replace(true);
-                        // Do not wait for the next check, or new streams would be ended although
-                        // there is a leader.
+                        // Clear the flag as soon as there is a leader. If it stayed set until the
+                        // next tick, streams opened in between would be ended.
                         consensus.leader_changed(0).await;
                         sender.send_replace(false);
                         misses = 0;

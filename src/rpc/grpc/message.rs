@@ -1,7 +1,7 @@
 //! Messages on the wire: a compression flag, a length of four bytes, and protobuf.
 //!
-//! Status codes match grpc-go, as do the texts of errors that a client library can cause. Requests
-//! that are slow to decompress or decode are handled in the blocking pool.
+//! Status codes match grpc-go's. Error texts match too, if a client library can cause the error.
+//! Requests that are slow to decompress or decode are handled in the blocking pool.
 
 use std::io::Read as _;
 use std::sync::{Arc, LazyLock};
@@ -75,7 +75,8 @@ impl MessageReader {
             return Poll::Ready(Err(Status::resource_exhausted(text)));
         }
         let end = PREFIX_BYTES + length;
-        // A server-streaming call also waits for the next prefix, to refuse a second request.
+        // A server-streaming call must refuse a second request message. So it also waits for the
+        // next message's prefix, or for the end of the request.
         let is_server_stream = self.method.cardinality == Cardinality::ServerStream;
         let wanted = end + if is_server_stream { PREFIX_BYTES } else { 0 };
         if received < wanted && !is_complete {

@@ -1,7 +1,7 @@
 //! A method's name and counters.
 //!
 //! Every method's counters are exported from startup, with a zero for each status code, so that
-//! computed rates include the first call.
+//! Prometheus's `rate()` sees the first call as an increase.
 
 use std::sync::OnceLock;
 

@@ -54,7 +54,8 @@ impl CallRecord {
         }
     }
 
-    /// Called when the method returns, so the time the client takes to read is not measured.
+    /// Ends the span and logs the call if it was slow. Called when the method returns, so the
+    /// duration excludes the time that the client takes to read the response.
     pub(super) fn answered(&mut self, tracer: Option<&Tracer>, slow: &SlowCalls, code: Code) {
         if let (Some(tracer), Some(span)) = (tracer, self.span.take()) {
             tracer.finish(*span, code as i32, self.steps.times());

@@ -1,8 +1,8 @@
 //! Responses that are sent over time: streams, and single messages that are long.
 //!
-//! Such a response is an async block that writes to a [`Pipe`] and may read requests from
-//! it. Its call polls the block and moves bytes between the pipe and the transport. Both
-//! run in one task, so the pipe needs no waker, and must not move to another task.
+//! Such a response is an async block that writes to a [`Pipe`] and may read requests from it. The
+//! call polls the block and moves bytes between the pipe and the transport. The call and the block
+//! run in the same task, so the pipe has no waker. It must therefore not move to another task.
 
 use std::future::poll_fn;
 use std::mem::take;
@@ -44,7 +44,8 @@ struct PipeState {
     chunks: Vec<Bytes>,
     tail: Vec<u8>,
     messages: usize,
-    /// The bytes of the current long message that must still be written before a status is sent.
+    /// How many bytes of the current long message are still unwritten. The call's status must wait
+    /// until this is zero.
     missing_bytes: usize,
     /// If set, the call ends with this status as soon as `missing_bytes` is zero.
     failure: Option<Status>,

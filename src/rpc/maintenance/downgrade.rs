@@ -1,8 +1,8 @@
 //! `Downgrade`: validate, enable and cancel, with etcd's answers (MNT-28).
 //!
 //! The target version is replicated and shown by `Status`. No data is converted, so the cluster
-//! version and the storage version do not change. A lower storage version would mislead operators,
-//! because in etcd it means that the older binary can open the data directory.
+//! version and the storage version do not change. Reporting a lower storage version would mislead
+//! operators, because in etcd that means that the older binary can open the data directory.
 
 use tonic::Result;
 

@@ -12,7 +12,8 @@ use crate::proto::space::{Growth, Usage};
 /// For a client that polls regularly, growth is measured over the last one to two periods.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// The sample table is cleared at this size (about 2 MB), enough for a few `stele top` clients.
+/// The table of samples is cleared when it holds this many prefixes (about 2 MB). That is enough
+/// for a few `stele top` clients.
 const MAX_PREFIXES: usize = 14_000;
 
 /// The older and the newer sample of each prefix. Prefixes are hashed, as they can be long.

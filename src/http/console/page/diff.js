@@ -83,7 +83,7 @@ function withContext(lines) {
     .filter((_, i) => isNear[i] || isNear[i - 1] !== false);
 }
 
-/** Colours lines by their sign. The sign is kept between calls, as long lines come in parts. */
+/** Colours lines by their sign. A long line may span calls, so its sign is remembered. */
 function lineRenderer() {
   let sign = "";
   return (/** @type {string} */ part) =>

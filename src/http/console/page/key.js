@@ -27,7 +27,8 @@ export async function keyPanel(key, onChange, { prefix, signal }) {
 
   /** @param {Int64} revision */
   async function versionPanel(revision) {
-    // A version from before the last compaction can be read only at the compacted revision.
+    // If this version was written before the last compaction, read it at the compacted revision.
+    // Older revisions cannot be read.
     const oldest = Number((await call("Console.Session", {}, signal)).oldest_revision);
     const hasPredecessor = Number(revision) > oldest;
     const kv = await get(key, Math.max(Number(revision), oldest), signal);

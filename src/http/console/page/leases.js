@@ -10,7 +10,7 @@ import { keyLink, link } from "./route.js";
 /** Only this many contenders of a queue are listed. The rest are just counted. */
 const SHOWN_CONTENDERS = 10;
 
-/** Sorting reads all keys of a prefix, so a queue with more keys than this is not shown. */
+/** A queue with more keys than this is not listed, because sorting it would read all of them. */
 const MAX_SORTED_KEYS = 5000;
 
 /** @param {import("./route.js").Visit} visit */

@@ -45,8 +45,9 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &[u8]) -> Option<T> {
     value.try_into().ok()
 }
 
-/// Decodes standard or URL-safe base64, either fully padded or unpadded. As in Go, line breaks are
-/// skipped, but count towards the length that decides whether padding is expected.
+/// Decodes standard or URL-safe base64, either fully padded or unpadded. As in Go, line
+/// breaks are skipped, and padding is expected if the text's length (line breaks included) is
+/// a multiple of four.
 pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     let expects_padding = text.len().is_multiple_of(4);
     let mut text = Cow::from(text);
