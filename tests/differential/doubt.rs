@@ -27,7 +27,7 @@ pub enum Cause {
     Either(Doubt),
 }
 
-/// A failed comparison, with the subject's response.
+/// A failed comparison that the next run must check again, with the subject's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doubt {
     number: u64,
@@ -50,7 +50,8 @@ impl Ledger {
         Ledger(Arc::new(Mutex::new(Entries { compared: 0, doubt })))
     }
 
-    /// Counts a comparison. `answer` is the reference's response, which may resolve the doubt.
+    /// Counts a comparison. `answer` is the reference's response. If this comparison failed in the
+    /// previous run and `answer` equals the subject's response in that run, the doubt is resolved.
     pub fn compared(&self, answer: &dyn Debug) {
         let mut entries = self.0.lock();
         entries.compared += 1;
@@ -75,9 +76,9 @@ impl Ledger {
     }
 }
 
-/// Runs a seed until the result is conclusive. Each run calls `attempt` with the unresolved doubt, if
-/// any. `attempt` returns either the difference that it found, or its result and whether the doubt
-/// was resolved.
+/// Runs a seed until the result is conclusive. Each run calls `attempt` with the unresolved
+/// [`Doubt`], if any. `attempt` returns either the difference that it found, or its result and
+/// whether the doubt was resolved.
 pub async fn certain<T, E, F>(
     mut attempt: impl FnMut(Option<Doubt>) -> F,
     cause: impl Fn(&E) -> Cause,

@@ -1,9 +1,9 @@
 //! Sends requests through the JSON gateway, in varying JSON styles, and converts the responses back
 //! to protobuf.
 //!
-//! etcd's gateway has exactly one JSON form for each message, and any other form counts as broken.
-//! The conversion therefore loses nothing, and the responses can be compared in the same way as
-//! gRPC responses.
+//! etcd's gateway writes each message in exactly one JSON form, and a response in any other form
+//! counts as broken. The conversion therefore loses nothing, and the responses can be compared in
+//! the same way as gRPC responses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};

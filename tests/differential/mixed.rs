@@ -1,10 +1,11 @@
 //! Sends random requests to a cluster with members of stele and of etcd, and requires that all
 //! members keep the same state.
 //!
-//! Many clients send at once, each to the members in turn, so a seed does not fix the order of the
-//! requests, and the responses are checked only for their form. One client changes users and roles
-//! and turns auth on and off. The others act as root. After each batch of requests the members are
-//! compared ([`crate::support::agreement`]), and the next one becomes the leader.
+//! Many clients send at once, and the requests go to the members in turn. A seed therefore does not
+//! fix the order of the requests, so the responses are checked only for their form. One client
+//! changes users and roles and turns auth on and off. The others act as root. After each batch of
+//! requests the members are compared ([`crate::support::agreement`]), and the next member becomes
+//! the leader.
 //!
 //! Watches and restarts are left out, and so are txns for which [`may_remake_key`] is true.
 
@@ -29,11 +30,12 @@ use crate::support::settings::{random, setting};
 
 const MEMBERS: usize = 3;
 
-/// The most requests between two comparisons. Compactions and deletions soon hide a difference.
+/// The maximum number of requests between two comparisons of the members. With more, compactions
+/// and deletions could erase a difference before it is seen.
 const BATCH: u64 = 5_000;
 
-/// An election on a busy machine loses one request of each client. Many more mean that a member
-/// has stopped serving.
+/// The limit on lost requests per batch. An election on a busy machine loses one request per
+/// client. Far more losses mean that a member has stopped serving.
 const MOST_LOST: u64 = 200;
 
 struct Clients {
@@ -113,8 +115,8 @@ impl Clients {
         }
     }
 
-    /// A request for an alarm is repeated with a login of its own, so that no alarm stays on just
-    /// because root's token had become invalid.
+    /// If an alarm request fails, logs in again and repeats it. Otherwise an alarm could stay on
+    /// just because root's token had become invalid.
     async fn send_as_root(&self, request: &Request) -> Outcome {
         let token = self.accounts.lock().root().map(|it| it.tokens[0].clone());
         let (mut outcome, _) = self.send(request, token).await;

@@ -30,12 +30,14 @@ const BATCH: usize = 32;
 /// The number of preceding requests shown with a difference.
 pub const HISTORY: usize = 40;
 
-/// The minimum TTL (LEA-3). The generator revokes such a short lease with the next request.
+/// The minimum TTL (LEA-3). When the generator grants a lease this short, its next request revokes
+/// the lease.
 const SHORTEST_LEASE: Duration = Duration::from_secs(2);
 
 /// The message with which etcd 3.7.3 crashes after losing a key. The loss happens when a
-/// transaction deletes the key with an open range, which evades the duplicate check, and puts it
-/// again. A compaction at exactly that revision then keeps the deletion instead of the put.
+/// transaction deletes the key and puts it again. The check for duplicate keys misses this if the
+/// deletion has an open range. A compaction at exactly that revision then keeps the deletion
+/// instead of the put.
 const LOST_KEY_IN_ETCD: &str = "range failed to find revision pair";
 
 #[derive(Clone, Copy, Debug)]
@@ -122,7 +124,7 @@ pub async fn run(plan: Plan, doubt: Option<Doubt>) -> Result<(Tally, bool), Box<
     run.tally.revision = run.generator.model().revision;
     run.tally.events = run.watches.events_compared;
     run.tally.watchers = run.watches.watchers_created;
-    // If etcd crashed, the doubt cannot be checked and is dropped.
+    // If etcd crashed, the previous run's difference cannot be checked again, so it is dismissed.
     let is_settled = run.ledger.is_settled() || run.tally.is_cut_short;
     Ok((run.tally, is_settled))
 }

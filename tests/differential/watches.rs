@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// etcd drops the request while a watcher is behind (WAT-41).
 const PROGRESS_RETRY: Duration = Duration::from_millis(20);
 
-/// The watch id that stands for all watchers of a stream.
+/// The watch id that means all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
 
 /// A failure in a pair of streams, and which server may be at fault.
@@ -110,9 +110,9 @@ impl Watches {
         Ok(())
     }
 
-    /// Cancels a watcher on both sides. Without a preceding sync, one side may have sent more
-    /// events. After such an unsynced cancel the id is never reused, because etcd would deliver the
-    /// old watcher's queued events to the next watcher with that id.
+    /// Cancels a watcher on both sides. Unless the streams were synced first, one side may have
+    /// sent more events than the other. In that case the id is never reused, because etcd would
+    /// deliver the old watcher's queued events to the next watcher with that id.
     pub async fn cancel(
         &mut self,
         stream: usize,

@@ -53,14 +53,15 @@ pub fn permission_request(
     }
 }
 
-/// Logs in at each voter, and uses the token at every voter. Auth must be on, and the cluster idle:
-/// a member that needs a snapshot to catch up misses the login.
+/// Logs in at each voter, and uses the token at every voter. Auth must be on. The cluster must be
+/// idle, because a member that falls behind and catches up from a snapshot never sees the login.
 pub async fn assert_tokens_are_shared(cluster: &Cluster) {
     for issuer in cluster.voters() {
         let token = cluster.root(issuer).await.token;
         assert!(token.is_some(), "auth is off");
         for number in cluster.voters() {
-            // This second login makes the member apply the first one.
+            // Log in at this member too. Once that returns, the member has applied the earlier
+            // login.
             let mut client = cluster.root(number).await;
             client.token.clone_from(&token);
             if let Err(status) = client.insist(get_request("any")).await {

@@ -1,4 +1,4 @@
-//! Tests log entries that stele could apply differently from etcd, or that could crash one of them.
+//! Tests log entries that stele could apply differently from etcd, or that could crash either one.
 //!
 //! Each test has one member of each kind, provokes such an entry through the client API, and then
 //! compares the two members.
@@ -88,7 +88,8 @@ async fn a_compaction_of_etcd_applies_with_auth_on() {
     cluster.assert_agreement().await;
 }
 
-/// etcd raises a TTL to the minimum only when it applies the grant (LEA-3).
+/// etcd proposes a short TTL unchanged, and raises it to the minimum when it applies the grant
+/// (LEA-3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_ttl_of_one_second_is_raised_by_both() {
@@ -113,8 +114,9 @@ async fn a_ttl_of_one_second_is_raised_by_both() {
     }
 }
 
-/// If two ranges of a role start at the same key, etcd replaces only the first one's permission.
-/// For the second it keeps the old permission too, which still allows puts (AUT-19).
+/// Granting a range again should replace its permission. If two ranges of a role start at the same
+/// key, etcd does so only for the first range. The second range also keeps its old permission,
+/// which in this test still allows puts (AUT-19).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_range_that_is_granted_again_gives_the_same_rights() {
@@ -187,7 +189,8 @@ impl Rpc for DeepTxn {
     const PATH: &'static str = TxnRequest::PATH;
 }
 
-/// etcd accepts deeper nesting than stele does from its own clients (TXN-28).
+/// etcd accepts txns that are nested too deeply for stele's API. stele must still apply them when
+/// they arrive through the log (TXN-28).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_deeply_nested_txn_from_etcd_is_applied() {
@@ -226,7 +229,7 @@ impl Rpc for OddPut {
     const PATH: &'static str = PutRequest::PATH;
 }
 
-/// etcd 3.7 takes a field with a wrong wire type for an unknown one, and copies it into the log.
+/// If a field has the wrong wire type, etcd 3.7 treats it as unknown and copies it into the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_field_with_a_wrong_wire_type_is_ignored() {
@@ -245,7 +248,8 @@ async fn a_field_with_a_wrong_wire_type_is_ignored() {
     cluster.assert_agreement().await;
 }
 
-/// Such a txn can crash etcd when it is applied, so stele must keep it out of the log.
+/// etcd can crash when it applies a txn that deletes a key and then puts it with `ignore_value` or
+/// `ignore_lease`. stele must keep such a txn out of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_put_that_keeps_a_deleted_value_is_refused() {
@@ -291,7 +295,7 @@ async fn downgrade(enabler: usize, canceller: usize) {
         action: action.into(),
         version: "3.6".to_owned(),
     };
-    // The version of a new cluster may start at 3.0.
+    // A new cluster may report version 3.0 at first, so wait until the downgrade is possible.
     let etcd = cluster.root(ETCD).await;
     let wait = Wait::until("the cluster version is 3.7");
     while let Err(status) = etcd.call(request(DowngradeAction::Validate)).await {

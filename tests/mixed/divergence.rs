@@ -1,6 +1,6 @@
-//! Tests that different data in one member is found.
+//! Tests that a member is detected if its data differs from that of the others.
 //!
-//! The data is changed in the database file of a stopped etcd learner, which has no checksums. The
+//! Each test stops an etcd learner and edits its database file, whose data has no checksums. The
 //! learner then runs as etcd, or stele imports its directory.
 
 use stele::proto::client::authpb::permission::Type::Read;
@@ -14,7 +14,7 @@ use crate::support::mixed::Cluster;
 use crate::support::process::Program::{self, Etcd, Stele};
 use crate::support::requests::put_request;
 
-/// Each of these occurs once in the cluster's state.
+/// `VALUE` and `PERMITTED` each occur once in the cluster's state.
 const VALUE: &str = "the value of a key";
 const PERMITTED: &str = "the key of a permission";
 
@@ -50,7 +50,7 @@ async fn the_check_finds_a_different_key() {
     assert_check_fails(cluster, Etcd, "key").await;
 }
 
-/// HashKV does not cover roles, so the learner of stele keeps running.
+/// HashKV does not cover roles, so the stele learner does not notice the change and keeps running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn the_check_finds_a_different_role() {
@@ -58,7 +58,7 @@ async fn the_check_finds_a_different_role() {
     assert_check_fails(cluster, Stele, "role").await;
 }
 
-/// Starts the learner as `program`. The output of the check must contain `word`.
+/// Starts the learner as `program`. `stele check cluster` must then fail and print `word`.
 async fn assert_check_fails(mut cluster: Cluster, program: Program, word: &str) {
     cluster.servers[LEARNER].settings_mut().program = program;
     cluster.servers[LEARNER].spawn();
@@ -69,8 +69,8 @@ async fn assert_check_fails(mut cluster: Cluster, program: Program, word: &str) 
     assert!(text.to_lowercase().contains(word), "{text}");
 }
 
-/// Starts the voters etcd and `second`, and a learner. Stops the learner, and changes `text` to
-/// upper case in its database.
+/// Starts two voters, which run etcd and `second`, and an etcd learner. Stops the learner, and
+/// changes `text` to upper case in its database.
 async fn with_changed_learner(second: Program, text: &str) -> Cluster {
     let mut cluster = Cluster::start(&[Etcd, second], hasty_settings()).await;
     let root = cluster.root(0).await;

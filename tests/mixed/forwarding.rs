@@ -1,5 +1,5 @@
-//! Tests the requests that a follower passes to a leader of the other kind outside of raft: lease
-//! renewals, the time to live of leases, and promotions.
+//! Tests the requests that a follower forwards to the leader outside of raft: lease renewals, TTL
+//! queries and promotions. One of the two members runs etcd, and the other runs stele.
 
 use bytes::Bytes;
 use stele::proto::client::etcdserverpb::{
@@ -36,7 +36,7 @@ async fn forward(follower: Program, leader: Program) {
     cluster.assert_agreement().await;
 }
 
-/// Uses a lease through a follower. Only the leader counts its time down and can renew it.
+/// Uses a lease through a follower. Only the leader tracks the lease's TTL and can renew it.
 pub async fn assert_leases_are_forwarded(cluster: &Cluster, follower: usize) {
     const TTL: i64 = 600;
     const UNKNOWN: i64 = 404;
@@ -55,7 +55,7 @@ pub async fn assert_leases_are_forwarded(cluster: &Cluster, follower: usize) {
     };
     assert_eq!((aged.id, aged.granted_ttl, aged.keys), (id, TTL, vec![key]));
     assert!(aged.ttl > 0, "{} s are left", aged.ttl);
-    // On a busy machine the lease may age again before the question arrives.
+    // Retry, because on a busy machine the TTL may drop again between the renewal and the query.
     let wait = Wait::until("a renewal has extended the lease");
     loop {
         let renewed = root.must(LeaseKeepAliveRequest { id }).await;

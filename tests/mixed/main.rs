@@ -37,7 +37,8 @@ fn settings() -> Settings {
     settings.argument("--bcrypt-cost=4")
 }
 
-/// Like [`settings`], but the members need not be connected for 5 s before the member list changes.
+/// Like [`settings`], but a membership change need not wait until the members have been connected
+/// for 5 s.
 fn hasty_settings() -> Settings {
     settings().argument("--strict-reconfig-check=false")
 }

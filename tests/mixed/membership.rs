@@ -1,4 +1,4 @@
-//! Tests how members of both kinds found a cluster, join it, move and leave it.
+//! Tests how etcd and stele members form a cluster, join it, change their URLs and leave it.
 
 use std::path::Path;
 
@@ -55,7 +55,8 @@ async fn a_cluster_is_founded_by_both_kinds() {
     }
 }
 
-/// etcd sends its whole log only while that has fewer than a hundred entries.
+/// The test writes little, because etcd sends a joining member the whole log only if the log has
+/// fewer than a hundred entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn stele_replaces_a_member_by_replaying_the_log() {
@@ -71,7 +72,8 @@ async fn stele_replaces_a_member_by_replaying_the_log() {
     root.must(LeaseRevokeRequest { id: 1 }).await;
     let (revision, physical) = (3, true);
     root.must(CompactionRequest { revision, physical }).await;
-    // The log now adds and removes an earlier member with the new member's URL.
+    // The joining member reuses this member's URL. It will therefore replay entries that add and
+    // remove another member with its own URL.
     cluster.remove(2, 1).await;
     cluster.servers[2].kill();
     cluster.join(2, Stele, 1).await;
@@ -102,8 +104,8 @@ async fn peers_use_tls_with_client_certificates() {
     cluster.assert_agreement().await;
 }
 
-/// A member can receive raft messages without being reachable, because it opens the streams. But
-/// forwarded requests reach it only at its new URL.
+/// Raft messages do not prove that peers know the new URL, because they arrive on streams that the
+/// moved member opens itself. The test therefore forwards requests to the moved member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_member_moves_to_another_peer_url() {
@@ -136,8 +138,8 @@ async fn etcd_stops_when_stele_removes_it() {
     remove(Etcd, Stele).await;
 }
 
-/// Removes one member while it runs, and one while it is down. The second one can learn of its
-/// removal only from the refusals of its peers.
+/// Removes one member while it runs, and one while it is down. The second member learns of its
+/// removal only when it restarts and its peers refuse it.
 async fn remove(removed: Program, staying: Program) {
     let programs = [staying, staying, removed, removed];
     let mut cluster = Cluster::start(&programs, hasty_settings()).await;
@@ -158,7 +160,8 @@ async fn remove(removed: Program, staying: Program) {
     cluster.assert_agreement().await;
 }
 
-/// etcd checks the limit when it applies the change, so stele must refuse the same entry.
+/// etcd checks the limit on learners when it applies the entry, so stele must refuse that entry
+/// too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_second_learner_is_refused_by_both_kinds() {
@@ -191,7 +194,7 @@ pub async fn assert_writes_are_read(cluster: &Cluster) {
     }
 }
 
-/// Writes more entries than a short log keeps.
+/// Writes more entries than the log keeps under [`with_short_log`].
 pub async fn fill_log(cluster: &Cluster) {
     let root = cluster.root(0).await;
     for number in 0..250 {
@@ -200,7 +203,8 @@ pub async fn fill_log(cluster: &Cluster) {
     }
 }
 
-/// Writes a CA and one certificate for all members to `dir`, and adds the flags that require it.
+/// Writes a CA and one certificate for all members to `dir`, and adds the flags that make peers use
+/// TLS with client certificates.
 fn with_peer_tls(mut settings: Settings, dir: &Path) -> Settings {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,5 @@
-//! Tests that quotas, which etcd does not know, and members of etcd exclude each other.
+//! Tests that a cluster never has both quotas and etcd members, because etcd does not support
+//! stele's quotas.
 
 use std::process::Output;
 
@@ -56,12 +57,12 @@ async fn etcd_cannot_join_while_there_are_quotas() {
     cluster.assert_agreement().await;
 }
 
-/// Runs a command against member 0.
+/// Runs a `stele` subcommand against member 0.
 async fn run(cluster: &Cluster, words: &str) -> Output {
     run_stele(words, &cluster.urls()[..1], false).await
 }
 
-/// The members may need a moment to learn that all of them are stele.
+/// Retries, because the members may need a moment to learn that all of them run stele.
 async fn run_until_it_succeeds(cluster: &Cluster, words: &str) {
     let wait = Wait::until("quotas can be changed");
     loop {

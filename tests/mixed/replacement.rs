@@ -1,4 +1,4 @@
-//! Turns a cluster of etcd into one of stele under load, one member at a time, and back.
+//! Moves a cluster from etcd to stele and back, one member at a time and under load.
 
 use crate::load::Load;
 use crate::support::mixed::Cluster;
@@ -10,12 +10,13 @@ use crate::{hasty_settings, settings, with_short_log};
 
 const MEMBERS: usize = 3;
 
-/// More than a short log keeps, so that the first new member needs a snapshot if the log is short.
+/// The number of writes before the first replacement. It exceeds what the log keeps under
+/// [`with_short_log`], so that the first member to join needs a snapshot.
 const WRITES_BEFORE: usize = 200;
 
-/// Members join by log if their leader allows it: etcd 3.5 does, but later releases drop their
-/// first entry after a hundred more. The log outlasts only a few rounds, because replaying all of
-/// it would make each round slower than the one before.
+/// A joining member replays the log if the leader still has all of it. etcd 3.5 keeps it, but later
+/// releases drop the first entry after a hundred more. The flags keep the entries of only a few
+/// rounds, because replaying an ever longer log would make each round slower than the last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn members_are_replaced_with_a_long_log() {
@@ -29,7 +30,8 @@ async fn members_are_replaced_with_a_short_log() {
     replace_all(with_short_log(chosen_settings()), true).await;
 }
 
-/// stele starts on the data directory of a follower, of a killed follower and of the leader.
+/// stele takes over three data directories of etcd in turn: a stopped follower's, a killed
+/// follower's and the leader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn members_are_imported_in_place() {
@@ -67,7 +69,8 @@ async fn replace_all(settings: Settings, has_short_log: bool) {
     for round in 1..=rounds {
         for program in [Stele, Etcd] {
             for number in 0..MEMBERS {
-                // When the second member is replaced, the others differ in kind. They lead in turn.
+                // Alternate the leader between the other two members. This covers both kinds of
+                // leader: while member 1 is replaced, one of them runs etcd and one runs stele.
                 let leader = (number + 1 + (round + usize::from(has_short_log)) % 2) % MEMBERS;
                 let got_snapshot = replace(&mut cluster, number, program, leader).await;
                 if has_short_log && (round, program, number) == (1, Stele, 0) {
@@ -92,7 +95,7 @@ async fn replace(cluster: &mut Cluster, number: usize, program: Program, leader:
     let follower = follower.expect("there is a third member");
     cluster.lead(leader).await;
     cluster.remove(number, follower).await;
-    // As under systemd, the member may have stopped by itself already.
+    // Stop the removed member, as systemd would. It may have exited by itself already.
     cluster.servers[number].terminate().await;
     cluster.join(number, program, follower).await;
     // Early releases of etcd 3.5 cannot forward a promotion while auth is on.

@@ -1,4 +1,4 @@
-//! Keeps a cluster mixed under load, while members of both kinds lead in turn.
+//! Runs a cluster of etcd and stele members under load, while the two kinds take turns to lead.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,8 @@ use crate::support::process::Program::{Etcd, Stele};
 use crate::support::rpc::PATIENCE;
 use crate::support::settings::setting;
 
-/// Each new leader extends all leases. A turn is long enough for the load's leases to expire
-/// anyway.
+/// How long each member leads. A change of leader extends all leases, so this must be long enough
+/// for the clients' leases to expire under one leader.
 const TURN: Duration = Duration::from_secs(5);
 
 /// Neither kind has a majority of the four members, so each commit needs both.
@@ -47,7 +47,7 @@ pub async fn expire_under(cluster: &Cluster, leader: usize) {
             let lease = Lease::grant(&cluster.urls(), leader + 1).await.unwrap();
             lease.expire().await.unwrap();
             let after = root.must(StatusRequest {}).await;
-            // On a busy machine there may have been an election.
+            // Try again if the leader has changed meanwhile, which can happen on a busy machine.
             if (before.leader, before.raft_term) == (id, after.raft_term) {
                 return;
             }

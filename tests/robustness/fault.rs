@@ -85,8 +85,8 @@ impl Fault {
                 faults.push(StallDisk);
             }
         }
-        // Clock jumps need a cluster of stele. etcd's Go runtime bypasses the preload library, and
-        // a single member logs no clock difference that would confirm the jump.
+        // Clock jumps need several members that all run stele. etcd's Go runtime bypasses the
+        // preload library. A jump is confirmed by a logged clock difference, which needs a peer.
         if !plan.has_etcd() && members > 1 && cfg!(target_os = "linux") {
             faults.push(JumpClock);
         }
@@ -104,7 +104,7 @@ impl Fault {
     }
 
     /// Whether the fault takes more than a few seconds. Adding a member must wait for a healthy
-    /// cluster, and clocks are compared only every few seconds.
+    /// cluster. A clock jump must wait until the members compare their clocks, every few seconds.
     pub fn is_slow(self) -> bool {
         use Fault::*;
         matches!(

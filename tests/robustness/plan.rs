@@ -14,7 +14,8 @@ use crate::support::settings::{seed, setting};
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    /// The members run these programs in turn. Of two programs, the first has the majority.
+    /// The programs are assigned to the members round-robin. If there are two programs, the
+    /// majority of the members runs the first.
     pub programs: Vec<Program>,
     pub members: usize,
     pub election_ms: u64,
@@ -81,7 +82,7 @@ impl Plan {
     }
 }
 
-/// Successive seeds give the majority of a mixed cluster to each kind in turn.
+/// In a mixed cluster, the majority alternates between etcd and stele from one seed to the next.
 fn programs(seed: u64) -> Vec<Program> {
     const SUBJECT: &str = "STELE_ROBUSTNESS_SUBJECT";
     match setting(SUBJECT, String::new()).as_str() {

@@ -287,8 +287,8 @@ impl Accounts {
     }
 
     /// Whether `verdict` is correct in at least one auth state whose index is `floor` or higher. A
-    /// committed write has only one correct verdict. `value` identifies such a write by the value
-    /// that it puts.
+    /// committed write is the exception: it must get the verdict that the model gave its log entry.
+    /// The write is identified by the `value` that it puts.
     pub fn allows(
         &self,
         user: &str,

@@ -121,7 +121,7 @@ pub struct Client {
 pub struct Traffic {
     pub has_compactions: bool,
     pub has_many_leases: bool,
-    /// Clients renew leases that others have revoked meanwhile.
+    /// Clients also renew other clients' leases, which may have been revoked meanwhile.
     pub has_shared_leases: bool,
     /// Whether the run includes users, roles and logins.
     pub has_accounts: bool,

@@ -18,7 +18,7 @@ use super::world::{Event, World};
 /// The last writes, one through each member.
 #[derive(Default)]
 pub struct Ending {
-    /// The index of the first client that sends one of these last writes.
+    /// The index of the first client that sends a last write. All clients after it send one too.
     pub first_client: usize,
     pub answered: BTreeSet<usize>,
 }

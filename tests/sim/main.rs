@@ -145,8 +145,8 @@ fn no_seed_violates_anything() {
     );
 }
 
-/// In these runs, a member beside etcd gets a transaction before it has applied the change of
-/// permissions that allows it.
+/// In these seeds, a member of a mixed cluster receives a transaction that needs a permission. The
+/// permission has been granted, but the member has not applied that change yet.
 #[test]
 fn a_lagging_member_denies_no_allowed_transaction() {
     for seed in [355, 807, 927] {

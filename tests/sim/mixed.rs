@@ -1,21 +1,23 @@
-//! Runs in which some members behave like etcd.
+//! Makes some members of a simulated cluster behave like etcd.
 //!
-//! etcd itself cannot run on a simulated clock, so such a member is stele with the traits of etcd
-//! that its peers can see. It publishes no version of stele, which makes all members apply etcd's
-//! rules. It neither sends nor reads the fields that only raft-rs has, so elections and commits
-//! must work without them. `tests/mixed` and `tests/robustness` run real etcd.
+//! etcd itself cannot run on a simulated clock, so such a member runs stele but looks like etcd to
+//! its peers. It publishes no stele version, which makes all members apply etcd's rules. It neither
+//! sends nor reads the fields that only raft-rs has, so elections and commits must work without
+//! them. `tests/mixed` and `tests/robustness` run real etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{Message, MessageType};
 use stele::machine::command::{MemberChange, MemberChangeKind as Kind};
 
-/// Half of the seeds have members of both kinds. Either kind is the majority in half of those.
+/// Half of the seeds have members of both kinds. In half of these mixed clusters, the members that
+/// behave like etcd are the majority.
 pub fn is_like_etcd(seed: u64, member_id: u64) -> bool {
     seed & 2 != 0 && (member_id + (seed >> 2)).is_multiple_of(2)
 }
 
-/// Removes what etcd's raft does not know from a message to or from etcd.
+/// Clears the fields that only raft-rs uses. Called for each message to or from an etcd-like
+/// member.
 pub fn strip(message: &mut Message) {
     use MessageType::{MsgAppend, MsgHeartbeat};
     message.commit_term = 0;

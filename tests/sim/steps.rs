@@ -1,7 +1,7 @@
 //! A member's reaction to each event.
 //!
-//! This file takes the place of the member's threads, its lease expiry and its connections.
-//! Each of their steps takes simulated time.
+//! This file simulates the member's threads, its connections and its task that expires leases. Each
+//! of their steps takes simulated time.
 
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;

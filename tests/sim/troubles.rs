@@ -109,7 +109,7 @@ impl World {
         self.plan(after, Event::Trouble(Trouble::Restart(at)));
     }
 
-    /// Chooses the member for a fault. Prefers the leader, whose faults matter most.
+    /// Chooses the member for a fault. Prefers the leader, because a fault there matters most.
     fn victim(&mut self) -> usize {
         let leader = self.leader();
         match leader {

@@ -1,9 +1,10 @@
 //! Generates random changes to users and roles, logins, and key requests by those users.
 //!
-//! There are few names, so that requests interact. Key requests come from [`Generator`], and the
-//! sequence likewise depends only on the seed and the reference's responses. Two cases are left out
-//! (see tests/data/differences.tsv):
-//! - Inverted ranges from users with several permissions: etcd's result depends on a tree's shape.
+//! There are few names, so that requests interact. Key requests come from [`Generator`]. The whole
+//! sequence depends only on the seed and the reference's responses. Two cases are left out (see
+//! tests/data/differences.tsv):
+//! - Inverted ranges: if the user has several permissions, etcd's result depends on the shape of
+//!   its interval tree.
 //! - Two permissions of one role that start at the same key: etcd has a bug there.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -176,8 +177,8 @@ impl Accounts {
         }
     }
 
-    /// Drops root's tokens once they are invalid, because all further auth changes would be refused
-    /// with such a token. Other users keep their invalid tokens.
+    /// Called when a user's tokens become invalid. Only root's tokens are dropped, because the auth
+    /// changes that root sends would all be refused. Other users keep their invalid tokens.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
             self.logins.retain(|caller| caller.user != ROOT);

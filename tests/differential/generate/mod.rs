@@ -6,8 +6,9 @@
 //! These cases are left out, because etcd crashes or is not deterministic:
 //! - Txns for which [`may_crash_etcd`](txn::may_crash_etcd) is true.
 //! - Leases whose id the server chooses.
-//! - HashKV at the revision of a compaction. Once the background work is done, etcd returns a
-//!   cached hash with the previous compacted revision, for the last ten compactions (MNT-23).
+//! - HashKV at the revision of a compaction. etcd caches a hash when a compaction ends in the
+//!   background, and keeps the last ten. A cached hash reports the previous compacted revision
+//!   (MNT-23).
 //! - HashKV during a compaction. If no key is live, etcd hashes the entries that it has not removed
 //!   yet (MNT-21).
 //! - RangeStreams for which [`is_unsteady_stream`] is true.
@@ -44,8 +45,8 @@ const DEEPEST_CHAIN: usize = 48;
 /// There are few ids, so that grants, revocations and puts interact.
 const LEASE_IDS: [i64; 9] = [1, 2, 3, 4, 5, 77, -9, i64::MAX, i64::MIN];
 
-/// TTLs in seconds. They outlast any test, and are far enough apart that the order of expiry is
-/// certain.
+/// TTLs in seconds. They outlast any test, and are so far apart that timing cannot change which
+/// lease is due to expire first.
 const LONG_TTLS: [i64; 4] = [20_000, 100_000, 1_000_000, 9_000_000_000];
 
 pub enum Step {

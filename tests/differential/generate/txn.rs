@@ -52,7 +52,8 @@ fn is_covered(delete: &DeleteRangeRequest, key: &[u8]) -> bool {
 
 impl Generator {
     pub(super) fn txn(&mut self) -> TxnRequest {
-        // Use large txns more often with a wide key set, because they put most of its keys.
+        // Use large txns more often if the key set is large, because most of its keys are created
+        // by these txns.
         let crowded = if self.profile.is_wide { 60 } else { 12 };
         let txn = match self.random.random_range(0..1_000) {
             choice if choice < crowded => self.crowded_txn(),

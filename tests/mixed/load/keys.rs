@@ -82,7 +82,8 @@ pub async fn compact(shared: Arc<Shared>) -> Result<()> {
         };
         match session.insist(request).await {
             Ok(_) => shared.count(COMPACTIONS),
-            // An earlier attempt has succeeded, or the watchers have not moved.
+            // The revision is already compacted: an earlier attempt has succeeded, or the slowest
+            // watcher has not advanced since the last compaction.
             Err(status) if status.code() == Code::OutOfRange => {
                 shared.count("repeated compactions");
             }

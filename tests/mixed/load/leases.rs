@@ -1,8 +1,8 @@
 //! Holders of short leases. Each keeps a lease alive for a while, abandons it, and waits until it
 //! expires.
 //!
-//! A grant or a renewal promises the TTL from the moment that its request was sent. It is an error
-//! if a response shows, before that time has passed, that the lease or its key is gone.
+//! A grant or a renewal promises the TTL from the moment that its request was sent. Until the TTL
+//! has passed, no response may show that the lease or its key is gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ const TTL_SECONDS: i64 = 3;
 
 const RENEWAL_PAUSE: Duration = Duration::from_millis(400);
 
-/// How often a holder looks whether its abandoned lease has expired.
+/// How often a holder checks whether its abandoned lease has expired.
 const POLL: Duration = Duration::from_millis(100);
 
 /// A lease with one key.
@@ -62,7 +62,7 @@ pub(super) async fn hold(shared: Arc<Shared>, number: usize) -> Result<()> {
 }
 
 impl Lease {
-    /// Grants a lease through the members with these URLs. `turn` selects the first of them.
+    /// Grants a lease through the members with these URLs. `turn` selects the member to try first.
     pub async fn grant(urls: &[String], turn: usize) -> Result<Lease> {
         let mut session = Session::new(urls, ROOT, turn);
         loop {

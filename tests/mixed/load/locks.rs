@@ -1,7 +1,7 @@
 //! Clients that contend for one lock, and check that no two of them hold it at a time.
 //!
-//! Each attempt has a lease of its own, and ends by revoking it. So a call that has timed out
-//! cannot take or release the lock later.
+//! Each attempt to take the lock uses a fresh lease, and revokes it at the end. This keeps a call
+//! that has timed out from taking or releasing the lock later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
-//! Clients that use a cluster while it changes, and that check what it promises to them.
+//! Clients that check a cluster's guarantees while its members or its leader change.
 //!
 //! Auth is on. [`keys`] has the writers and the compactor, and the other modules have one kind of
-//! client each. A client returns an error as soon as it sees a broken promise. The writes and the
+//! client each. A client returns an error as soon as it sees a violation. The writes and the
 //! members' keys are checked at each [`Load::check`], against the history that the watchers built.
 
 mod keys;
@@ -69,7 +69,7 @@ struct Shared {
 /// Measures the time between acknowledged writes.
 struct Outage {
     since: Instant,
-    /// The longest since the last check.
+    /// The longest gap between writes since the last check.
     longest: Duration,
     longest_of_run: Duration,
 }
@@ -87,7 +87,7 @@ impl Shared {
         *self.counts.lock().entry(what).or_default() += 1;
     }
 
-    /// Waits for this many writer's pauses. Returns false if the load is over.
+    /// Sleeps for `pauses` times [`Shared::pause`]. Returns false if the load is over.
     async fn goes_on_after(&self, pauses: u32) -> bool {
         tokio::time::sleep(self.pause * pauses).await;
         !self.is_over.load(Ordering::Relaxed)
@@ -157,7 +157,7 @@ impl Load {
     /// Suspends the load, checks the writes and the members, and prints a line that starts with
     /// `step`. The suspension does not count as an outage.
     pub async fn check(&mut self, cluster: &mut Cluster, step: &str) {
-        // An outage that the step has caused must end before the measurement stops.
+        // Wait for more writes first, so that any outage caused by the step is measured in full.
         self.wait_for_writes(WRITERS).await;
         let shared = self.shared.clone();
         let outage = std::mem::take(&mut shared.outage.lock().longest);

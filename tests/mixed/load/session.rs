@@ -1,4 +1,4 @@
-//! A client of all members, which behaves much like etcd's own.
+//! A client that uses all members, much as etcd's own client does.
 //!
 //! It stays with one member for a while, and moves to the next one after a transient error. It
 //! keeps its token when it moves, and logs in again if a member does not know the token.
@@ -9,11 +9,11 @@ use tonic::{Code, Status};
 
 use crate::support::rpc::{Client, PAUSE, Rpc, is_transient, login_request};
 
-/// A proposal can be lost when the leader changes. The client must not wait so long for it that
-/// the wait looks like an outage of the cluster.
+/// A proposal can be lost when the leader changes. The timeout is short, so that waiting for a lost
+/// proposal is not mistaken for an outage of the cluster.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A session moves on after this many calls, so that it also uses new members.
+/// A session switches members after this many calls, so that it also uses members that join later.
 const CALLS_PER_MEMBER: usize = 7;
 
 pub struct Session {
@@ -94,7 +94,8 @@ impl Session {
     }
 }
 
-/// Watches and locks report an unknown token without its usual code.
+/// Also checks the text, because watches and locks report an unknown token with another status
+/// code.
 fn is_unknown_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated || status.message().ends_with("invalid auth token")
 }

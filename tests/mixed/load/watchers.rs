@@ -1,4 +1,4 @@
-//! Watchers of all keys, which resume on the next member when theirs fails, and also periodically.
+//! Watchers of all keys. Each moves to the next member periodically, and when its member fails.
 //!
 //! Every revision has an event, so a watcher must receive the revisions 2, 3, 4 and so on. The
 //! first watcher to receive a revision appends it to the history, and the others must receive the
@@ -25,7 +25,7 @@ pub const RESUMPTIONS: &str = "resumed watches";
 /// How long the first watcher stays with a member. Each further watcher stays this much longer.
 const STAY: Duration = Duration::from_millis(1_300);
 
-/// Returns only if the watch is wrong.
+/// Watches forever, unless the watch is refused or delivers wrong events.
 pub async fn watch(shared: Arc<Shared>, number: usize) -> Result<()> {
     let mut session = Session::new(&shared.urls, ROOT, number);
     let stay = STAY * (number as u32 + 1);
@@ -82,7 +82,7 @@ fn receive(shared: &Shared, number: usize, events: &[Event]) -> Result<()> {
     if revision > history.last() {
         history.push(events.to_vec()).map_err(|why| anyhow!(why))?;
     }
-    // The history has added the previous values.
+    // Ignore previous values: the history adds them to its events, but this watch has none.
     let bare = |event: &Event| (event.r#type, event.kv.clone());
     let known = history.events(revision);
     let is_same = known.iter().map(bare).eq(events.iter().map(bare));

@@ -7,8 +7,8 @@
 //!
 //! Renewals bypass the raft log. A partitioned leader may accept a few renewals before it notices
 //! the partition. Also, etcd 3.7 renews without waiting for unapplied entries (FastLeaseKeepAlive,
-//! on by default). For these reasons, a trial can tolerate renewals for a short time after a lease
-//! has ended.
+//! on by default). For these reasons, a trial can be set to tolerate renewals for a short time
+//! after a lease has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

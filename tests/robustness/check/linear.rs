@@ -10,9 +10,8 @@
 //! 3. A request that starts after revision r was seen is ordered at r or later, and a write
 //!    strictly later. No revision is seen before its request starts.
 //!
-//! Serializable reads may be stale, so the first sentence of rule 3 does not apply to them. The
-//! revisions that they return still count as seen in rule 3, and so do the revisions of watch
-//! events.
+//! Serializable reads may be stale, so they may be ordered before r. The revisions that they return
+//! still count as seen in rule 3, and so do the revisions of watch events.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;

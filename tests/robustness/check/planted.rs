@@ -74,8 +74,8 @@ fn unknown() -> Outcome {
     Outcome::Unknown("lost".to_owned())
 }
 
-/// A read of all keys that returns the state at `revision`. It starts 10 ms after a write was
-/// acknowledged. `when` is the revision of that write.
+/// A read of all keys that returns the state at `revision`. It starts 10 ms after the write of
+/// revision `when` was acknowledged.
 fn read(when: u64, revision: i64, is_serializable: bool) -> Operation {
     let read = Read {
         key: EVERYTHING,

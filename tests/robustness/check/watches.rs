@@ -12,8 +12,8 @@
 //! | prev_kv | the previous value is sent exactly when requested, unless it is compacted |
 //! | is-create | create revision, version and value match the history |
 //!
-//! Each stream is compared with the history event by event. The trial checks completeness: it ends
-//! only when every watcher has reached the last revision.
+//! Each stream is compared with the history event by event. Missing events at the end of a stream
+//! are caught by the trial, which ends only when every watcher has reached the last revision.
 
 use std::time::Duration;
 

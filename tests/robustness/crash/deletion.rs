@@ -1,7 +1,8 @@
 //! Checks that a deletion of very many keys is atomic under kill -9.
 //!
-//! The server writes such a deletion in parts before the commit. Parts left by a kill must not be
-//! visible at any revision, and must not disturb a later deletion of the same keys.
+//! The server writes such a deletion in parts before the commit. If it is killed in between, the
+//! parts already written must not be visible at any revision, and must not disturb a later deletion
+//! of the same keys.
 
 use std::time::{Duration, Instant};
 
