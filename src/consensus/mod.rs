@@ -2,7 +2,7 @@
 //!
 //! All members apply the commands in the same order. A command's reply is sent only after the
 //! change is durable and applied. After a failed write, no further write is accepted. The machine
-//! defines what a command means, and `node` decides who is told of its effects.
+//! defines what a command means, and `node` passes its effects on to the other modules.
 //!
 //! | module | job |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! The handle through which other modules propose commands, pass read barriers and ask
-//! for the status.
+//! The handle through which other modules propose commands, wait at read barriers and ask for the
+//! status.
 //!
 //! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied
 //! and visible (invariant 1). A refusal by the machine means that nothing has changed.
@@ -45,8 +45,8 @@ const MAX_PROPOSALS: usize = PERMITS as usize + FIRST_PROPOSALS;
 /// Limit on committed entries that wait to be applied. Above it, proposals are refused (LIM-7).
 const MAX_APPLY_BACKLOG: u64 = 5000;
 
-/// prost decodes at most this many levels of messages inside a command. An undecodable command in
-/// the log would stop every member that runs an earlier release.
+/// prost decodes at most this many levels of messages inside a command. Earlier releases of stele
+/// cannot decode a deeper command, and would stop on finding it in the log.
 const MAX_MESSAGE_LEVELS: usize = 100;
 
 /// The public handle of consensus. Cheap to clone.
@@ -156,7 +156,8 @@ impl Consensus {
         let header = origin.header(inner.last_id.fetch_add(1, Ordering::Relaxed) + 1);
         let body = request.into();
         match self.check_txn(&header, &body) {
-            // This member may lag behind a change of permissions that has been acknowledged.
+            // This member may not have applied an acknowledged change of permissions yet. Catch up,
+            // and check again.
             Err(ProposeError::Rejected(CommandError::Denied(_))) => {
                 Box::pin(self.read_barrier()).await?;
                 self.check_txn(&header, &body)?;
@@ -173,7 +174,8 @@ impl Consensus {
         outcome.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Refuses a transaction that some member could not apply like the others.
+    /// Refuses a transaction that some member could not decode, or that etcd and stele would apply
+    /// differently.
     fn check_txn(&self, header: &Header, body: &Body) -> Result<(), ProposeError> {
         let Body::Txn(txn) = body else {
             return Ok(());
@@ -265,8 +267,9 @@ impl Consensus {
     /// Returns when this member has applied every write that any member acknowledged before
     /// the call (GEN-10, GEN-15).
     ///
-    /// A single member returns at once, because it replies only after applying. Members of a larger
-    /// cluster ask the leader for a read index. Concurrent readers share one request.
+    /// In a one-member cluster this returns at once, because the member applies each write before
+    /// acknowledging it. Members of a larger cluster ask the leader for a read index. Concurrent
+    /// readers share one request.
     ///
     /// # Errors
     /// `LeaderChanged` after an election, `Timeout` after the request timeout.

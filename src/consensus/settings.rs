@@ -60,7 +60,7 @@ pub struct ConsensusSettings {
     /// The number of applied entries that the log keeps for lagging peers. With `None`, it keeps
     /// all entries since the previous flush.
     pub catch_up_entries: Option<u64>,
-    /// The options with which entries proposed by etcd are applied.
+    /// This member's options, which are used when it applies an entry that etcd proposed.
     pub decoder: EntryDecoder,
 }
 

@@ -14,10 +14,10 @@ pub trait SnapshotSource: Send {
     /// Returns a snapshot for the member with id `to`. If none is ready, returns `None`, and raft
     /// asks again at the next heartbeat.
     ///
-    /// `current` describes an entry that is already applied here; the snapshot may be newer. It
-    /// must not be older than `truncated`, because the log has only the entries after that index.
-    /// The message that reaches the receiver's [`PeerInbox`](crate::consensus::PeerInbox) must
-    /// describe exactly the data that was sent.
+    /// `current` describes an entry that is already applied here; the snapshot may be newer. The
+    /// snapshot must not be older than `truncated`, because the log has only the entries after that
+    /// index. The message that reaches the receiver's [`PeerInbox`](crate::consensus::PeerInbox)
+    /// must describe exactly the data that was sent.
     fn offer(&self, to: u64, current: &SnapshotMetadata, truncated: u64) -> Option<Snapshot>;
 }
 

@@ -145,7 +145,7 @@ async fn an_entry_of_a_later_release_stops_the_member() {
     assert_eq!(refused.unwrap_err(), ProposeError::Stopped);
 }
 
-/// When a memtable slows reads, RocksDB by itself would not flush it until the next write.
+/// A large memtable slows reads, and RocksDB by itself would not flush it until the next write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_in_writing_is_used_to_flush() {
     let member = new_member().await;

@@ -2,8 +2,8 @@
 //!
 //! The log and the store become durable independently. Usually the log is ahead, and the entries
 //! that the store lacks are applied again. The store can be ahead after a crash during a snapshot
-//! install, or in a copy of a live directory. The store contains only committed entries, so the log
-//! is then emptied and continues from the store's applied index.
+//! install, or in a copy of a live directory. In that case the log is emptied, and continues from
+//! the store's applied index. This is safe because the store contains only committed entries.
 
 mod raft_engine;
 #[cfg(test)]
@@ -20,8 +20,8 @@ use crate::wal::{Entry, HardState, Metadata, Wal, WalError, WalSettings};
 use raft_engine::OldFiles;
 
 /// Opens, converts or creates a member's log. `applied` is the index and term of the last entry
-/// that the store has applied, and `members` is its member list, sorted by id. See [`Wal::open`] for
-/// `history_entries`.
+/// that the store has applied, and `members` is the store's member list, sorted by id. See
+/// [`Wal::open`] for `history_entries`.
 pub(super) fn open(
     settings: &WalSettings,
     owner: Metadata,
@@ -41,8 +41,8 @@ pub(super) fn open(
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
-    // The first state may hold more than the log tells, for example after a restore, so a joining
-    // member needs a snapshot. Trimming the first entry forces the leader to send one.
+    // A joining member needs a snapshot, because the initial state may contain data that is not in
+    // the log, for example after a restore. Trimming the first entry forces the leader to send one.
     log.trim(FIRST_APPLIED.0.min(applied.0));
     Ok(log)
 }

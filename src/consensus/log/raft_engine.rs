@@ -135,8 +135,9 @@ impl<'a> OldFiles<'a> {
             let Some(last_used) = rest.iter().rposition(|byte| *byte != 0) else {
                 continue;
             };
-            // Appended batches were synced one by one, so a valid batch after an unreadable one
-            // proves damage. Search at every offset, because a length field may be damaged.
+            // Appended batches were synced one by one, so a crash can tear only the last one. A
+            // valid batch after an unreadable batch therefore proves damage. Search at every
+            // offset, because a length field may be damaged.
             let has_later_batch = suffix == APPENDED
                 && (1..last_used).any(|start| file_number(&rest[start..]) == Some(number));
             if has_later_batch || position + 1 < files.len() {
@@ -184,8 +185,9 @@ struct OldLog {
 
 impl OldLog {
     fn apply(&mut self, items: Vec<BatchItem>) {
-        // An entry normally replaces all entries from its index on. A copied entry must not,
-        // because a crash may have happened before the later entries were copied.
+        // An entry normally replaces all entries from its index on. An entry that raft-engine
+        // copied to a new file must replace only itself, because a crash may have stopped the
+        // copying before it reached the later entries.
         let is_copy = items
             .iter()
             .any(|item| matches!(item, BatchItem::PartialCopy));

@@ -96,9 +96,9 @@ fn raft_sees_unwritten_entries_in_place_of_stored_ones() {
     }
 }
 
-/// The base of the log in `tests/data/raft-engine`, which raft-engine 0.4.2 wrote with files of
-/// 1 KB. That log was cleared once, and has rewritten entries, replaced entries and a recycled last
-/// file.
+/// The index and term before the first entry of the log in `tests/data/raft-engine`, which
+/// raft-engine 0.4.2 wrote with files of 1 KB. That log was cleared once, and has rewritten
+/// entries, replaced entries and a recycled last file.
 const OLD_BASE: (u64, u64) = (300, 3);
 
 /// Copies the log in `tests/data/raft-engine`. Returns the paths of its `.raftlog` files in order.

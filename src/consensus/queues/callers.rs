@@ -34,8 +34,8 @@ impl CallerQueues {
         self.readers.close();
     }
 
-    /// Senders check this after sending an event. If it returns false, the drive loop will still
-    /// handle or drop the event, so the sender cannot wait forever.
+    /// Whether the drive loop has ended. Check this after sending an event. If it returns false,
+    /// the loop will still handle or drop the event, so the sender cannot wait forever.
     pub(in crate::consensus) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }

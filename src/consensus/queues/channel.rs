@@ -1,8 +1,8 @@
 //! A bounded channel with many senders and one receiver.
 //!
-//! The receiver sleeps as soon as the queue is empty. A single client's put wakes several
-//! threads in turn, and each then waits for some hundred microseconds. General-purpose
-//! channels spin first, which costs more CPU time than the put.
+//! The receiver sleeps as soon as the queue is empty. A single client's put wakes several threads
+//! in turn, and each thread then waits a few hundred microseconds for its next item.
+//! General-purpose channels spin before they sleep, which costs more CPU time than the put.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// The number of free slots. A channel's only sender can rely on them staying free.
+    /// The number of free slots. If there is only one sender, they stay free until it sends.
     pub(in crate::consensus) fn room(&self) -> usize {
         self.0
             .capacity

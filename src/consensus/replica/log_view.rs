@@ -23,7 +23,7 @@ pub trait StoredLog {
 #[derive(Debug, Default, Clone, PartialEq)]
 pub struct Recovered {
     pub hard_state: HardState,
-    /// The index and term of the entry before the first one.
+    /// The index and term of the entry just before the log's first entry.
     pub truncated: (u64, u64),
     pub last_index: u64,
 }

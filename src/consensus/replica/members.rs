@@ -72,8 +72,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             change.node_id == self.id && change.get_change_type() == ConfChangeType::RemoveNode;
         if is_removed && self.is_leader() {
             if let Some(successor) = self.best_successor() {
-                // The successor must first learn that the removal is committed. In a group
-                // of two it would otherwise need this member's vote.
+                // The successor must first learn that the removal is committed. Otherwise, in a
+                // group of two, the successor would still need this member's vote.
                 self.node.raft.bcast_append();
                 self.node.raft.send_timeout_now(successor);
             }
@@ -112,9 +112,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
 
     /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
     /// id. Raft would wait for up to two timeouts. The early retry helps after a split vote. It
-    /// also helps when the voters ignored the only electable member because they had recently heard
-    /// from the old leader. Retrying early requires pre-vote: otherwise each retry would raise the
-    /// term and reset the other voters' election timers.
+    /// also helps when only one member can win, and the voters ignored its first request because
+    /// they had recently heard from the old leader. Retrying early requires pre-vote: otherwise
+    /// each retry would raise the term and reset the other voters' election timers.
     pub(super) fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
         let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
@@ -129,9 +129,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         raft.election_elapsed = raft.election_elapsed.max(waited);
     }
 
-    /// A leader whose disk has stalled for an election timeout transfers its leadership,
-    /// and steps down if that fails. Its heartbeats need no disk, so it would otherwise
-    /// lead forever.
+    /// A leader whose disk has stalled for an election timeout transfers its leadership, and steps
+    /// down if that fails. Otherwise it would lead forever, because sending heartbeats needs no
+    /// disk.
     pub(super) fn step_down_if_stalled(&mut self) {
         let Some(since) = self.waiting_since else {
             return;

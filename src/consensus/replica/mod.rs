@@ -20,7 +20,8 @@
 //! - Messages that raft would drop only because of their timing are held for a while:
 //!   proposals during a leadership transfer, reads before the leader's first commit, and a
 //!   second membership change.
-//! - A proposal can be bound to the term of its leader. Raft would forward it to the next leader.
+//! - A proposal can be bound to one term, and fails unless this member leads that term. Raft would
+//!   forward the proposal to the next leader instead.
 //! - A failed candidate retries within one election timeout. Voters use different delays.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
@@ -89,8 +90,9 @@ pub struct ReplicaStart<L> {
 pub struct Proposal<W> {
     /// Unique among the proposals of all members.
     pub id: u64,
-    /// The encoded command, from which [`proposal_id`] reads `id`. A membership change may still be
-    /// refused, so raft does not act on its entry. It is given the machine's member list instead.
+    /// The encoded command, from which [`proposal_id`] reads `id`. Raft does not act on the entry
+    /// of a membership change, because the machine may still refuse the change. Raft gets the
+    /// machine's resulting member list instead.
     pub entry: Entry,
     /// If set, the entry is appended only if this member leads that term, and is never forwarded.
     pub leader_term: Option<u64>,
@@ -119,12 +121,13 @@ pub struct Replica<L: StoredLog, W, R> {
     queued: Vec<Entry>,
     /// Membership changes not yet given to raft. The leader accepts only one at a time.
     queued_confs: VecDeque<Entry>,
-    /// Maps a proposal's id to its term and its caller. On a leader, a caller that has given up
-    /// stays here and holds its permit until the command is applied or the leadership ends.
+    /// Maps a proposal's id to the term in which it was proposed, and to its caller. On a leader, a
+    /// caller that has given up stays here and holds its permit until the command is applied or the
+    /// leadership ends.
     waiters: FxHashMap<u64, (u64, W)>,
     /// Commands that only the leader of the given term may append.
     queued_as_leader: Vec<(u64, Entry)>,
-    /// The callers of such commands, if this member does not lead that term.
+    /// Callers to fail, because their command was bound to a term that this member does not lead.
     deposed: Vec<W>,
     reads: ReadRounds<R>,
     /// Messages that raft cannot take yet, each with the tick of its arrival.
@@ -242,9 +245,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.node.advance_apply_to(index);
             let view = self.node.mut_store();
             view.set_applied(index);
-            // A member that joined from etcd's log has the first entry. Hide it, so that members
-            // that join through this one always get a snapshot. etcd cannot replay stele's log,
-            // where a quota may have refused some of the writes.
+            // If this member joined by replaying etcd's log, it still has the log's first entry.
+            // Hide that entry, so that as a leader it always sends joining members a snapshot. etcd
+            // cannot replay stele's log, because it would apply writes that a quota has refused.
             if view.truncated_index() == 0
                 && let Ok(term) = raft::Storage::term(view, FIRST_APPLIED.0)
             {

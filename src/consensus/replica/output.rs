@@ -92,7 +92,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// During a snapshot install, sends the latest heartbeat response although raft's other output
     /// is held back. The leader may need this member for its quorum, and a heartbeat response does
     /// not claim that anything is durable. At most one response is sent per tick, because each
-    /// makes the leader repeat an append.
+    /// response makes the leader resend an append.
     pub(super) fn answer_last_heartbeat(&mut self) {
         let responses = self.node.raft.msgs.extract_if(.., |message| {
             message.get_msg_type() == MessageType::MsgHeartbeatResponse

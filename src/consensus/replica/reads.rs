@@ -4,8 +4,8 @@
 //! The readers continue when that index is applied here. Readers that arrive during a round
 //! wait for the next one (GEN-14).
 //!
-//! Each request has a unique context, even across retries and restarts. Otherwise raft could
-//! mistake the confirmation of an earlier request for that of a later one (etcd-io/raft #397).
+//! Each request has a unique context, even across retries and restarts. Otherwise raft could treat
+//! the confirmation of an earlier request as confirming a later request (etcd-io/raft #397).
 
 /// The readers of one member.
 pub(super) struct ReadRounds<R> {
@@ -24,8 +24,8 @@ pub(super) struct ReadRounds<R> {
 /// The readers for which a read index request has been sent.
 struct Round<R> {
     readers: Vec<R>,
-    /// The number of the round's first request. A response to this or any later request ends the
-    /// round, because all of them were sent after the readers arrived.
+    /// The number of the round's first request. A response to that request or to any retry ends the
+    /// round, because all these requests were sent after the readers arrived.
     first_request: u64,
     asked_at_tick: u64,
     /// The leader and the term when the round's first request was sent.

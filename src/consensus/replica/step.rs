@@ -203,8 +203,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.step_proposal(entries);
     }
 
-    /// Appends one membership change on the leader, which must have no other one pending. Raft
-    /// would decode the change, and drop it if it has etcd's number for adding a learner.
+    /// Appends one membership change on the leader, which must have no other one pending. This
+    /// bypasses raft's proposal path, which would drop the addition of a learner: the entry uses
+    /// etcd's number for that type of change, and raft cannot decode it.
     fn append_conf_change(&mut self, mut entries: Vec<Entry>) {
         let raft = &mut self.node.raft;
         assert!(entries.len() == 1 && !raft.has_pending_conf());

@@ -511,8 +511,8 @@ fn a_membership_change_waits_for_the_machine_and_the_disk() {
     assert_eq!(group.at(1).voters(), [1, 2]);
 }
 
-/// A lease expiry is proposed for one term only. If a former leader forwarded it, etcd would apply it
-/// even though the new leader has renewed the lease.
+/// A lease expiry is proposed for one term only. If a former leader forwarded the expiry, etcd
+/// would apply it even though the new leader has renewed the lease.
 #[test]
 fn a_proposal_for_one_term_is_never_forwarded() {
     let mut group = Group::led(3);
@@ -848,7 +848,8 @@ fn the_log_is_kept_for_a_lagging_peer() {
     assert_eq!(index, third);
 }
 
-/// `MAX_POSTPONED_TRIMS` must not apply here, or the receiver would need another snapshot.
+/// While a snapshot is in transit, trimming must wait even beyond `MAX_POSTPONED_TRIMS`. Otherwise
+/// the receiver would need another snapshot.
 #[test]
 fn the_log_is_kept_for_a_snapshot_in_transit() {
     let mut group = Group::led(3);

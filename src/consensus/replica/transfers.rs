@@ -1,9 +1,9 @@
 //! Keeps the log for peers that are receiving a snapshot.
 //!
-//! If the log were trimmed past a snapshot in transit, the receiver would need another one,
-//! and under load this could repeat forever. So the entries after the snapshot stay until
-//! the receiver has acknowledged one of them. The log grows meanwhile, as in etcd. The
-//! sender aborts a transfer that stalls.
+//! If the log were trimmed past a snapshot in transit, the receiver would need another snapshot,
+//! and under load this could repeat forever. So the entries after the snapshot stay until the
+//! receiver has acknowledged one of them. The log grows meanwhile, as in etcd. The sender aborts a
+//! transfer that stalls.
 
 use std::collections::BTreeMap;
 

@@ -28,7 +28,7 @@ pub(super) struct SharedState {
 
 impl SharedState {
     /// A member without peers must apply its log before it accepts proposals. A member with peers
-    /// does not wait, because it learns from the leader what is committed.
+    /// accepts them at once, because it learns from the leader which entries are committed.
     pub(super) fn new(
         member_id: u64,
         term: u64,

@@ -33,7 +33,8 @@ pub(in crate::consensus) struct RaftStatus {
     leader_signal: watch::Sender<u64>,
     committed_index: AtomicU64,
     applied_index: AtomicU64,
-    /// The next two fields are in milliseconds since this instant. In both, 0 means never.
+    /// `leader_since_millis` and `out_of_contact_millis` count from this instant. In both, 0 means
+    /// never.
     began: Instant,
     leader_since_millis: AtomicU64,
     out_of_contact_millis: AtomicU64,

@@ -56,7 +56,7 @@ pub(crate) fn message(kind: MessageType, from: u64, to: u64, index: u64) -> Mess
     }
 }
 
-/// Adds an entry that follows the message's index.
+/// Adds an entry with the index `message.index + 1`.
 pub(crate) fn with_entry(mut message: Message, data: impl Into<Bytes>) -> Message {
     message.entries.push(Entry {
         index: message.index + 1,

@@ -89,8 +89,8 @@ pub(super) struct Applier {
     pub(super) runtime: Option<Handle>,
     /// Readers, and the index each waits for.
     readers: Vec<(u64, Vec<Reader>)>,
-    /// The last term whose first entry is applied. `has_opened_term` is true if that entry was
-    /// applied since the last commit.
+    /// The latest term whose first entry is applied. `has_opened_term` is true if that entry was
+    /// applied after the last commit to the store.
     opened_term: u64,
     has_opened_term: bool,
     /// The index and the result of each membership change since the last commit.
@@ -113,8 +113,8 @@ impl Applier {
         flusher: Sender<u64>,
         shared: Arc<SharedState>,
     ) -> Applier {
-        // A new member flushes after its first entry. Without that flush, the next startup could
-        // not distinguish a lost log from one that was never created.
+        // A new member flushes after its first entry. The store then shows that a log has existed.
+        // Otherwise the next startup could not tell a lost log from a log that was never created.
         let is_new = machine.applied() == FIRST_APPLIED;
         Applier {
             machine,
@@ -338,8 +338,8 @@ impl Applier {
         self.flush_if_due(applied.0)
     }
 
-    /// Sends the replies. If there are several, one task on the callers' runtime sends them all. If
-    /// this thread sent them, each reply would wake its connection and cause a separate socket
+    /// Sends the replies. Several replies are handed to one task on the callers' runtime. If this
+    /// thread sent them itself, each reply would wake its connection and cause a separate socket
     /// write.
     fn send_replies(&mut self) {
         // Sending fails if the caller has given up.

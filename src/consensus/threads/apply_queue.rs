@@ -1,9 +1,9 @@
 //! The queue of committed entries, and the choice of the thread that applies them.
 //!
 //! Usually the apply thread applies them, while the next group of entries is being synced. If no
-//! proposal waits, there is no next group, and waking a thread would only add work. The same is
-//! true on a machine with few processors. The drive loop then applies a small group itself, provided
-//! that the apply thread is idle.
+//! proposal waits, there is no next group, and waking a thread would only add work. Waking a thread
+//! also gains nothing on a host with few processors. In both cases the drive loop applies a small
+//! group itself, provided that the apply thread is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,8 +19,8 @@ use crate::machine::Machine;
 const CAPACITY: usize = 256;
 
 /// Limit on the total size of the queued entries. It is needed because a follower can receive
-/// faster than it applies. A full queue delays heartbeats, so the limit is above the 64 MB that a
-/// member's own clients can have in flight.
+/// faster than it applies. A member's own clients can have 64 MB in flight. The limit is higher so
+/// that they cannot fill the queue, because a full queue delays heartbeats.
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// Creates the queue that feeds `applier`, and returns its two ends.

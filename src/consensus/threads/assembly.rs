@@ -181,8 +181,9 @@ fn initial_conf(
     }
     let mut conf = machine.conf();
     if conf.voters.is_empty() && log.last_index() > 0 && machine.published().members().len() <= 1 {
-        // This is one of the earliest data directories, in which a single member added itself
-        // through a log entry. A joining member may have entries too, but it knows of others.
+        // The data directory is from an early version of stele, in which a single member added
+        // itself through a log entry. A joining member can also have entries and no voters, but its
+        // member list has more than one member.
         conf.voters.push(settings.member_id);
     }
     Ok(conf)

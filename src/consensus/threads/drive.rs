@@ -8,16 +8,17 @@
 //!                  └──(committed entries, waiters)──> apply ──> replies
 //! ```
 //!
-//! It uses the disk only to read old entries, so heartbeats never wait for a sync. A single member
-//! sends no heartbeats. Its drive thread writes the log itself, which saves two thread switches per
-//! group commit, and it also applies a small group if the apply thread would gain nothing.
+//! In a cluster of several members, this thread uses the disk only to read old entries, so
+//! heartbeats never wait for a sync. A single member sends no heartbeats, so its drive thread
+//! writes the log itself. That saves two thread switches per group commit. The thread also applies
+//! a small group of entries itself if waking the apply thread would gain nothing.
 //!
 //! While a leader syncs its log, new proposals stay queued and wake no thread. They form the next
 //! group commit.
 //!
-//! The loop never waits for the log writer or the apply thread, because they may be waiting
-//! for it. While one of their queues is full, it takes no output from raft. Proposals then
-//! accumulate until the permits run out.
+//! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
+//! While one of their queues is full, the loop takes no output from raft. Proposals then accumulate
+//! until the permits run out.
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -40,11 +41,13 @@ use crate::wal::Wal;
 /// Limit on the events handled before raft's output is taken. It exceeds the inbox's capacity.
 const EVENTS_PER_ROUND: usize = 8192;
 
-/// Larger groups are applied by the apply thread, so that the next sync need not wait for them.
+/// Size limit on a group of entries that the drive thread applies itself. Larger groups go to the
+/// apply thread, so that the next sync need not wait for them.
 const INLINE_APPLY_BYTES: usize = 32 << 10;
 
-/// With at most this many processors, the clients' calls keep them busy during a sync. Applying on
-/// another thread then adds a tenth to the CPU time of a put, and does not raise the rate.
+/// With at most this many processors, the clients' calls keep all processors busy during a sync.
+/// Applying on another thread then adds 10% to the CPU time of a put, and does not raise
+/// throughput.
 const FEW_PROCESSORS: usize = 2;
 
 /// How often the loop checks whether a full log queue or apply queue has room again.
@@ -64,7 +67,8 @@ pub(super) struct Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        // Close before draining. Senders check for the close after sending, so none waits forever.
+        // Close before draining. A sender checks `is_closed` after sending, so either it sees the
+        // close or its event is dropped here. No sender waits forever.
         self.shared.waiting.close();
         while self.events.try_recv().is_ok() {}
     }
@@ -176,8 +180,9 @@ impl Drive {
             }
             DriveEvent::Persisted(persisted) => {
                 self.persisted(persisted);
-                // Take local proposals even if another sync is running. Forwarded proposals bypass
-                // the queue, so they could keep the log busy forever and starve local ones.
+                // Take local proposals even if another sync is running. Otherwise forwarded
+                // proposals, which bypass the queue, could keep the log busy forever and starve the
+                // local proposals.
                 self.take_proposals();
             }
             DriveEvent::ConfApplied { index, conf } => replica.conf_applied(index, conf),
@@ -339,7 +344,8 @@ impl Drive {
         let tick_interval = self.parts.tick_interval;
         let is_late = now - self.last_tick > 2 * tick_interval;
         self.last_tick = now;
-        // Missed ticks are skipped, because a burst would look like an election timeout.
+        // Missed ticks are skipped, because raft would take a burst of ticks for an election
+        // timeout.
         self.next_tick = now + tick_interval;
         self.tick(is_late);
     }

@@ -27,7 +27,8 @@ pub(in crate::consensus) struct LogWriter {
     pub(in crate::consensus) log: Arc<Wal>,
     shared: Arc<SharedState>,
     slow_apply: Duration,
-    /// After this long etcd's leader warns of late heartbeats and a slow disk.
+    /// Two heartbeat intervals: the delay at which etcd's leader warns of late heartbeats and a
+    /// slow disk.
     two_heartbeats: Duration,
 }
 

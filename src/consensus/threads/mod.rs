@@ -37,8 +37,8 @@ use crate::wal::{Wal, WalSettings};
 use assembly::{Assembled, Links, MemberParts, assemble, open_log};
 use trim::Trimmer;
 
-/// Applying a transaction recurses once per level of nesting, and takes a few kilobytes per level.
-/// Only the used part of a stack occupies memory.
+/// The stack size of each thread. Applying a transaction recurses once per level of nesting, and
+/// takes a few kilobytes per level. Only the used part of a stack occupies memory.
 const STACK_BYTES: usize = MAX_ENTRY_TXN_DEPTH * (16 << 10);
 
 /// The threads behind [`Consensus`]. Dropping this value stops them.

@@ -1,8 +1,8 @@
 //! The thread that keeps the log short.
 //!
-//! It flushes the store when the apply thread asks. Entries that were applied before the
-//! flush began are then durable without the log (invariant 9). The drive loop trims those
-//! that no peer needs, and this thread deletes their segments the next time it wakes.
+//! It flushes the store when the apply thread asks. Entries that were applied before the flush
+//! began are then durable without the log (invariant 9). The drive loop trims these entries unless
+//! a peer needs them, and this thread deletes their segments the next time it wakes.
 //!
 //! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 
@@ -23,9 +23,10 @@ const IDLE_CHECK: Duration = Duration::from_millis(500);
 /// Files that a compaction has made obsolete are deleted within this many idle checks.
 const CHECKS_PER_FILE_DROP: u32 = 4;
 
-/// When writes pause, the store is flushed once `unflushed bytes * idle checks` reaches this value.
-/// So a full memtable is flushed soon and a smaller one later. A memtable below a quarter of this
-/// size is not flushed: it does not slow reads, and would only make a small file.
+/// When writes pause, the store is flushed once its unflushed bytes, multiplied by the number of
+/// idle checks in the pause, reach this value. So a full memtable is flushed soon and a smaller one
+/// later. At most `LONGEST_PAUSE` checks count, so a memtable below a quarter of this size is not
+/// flushed: it does not slow reads, and would only make a small file.
 const WORTH_A_FLUSH_BYTES: u64 = 4 << 20;
 const LONGEST_PAUSE: u64 = 4;
 

@@ -32,7 +32,8 @@ pub(super) struct StateCheckpoint {
     pub(super) files: Vec<SnapshotFile>,
     description: Description,
     dir: PathBuf,
-    /// A clone of the `Arc` whose reference count tracks the number of checkpoints on disk.
+    /// Each checkpoint holds a clone of this `Arc`, so its reference count shows how many
+    /// checkpoints are on disk.
     _count: Arc<()>,
 }
 

@@ -1,8 +1,8 @@
 //! Snapshots to and from members that run etcd. Such a snapshot is etcd's database file.
 //!
 //! The sender produces the file while it sends it, from a consistent view of the store. The
-//! receiver stores the file and converts it into a state, which is then installed like any other.
-//! Until the conversion ends, the receiver's disk holds both.
+//! receiver stores the file and converts it into RocksDB's files, which are then installed like any
+//! other snapshot. Until the conversion ends, the receiver's disk holds the data in both formats.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -71,7 +71,7 @@ pub(super) async fn send(
     let sending = link.send_snapshot(wire::to_wire(message), until_last(first, chunks));
     let mut sending = std::pin::pin!(sending);
     let bytes = tokio::select! {
-        // Check the response first: if the receiver refuses, it contains the reason.
+        // Check the response first: if the receiver refuses, its response contains the reason.
         biased;
         sent = &mut sending => {
             sent?;
@@ -85,9 +85,9 @@ pub(super) async fn send(
     }
 }
 
-/// The chunks before the empty one that marks the end. If the producer stops without that mark,
-/// the stream ends with an error. The file has no length or checksum, so etcd would otherwise
-/// accept the part as a whole database.
+/// Streams the chunks until an empty chunk marks the end. If the producer stops without that mark,
+/// the stream ends with an error. Otherwise etcd would accept the incomplete file as a whole
+/// database, because the file is sent without a length or checksum.
 fn until_last(
     first: Bytes,
     chunks: mpsc::Receiver<Bytes>,

@@ -1,4 +1,5 @@
-//! Errors in sending and receiving a snapshot, and how the receiver's are reported to the sender.
+//! Errors in sending and receiving a snapshot, and how the receiver reports its errors to the
+//! sender.
 
 use std::io;
 

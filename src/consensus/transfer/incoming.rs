@@ -58,7 +58,7 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 #[derive(Clone)]
 pub struct IncomingSnapshots {
     dir: PathBuf,
-    /// The store's setting, for the states that are made from etcd's databases.
+    /// The store's threshold for large values. It is needed to convert a database from etcd.
     large_value_bytes: usize,
     inbox: PeerInbox,
     /// Transfers run on this runtime, so they do not slow the runtime that carries raft's messages.
@@ -211,7 +211,8 @@ impl SnapshotReceiver for IncomingSnapshots {
 
 impl SnapshotInstaller for IncomingSnapshots {
     fn install(&mut self, machine: &mut Machine, snapshot: &Snapshot) -> Result<(), StorageError> {
-        // Every snapshot reaches raft through this file, which stores its path in `data`.
+        // Every snapshot reaches raft through this module, which puts the path of the snapshot's
+        // directory in `data`.
         let dir = Path::new(OsStr::from_bytes(&snapshot.data));
         assert_eq!(dir.parent(), Some(&*self.dir));
         let metadata = snapshot.get_metadata();

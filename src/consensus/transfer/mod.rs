@@ -14,8 +14,8 @@
 //!                                             apply thread: Machine::install
 //! ```
 //!
-//! That is how members that run stele exchange RocksDB's files. If the other member runs etcd, the
-//! snapshot is etcd's database file instead, in one POST (`database`).
+//! The diagram shows two members that run stele, which exchange RocksDB's files. If the other
+//! member runs etcd, the snapshot is etcd's database file instead, in one POST (`database`).
 //!
 //! Guarantees:
 //!
@@ -25,7 +25,8 @@
 //! - If a call fails, raft asks again and the transfer starts over, as in etcd.
 //! - Raft is always told the outcome of its latest `MsgSnapshot` to a member.
 //!
-//! Transfers do not survive a restart: both directories are removed at startup.
+//! Transfers do not survive a restart: the directories of incoming and outgoing snapshots are
+//! removed at startup.
 
 mod checkpoint;
 mod database;
@@ -66,7 +67,8 @@ const STALL_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]
 pub struct TransferSettings {
-    /// Both directories must be on the state's file system, for hard links and renames.
+    /// This directory and `incoming_dir` must be on the same file system as the state, because
+    /// transfers use hard links and renames.
     pub outgoing_dir: PathBuf,
     pub incoming_dir: PathBuf,
     pub member_id: u64,

@@ -88,8 +88,9 @@ struct OutgoingState {
 }
 
 impl OutgoingState {
-    /// Returns a new key. It is based on the time because a receiver may remember keys from before
-    /// this member's restart.
+    /// Returns a new key. It is based on the time, so that no key is reused after a restart. A
+    /// receiver that runs an earlier release would take a reused key for an old transfer, and try
+    /// to resume it.
     fn next_key(&mut self, from: u64) -> TransferKey {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let millis = since_epoch.map_or(0, |time| time.as_millis() as u64);
@@ -124,8 +125,8 @@ impl OutgoingSnapshots {
         }
     }
 
-    /// Supplies the connections to the peers. This is a separate step because the transport is
-    /// constructed from this sender.
+    /// Supplies the connections to the peers. This is a separate step because the transport, which
+    /// owns the connections, can only be created after this sender.
     pub fn connect(&self, peers: Peers) {
         self.call_by(Box::new(peers));
     }

@@ -2,7 +2,7 @@
 //!
 //! A transfer competes with replication for disk, network and CPU, and no fixed rate suits every
 //! machine. So while the store is being written to, the sender pauses after each chunk for as long
-//! as the chunk took. With an idle store it does not pause.
+//! as it took to read and send the chunk. With an idle store it does not pause.
 
 use std::time::Duration;
 

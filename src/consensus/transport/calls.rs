@@ -1,9 +1,9 @@
 //! The public handle for calls to other members.
 //!
-//! Calls go where raft's messages go, in the protocol that the peer speaks, and fail at once if the
-//! peer is disconnected. The peer's statuses are returned unchanged. Callers must set
-//! their own timeout: a call to a silent peer fails only when a ping times out, after five seconds
-//! or more.
+//! A call goes to the same peer URL as raft's messages, in the protocol that the peer speaks. It
+//! fails at once if the peer is disconnected. The peer's statuses are returned unchanged. Callers
+//! must set their own timeout: a call to a silent peer fails only when a ping times out, after five
+//! seconds or more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,7 +148,7 @@ impl Peers {
     }
 
     /// # Errors
-    /// Returns `Unavailable` if we have no connection of our own.
+    /// Returns `Unavailable` unless this member has opened a connection to the peer.
     fn link(&self, id: u64) -> Result<OwnLink, Status> {
         let remote = self.group.remote(id).ok_or_else(|| no_member(id))?;
         remote

@@ -3,9 +3,9 @@
 //! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
 //! the peer has answered a ping, which shows that it accepts our handshake.
 //!
-//! A peer is first asked in the protocol that it spoke last, at the start in stele's. If it accepts
-//! the connection but not that protocol, it is asked in the other. So a member can change its
-//! program and keep its address.
+//! Dialing first tries the protocol that the peer spoke last, or stele's protocol after startup. If
+//! the peer accepts the connection but not that protocol, the other protocol is tried. So a member
+//! can switch between etcd and stele and keep its address.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image).
@@ -144,7 +144,8 @@ impl Dialing {
         };
         match pinged {
             Ok(()) => Ok(PeerConnection::Stele(link, connection)),
-            // Only stele refuses a handshake, and a running etcd fails the call at once.
+            // Neither error suggests that the peer runs etcd. Only stele refuses a handshake, and
+            // etcd would fail the call at once instead of letting it time out.
             Err(status)
                 if matches!(
                     status.code(),

@@ -31,7 +31,7 @@ impl From<Status> for Disconnect {
 pub(super) enum DialFailure {
     /// The peer cannot be reached or has refused us. The other protocol would not help.
     Final(Disconnect),
-    /// The peer may speak the other protocol.
+    /// The peer did not accept this protocol, but may speak the other one (stele's or etcd's).
     Protocol(Disconnect),
 }
 

@@ -102,7 +102,8 @@ pub(super) fn headers(settings: &TransportSettings, to: u64) -> HeaderMap {
     ])
 }
 
-/// Omits URLs that are not a valid header value. A peer that knows us does not need them.
+/// Builds the headers, and omits any whose value is invalid in HTTP. Only our peer URLs can be
+/// invalid, and a peer that knows us does not need them.
 pub(super) fn header_map(values: impl IntoIterator<Item = (&'static str, String)>) -> HeaderMap {
     let header = |(name, value)| {
         Some((

@@ -105,8 +105,8 @@ impl LaneSender {
 }
 
 impl LaneReceiver {
-    /// Waits for messages and takes about one frame's worth. Only the last one can be larger than a
-    /// frame. Returns `None` once the lane is closed. Cancel safe.
+    /// Waits for messages and takes about one frame's worth. Only the last message can be larger
+    /// than a frame. Returns `None` once the lane is closed. Cancel safe.
     pub(super) async fn next_messages(&mut self) -> Option<Vec<RaftMessage>> {
         let mut next = Some(self.messages.recv().await?);
         let (mut messages, mut bytes) = (Vec::new(), 0);

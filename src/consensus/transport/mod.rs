@@ -6,7 +6,7 @@
 //! told when messages are dropped.
 //!
 //! A member speaks gRPC to peers that run stele, and etcd's HTTP protocol to peers that run etcd.
-//! Each new connection finds out which of the two the peer runs.
+//! Each new connection detects whether the peer runs stele or etcd.
 //!
 //! | file | owns |
 //! |---|---|

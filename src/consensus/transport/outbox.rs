@@ -34,7 +34,7 @@ pub trait Transport: Send {
     fn send(&mut self, messages: Vec<Message>);
 
     /// Sets the other members and the ids of the removed ones. Called at startup and after each
-    /// membership change. A peer that is in neither list stays connected: a member that replays
-    /// etcd's log has lists from long ago, which may lack the leader.
+    /// membership change. A peer that is in neither list stays connected, because a member that
+    /// replays etcd's log goes through old member lists, which may lack the current leader.
     fn set_peers(&mut self, peers: &[Peer], removed: &[u64]);
 }

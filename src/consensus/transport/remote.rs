@@ -50,7 +50,8 @@ struct PeerRoute {
     since: Instant,
 }
 
-/// Our own connection to a peer, by the program that the peer runs.
+/// A connection that we have opened to a peer. The variant tells whether the peer runs stele or
+/// etcd.
 #[derive(Clone)]
 pub(super) enum OwnLink {
     Stele(PeerLink),

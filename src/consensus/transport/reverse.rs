@@ -1,7 +1,7 @@
 //! Sends messages over the response streams of the calls that a peer has opened.
 //!
-//! For a peer that runs stele this is the fallback route, and the peer treats the messages like
-//! those on a connection that we have dialed. For a peer that runs etcd it is the usual route.
+//! For a peer that runs stele this is the fallback route, and the peer handles the messages as if
+//! they came over a connection that we dialed. For a peer that runs etcd it is the usual route.
 
 use prometheus::IntCounter;
 use prost::Message as _;

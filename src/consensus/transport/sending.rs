@@ -1,8 +1,9 @@
 //! The task that connects to one peer and drains its lanes.
 //!
-//! Messages normally go over our own connection (`dialing`), with one call per lane. We may have no
-//! working URL for the peer, or it may refuse our source address. Messages then go back over the
-//! calls that the peer has opened (`reverse`). A connection to etcd is run by `etcd/session`.
+//! Messages normally go over our own connection (`dialing`), with one call per lane. Dialing fails
+//! if we have no working URL for the peer, or if it refuses our source address. Messages then go
+//! back over the calls that the peer has opened (`reverse`). A connection to etcd is run by
+//! `etcd/session`.
 //!
 //! With neither route, messages are dropped: they would go stale, and raft resends the important
 //! ones. Messages in flight on a broken connection are never resent, so none arrives twice.

@@ -420,7 +420,7 @@ async fn a_peer_that_is_missing_from_the_list_is_not_taken_for_removed() {
     two.assert_reaches(&one).await;
 }
 
-/// Requests as etcd makes them. tests/mixed sends them from real etcd.
+/// These requests imitate etcd's. The tests in `tests/mixed` use a real etcd.
 #[tokio::test]
 async fn etcds_requests_get_etcds_answers() {
     let mut two = start(2);

@@ -1,4 +1,4 @@
-//! The bodies of the calls between members, in the form that Go gives them.
+//! The bodies of the calls between members, encoded as etcd's Go code encodes them.
 
 use serde::{Deserialize, Serialize};
 

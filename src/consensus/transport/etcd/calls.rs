@@ -1,7 +1,7 @@
 //! The calls to a peer that runs etcd, besides raft's messages.
 //!
-//! Results and errors are those that a peer running stele would give over gRPC. A failure that may
-//! pass, such as a lost leadership, is `Unavailable`.
+//! Results and errors are converted to what a peer running stele would return over gRPC. A
+//! temporary failure, such as a lost leadership, is `Unavailable`.
 
 use std::fmt::Display;
 use std::time::Duration;

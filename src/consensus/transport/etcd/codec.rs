@@ -1,7 +1,7 @@
 //! The encoding of raft's messages in etcd's streams. All numbers are big-endian, 8 bytes.
 //!
-//! The stream `message` is a sequence of messages, each after its length. In the stream `msgapp`
-//! each item begins with one byte:
+//! The stream `message` is a sequence of messages, each prefixed with its length. In the stream
+//! `msgapp` each item begins with one byte:
 //!
 //! | byte | then |
 //! |---|---|
@@ -9,8 +9,9 @@
 //! | 1 | an append that continues the previous one: a count, the entries with their lengths, the commit index |
 //! | 2 | a length and a whole message |
 //!
-//! We read all three, and send whole messages only. etcd takes any type of message in that form, so
-//! proposals and `MsgTimeoutNow` keep their order with the appends, as the bulk lane promises.
+//! We read all three kinds of item, but always send a message whole (kind 2). etcd accepts any type
+//! of message in that form. So proposals and `MsgTimeoutNow` can share this stream with the
+//! appends, and the bulk lane keeps its order.
 
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
@@ -25,7 +26,7 @@ const HEARTBEAT: u8 = 0;
 const CONTINUED: u8 = 1;
 const WHOLE: u8 = 2;
 
-/// The name of a lane's stream in the path.
+/// The name of a lane's stream, as it appears in the URL path.
 pub(super) fn stream_name(kind: LaneKind) -> &'static str {
     match kind {
         LaneKind::Fast => "message",
@@ -50,7 +51,7 @@ pub(super) fn encode(kind: LaneKind, messages: &[RaftMessage]) -> Bytes {
 /// What a stream sends to show that it is alive.
 pub(super) fn heartbeat(kind: LaneKind) -> Bytes {
     match kind {
-        // A heartbeat of raft from nobody to nobody.
+        // The stream's heartbeat is a raft heartbeat whose sender and receiver are both 0.
         LaneKind::Fast => {
             let message = RaftMessage {
                 msg_type: MessageType::MsgHeartbeat as i32,

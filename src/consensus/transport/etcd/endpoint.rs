@@ -1,9 +1,9 @@
-//! The paths of the peer port that members running etcd request. `http` serves `/members` and
-//! `/version` itself, because tools request them too.
+//! Serves the requests that members running etcd send to the peer port. `http` serves `/members`
+//! and `/version` itself, because tools request them too.
 //!
-//! etcd tells refusals apart by status and text, so both are etcd's. Two statuses need care: an
-//! etcd that gets 403 or 410 stops for good. They are sent only to a member whose removal this
-//! member has applied.
+//! etcd recognizes a refusal by its status and text, so both must match etcd's own. Two statuses
+//! need care: an etcd that gets 403 or 410 stops for good. These two are sent only after this
+//! member has applied the caller's removal.
 
 use std::convert::Infallible;
 use std::time::SystemTime;
@@ -241,12 +241,13 @@ async fn time_to_live(peers: &PeerService, body: BodyReader) -> Served {
     if response.granted_ttl == 0 {
         return Err(lease_not_found());
     }
-    // etcd fills in this header without checking that it exists.
+    // The header must be present, because etcd writes to it without checking for nil.
     response.header = Some(ResponseHeader::default());
     Ok(ok(PROTOBUF, TimeToLiveAnswer { response }.encode_to_vec()))
 }
 
-/// The member that the client called has checked that the client is root.
+/// Promotes a learner. The member that forwarded the request has already checked that the client is
+/// root.
 async fn promote(peers: &PeerService, id: &str) -> Served {
     let unknown = |_| {
         refused(

@@ -1,4 +1,4 @@
-//! Asks the members of a cluster for their list, before this member has an identity. Both etcd and
+//! Asks a cluster for its id and member list, before this member knows its own id. Both etcd and
 //! stele answer this request.
 
 use std::net::IpAddr;

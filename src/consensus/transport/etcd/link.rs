@@ -26,7 +26,7 @@ const MAX_CALLS: usize = 32;
 /// An idle connection is not used after this long, because etcd closes it after five seconds.
 const IDLE_LIMIT: Duration = Duration::from_secs(4);
 
-/// Limit on a response. The largest one lists the keys of a lease, and etcd has the same limit.
+/// Limit on the size of a response, as in etcd. The largest responses list the keys of a lease.
 const MAX_RESPONSE_BYTES: usize = 100 << 20;
 
 /// Sends requests to a peer. Each carries the headers that identify both sides.
@@ -63,8 +63,8 @@ impl EtcdLink {
         }
     }
 
-    /// Opens a connection for the next request. Unlike a request, it tells why the peer cannot be
-    /// reached.
+    /// Opens a connection for the next request. Unlike a request, this returns a `DialError`, which
+    /// tells why the peer cannot be reached.
     pub(super) async fn connect(&self) -> Result<(), DialError> {
         let connection = self.dialer.dial_http1(&self.url).await?;
         self.idle.lock().push((Instant::now(), connection));

@@ -58,7 +58,7 @@ mod header {
     pub(super) const PEER_URLS: &str = "x-peerurls";
     pub(super) const VERSION: &str = "x-server-version";
     pub(super) const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
-    /// stele's own. It marks the responses of a member that also speaks gRPC.
+    /// Only stele sends this header. In a response, it shows that the member also speaks gRPC.
     pub(super) const STELE: &str = "x-stele-peer-version";
 
     pub(super) fn text<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {

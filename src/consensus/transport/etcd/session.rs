@@ -1,4 +1,5 @@
-//! One connection to a peer that runs etcd: reads the peer's two streams, and sends it our lanes.
+//! One connection to a peer that runs etcd: reads the peer's two streams, and sends it our
+//! messages.
 //!
 //! The session ends when a stream breaks or stays silent, and the peer is then dialed again.
 //!
@@ -25,7 +26,7 @@ use crate::consensus::transport::{LocalMember, PeerGroup};
 use crate::http::Url;
 use crate::proto::peer::RaftMessage;
 
-/// The pause before asking again for a stream that etcd has refused. etcd waits as long.
+/// The pause before asking again for a stream that etcd has refused. etcd uses the same pause.
 const STREAM_RETRY: Duration = Duration::from_millis(100);
 
 pub(in crate::consensus::transport) struct EtcdSession {

@@ -15,7 +15,8 @@ use tonic::body::Body;
 use super::{SILENCE_LIMIT, codec};
 use crate::consensus::transport::lane::{LaneKind, LaneReceiver};
 
-/// As in etcd, two heartbeats may be late before the reader gives up.
+/// A third of `SILENCE_LIMIT`, as in etcd, so the reader can miss two heartbeats before it gives
+/// up.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(SILENCE_LIMIT.as_millis() as u64 / 3);
 
 /// The sending end of a stream. Clones write to the same stream.
