@@ -47,7 +47,7 @@ pub struct FoundChange<'a> {
     pub user_key: &'a [u8],
     /// The lease that the key is attached to; 0 means no lease.
     pub lease: i64,
-    /// Both this field and `version` are 0 for a tombstone.
+    /// For a tombstone, this field and `version` are both 0.
     pub(super) create_revision: i64,
     /// The number of puts since the key was created.
     pub version: i64,

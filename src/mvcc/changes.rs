@@ -1,10 +1,10 @@
 //! The changes that etcd's database would hold, in the order of their revisions.
 //!
 //! After a compaction to revision C, etcd keeps every change after C and the deletions made at C
-//! itself (CMP-4). Our log holds those changes. For each key that is live at C, etcd also keeps the
-//! last put at or before C. These puts are called *survivors*. A survivor is in `Current` if its
-//! key has not changed since, and otherwise in the log row that replaced it. One scan of each
-//! column finds all survivors, and a [`Sorter`] orders them.
+//! itself (CMP-4). The column `Log` holds those changes. For each key that is live at C, etcd also
+//! keeps the last put at or before C. These puts are called *survivors*. A survivor is in `Current`
+//! if its key has not changed since, and otherwise in the log row that replaced it. One scan of
+//! `Current` and one of `Log` find all survivors, and a [`Sorter`] orders them.
 //!
 //! HashKV and the export to a snapshot file both use these scans. A hash that matches etcd's
 //! therefore also verifies the exported data.
@@ -38,7 +38,8 @@ impl Changes {
     pub(super) fn new(shared: &Shared) -> Result<Changes, StorageError> {
         let snapshot = shared.load().generation.snapshot_with_log();
         let revision = record::current_row::read_revision(snapshot.columns())?;
-        // The snapshot may contain a commit that is not published yet.
+        // The snapshot may contain a commit that is not published yet. Record its revision, so that
+        // later reads do not report a lower one.
         if revision > shared.load().revision {
             shared.raise_viewed_revision(revision);
         }
@@ -75,8 +76,8 @@ impl Changes {
         self.visit_paced(|| Ok(()), visit)
     }
 
-    /// Like [`Changes::visit`], and calls `pace` for each row that is read for sorting. `pace` may
-    /// sleep, or return an error to abort the visit.
+    /// Like [`Changes::visit`], but calls `pace` for each row that it reads while sorting the
+    /// compacted changes. `pace` may sleep, or return an error to abort the visit.
     pub fn visit_paced<E: From<StorageError>>(
         &self,
         pace: impl Fn() -> Result<(), E>,
@@ -229,7 +230,7 @@ impl Changes {
     }
 }
 
-/// The record or stub of a log row. etcd's tombstones contain only the key.
+/// The record or stub of a log row. A tombstone is cut down to its key, as etcd stores it.
 fn etcd_record<'a>(row: &LogRow<'a>) -> &'a [u8] {
     if row.is_tombstone {
         &row.stored[..row.fields.after_key]

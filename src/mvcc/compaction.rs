@@ -5,11 +5,13 @@
 //!
 //! 1. The `Deleted` rows of deletions at or before R. They are indexed by revision, so a
 //!    step reads only the rows that it removes.
-//! 2. The large values that were replaced at or before R, indexed in the same way. A value
-//!    put at R itself stays until the next compaction, because a watch from R needs it.
-//! 3. The log files that are entirely below R, after the next flush. Rows that share a file
-//!    with later ones stay until another compaction or a defragmentation. R's own rows
-//!    always stay, because a watch from R must see its deletions (CMP-4).
+//! 2. The large values that were replaced at or before R. They too are indexed by revision. A value
+//!    that was both put and replaced at R stays until the next compaction, because a watch from R
+//!    needs it.
+//! 3. The files of `Log` that hold only revisions below R. They are dropped after the next flush.
+//!    If a file also holds later revisions, its compacted rows stay until another compaction or a
+//!    defragmentation. R's own rows always stay, because a watch from R must see its deletions
+//!    (CMP-4).
 //!
 //! `Current` has no history and is not touched. Each remaining log row contains the record that it
 //! replaced, so it does not depend on any removed row.

@@ -1,4 +1,4 @@
-//! Caches the number of keys in a range at an old revision, if the keys were counted one by one.
+//! Caches the number of keys in a range at an old revision, when counting them was expensive.
 //!
 //! Every page of a list reports how many keys are left. The count index does not help when the
 //! revision is very old, or when most keys have been deleted since. In that case the first page

@@ -6,8 +6,8 @@
 //! value's length does not change the index.
 //!
 //! The apply thread owns the [`CountIndex`], and every commit publishes an immutable [`Counts`].
-//! The two share memory: a commit copies only the groups of blocks that it changes, and the list of
-//! groups. Fences are not copied. Readers need no lock.
+//! The two share memory. Adjacent blocks are stored in groups, and a commit copies only the list of
+//! groups and the groups that it changes. Fences are not copied. Readers need no lock.
 //!
 //! The index is saved in `Meta` periodically. At startup, it is loaded and updated from the log.
 
@@ -45,7 +45,7 @@ pub(super) struct Counts {
     groups: Arc<Vec<Arc<Group>>>,
 }
 
-/// A fence, and the size of the keys from there to the next fence.
+/// A block's fence, and the total size of the keys from that fence to the next.
 type Block = (Bytes, Size);
 
 /// A run of adjacent blocks. Fences are strictly ascending, both within and across groups.

@@ -21,7 +21,7 @@ pub(super) struct CurrentSource<'a> {
 
 impl<'a> CurrentSource<'a> {
     /// `columns` must be at `revision`. `counts` may be slightly older, because a commit writes to
-    /// the engine before it publishes the new counts.
+    /// RocksDB before it publishes the new counts.
     pub(super) fn new(
         columns: Columns<'a>,
         revision: i64,

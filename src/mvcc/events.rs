@@ -77,7 +77,7 @@ pub struct EventsRequest<'a> {
     pub max_bytes: usize,
     /// Whether the events include previous values.
     pub with_prev: bool,
-    /// A filter on keys. Events are left out if it returns false for their key.
+    /// An event is included only if this function returns true for its key.
     pub wants: &'a dyn Fn(&[u8]) -> bool,
 }
 
@@ -101,7 +101,7 @@ pub struct EventsPage {
     pub revisions: Vec<RevisionEvents>,
     /// Where the next page begins.
     pub next_revision: i64,
-    /// The store's revision. If `next_revision` is greater than it, there are no more pages.
+    /// The store's revision. There are no more pages if `next_revision > store_revision`.
     pub store_revision: i64,
 }
 
@@ -207,9 +207,9 @@ impl<'a> PageBuilder<'a> {
             .map_or(self.first_revision, |last| last.revision + 1)
     }
 
-    /// If the page expects the compacted revision next, adds that revision without events. Its log
-    /// rows may be missing, because a store restored from a snapshot file has only the changes that
-    /// the compaction kept.
+    /// If the page's next revision is the compacted revision, adds it without events. That revision
+    /// may have no log rows, because a store restored from a snapshot file has only the changes
+    /// that the compaction kept.
     fn push_lost(&mut self) {
         if self.next_revision() == self.committed.compacted_revision {
             self.begin_revision();

@@ -1,11 +1,12 @@
 //! Hashes over the store.
 //!
-//! HashKV is a checksum over the [changes](super::changes) that etcd's database would hold,
-//! in revision order (MNT-20, MNT-21). Like etcd, it leaves out deletions at the compacted
-//! revision, as well as any put at or before that revision that was later replaced.
+//! HashKV is a checksum over the [changes](super::changes) that etcd's database would hold, in
+//! revision order (MNT-20, MNT-21). Like etcd, it leaves out deletions at the compacted revision. A
+//! put at or before the compacted revision is also left out if it was later replaced.
 //!
-//! The other puts at or before that revision must be sorted. CRCs can be concatenated, so the
-//! sorter holds only each put's CRC and length instead of its record.
+//! The remaining puts at or before the compacted revision must be sorted by revision. The CRC of a
+//! concatenation can be computed from the CRCs of its parts, so the sorter holds only each put's
+//! CRC and length instead of its record.
 
 use super::ReadError;
 use super::change::{Change, ChangeKey};
@@ -46,7 +47,8 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
     let mut hash = crc32c::crc32c(SEED);
     // As in etcd, a negative revision hashes no changes at all.
     if hash_revision > 0 {
-        // MNT-21: if no key is live, etcd also hashes the puts that were replaced later.
+        // MNT-21: if no key is live at `hash_revision`, etcd hashes the last put of every key that
+        // was live at the compacted revision.
         if compacted_revision > 0 && !append_survivors(&mut hash, &changes, hash_revision)? {
             append_survivors(&mut hash, &changes, compacted_revision)?;
         }
@@ -89,7 +91,8 @@ fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<
 /// Adds a put to the sorter. A stub is added as is; a record is reduced to its length and CRC.
 fn push(sorter: &mut Sorter, Revision { main, sub }: Revision, stored: &[u8]) {
     let head = |summary| RowHead { main, sub, summary };
-    // Large values are stored in revision order, so they are best read after the sort.
+    // Read large values only after the sort. They are stored in revision order, so the reads are
+    // then sequential.
     if record::is_stub(stored) {
         return sorter.push(head(0), stored);
     }

@@ -1,8 +1,9 @@
-//! An old revision as a [`Source`].
+//! A [`Source`] that reads keys at an old revision.
 //!
 //! A key that was live at revision R is either still in `Current` or in `Deleted`. Both columns are
-//! read in key order. If a key has changed after R, its predecessors in the log lead back to its
-//! last change at or before R. [`Shortcuts`] keep that walk short for keys with many versions.
+//! read in key order. If a key has changed after R, the read walks back through the key's
+//! predecessors in the log, to its last change at or before R. [`Shortcuts`] keep that walk short
+//! for keys with many versions.
 
 use super::ReadError;
 use super::counts::{Counts, WholeBlocks};
@@ -20,7 +21,8 @@ use crate::storage::{Column, Rows, Snapshot, StorageError, keys};
 /// Counting with the index reads only two blocks, which stays below this threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
-/// Reads an older revision from a snapshot. That revision must not be compacted in the snapshot.
+/// Reads an old revision from a RocksDB snapshot. The revision must not be below the snapshot's
+/// compacted revision.
 pub(super) struct HistorySource<'a> {
     walk: Walk<'a>,
     live: Rows<'a>,
@@ -154,7 +156,8 @@ impl<'a> Source<'a> for HistorySource<'a> {
             return Ok(None);
         }
         let counts = nearest.as_of(self.walk.target, self.walk.snapshot.columns())?;
-        // During the read, a compaction may have dropped a log file that held part of a revision.
+        // A compaction during the read may have dropped some of a revision's log rows. `as_of`
+        // detects only revisions that are missing entirely.
         let is_reliable = compacted_revision() <= nearest.revision().min(self.walk.target);
         let Some(counts) = counts.filter(|_| is_reliable) else {
             return Ok(None);

@@ -1,8 +1,8 @@
 //! The history index: the exact size of the old versions in any key range.
 //!
-//! An overwrite adds one old version to the history. A deletion adds two: the deleted pair and the
-//! tombstone. Those versions are removed when a compaction reaches the revision of the overwrite or
-//! deletion.
+//! An overwrite adds one old version to the history. A deletion adds two: the deleted key-value
+//! pair and the tombstone. Those versions are removed when a compaction reaches the revision of the
+//! overwrite or deletion.
 //!
 //! ```text
 //!           compacted revision
@@ -11,11 +11,11 @@
 //!             on disk, sorted by key, with sums   in memory
 //! ```
 //!
-//! A change only appends to the [`tail`]. A full tail is sorted once and becomes a [`segment`]. A
-//! query seeks twice in each segment and scans the tail, and [`merge`] keeps the segments few. A
-//! compaction deletes whole segments. The
-//! blocks of [`counts`](super::counts) cannot do this job: one block's history can grow without
-//! limit, and a compaction would have to read every log row that it drops.
+//! Adding a change only appends to the [`tail`]. A full tail is sorted once and becomes a
+//! [`segment`]. A query seeks twice in each segment and scans the tail, and [`merge`] keeps the
+//! number of segments small. A compaction deletes whole segments. Tracking history in the blocks of
+//! [`counts`](super::counts) would not work: one block's history can grow without limit, and a
+//! compaction would have to read every log row that it drops.
 //!
 //! The index is derived from the log. Startup replays the log written since the last save, or the
 //! whole log if the state has no saved index.
@@ -35,7 +35,7 @@ use segment::{HistorySegment, SegmentBuilder};
 use std::sync::Arc;
 use tail::HistoryTail;
 
-/// Applies a batch to the state that is being opened or changed.
+/// Writes a batch to the RocksDB instance that the index belongs to.
 pub(super) type WriteRows<'a> = &'a dyn Fn(Batch) -> Result<(), StorageError>;
 
 /// The row of `Meta` with the [`SavedHistory`].
@@ -114,7 +114,7 @@ impl HistoryIndex {
         })
     }
 
-    /// Brings a loaded index up to the engine's `revision`.
+    /// Brings a loaded index up to `revision`, the store's current revision.
     pub(super) fn replay(
         &mut self,
         columns: Columns<'_>,
@@ -194,8 +194,8 @@ impl HistoryIndex {
         }
     }
 
-    /// Deletes compacted segments, and replaces partly compacted merges by their parts. The compacted
-    /// revision must already be published to readers.
+    /// Deletes fully compacted segments. A merged segment that is partly compacted is replaced by
+    /// its parts. The compacted revision must already be published to readers.
     pub(super) fn compact(
         &mut self,
         revision: i64,
@@ -224,8 +224,8 @@ impl HistoryIndex {
         merge::next_parts(&self.segments, compacted_revision).is_some()
     }
 
-    /// Merges up to `max_keys` keys of some segments. Saves and publishes the index when a merge is
-    /// complete.
+    /// Starts or continues a merge of segments, and processes up to `max_keys` keys. Saves and
+    /// publishes the index when a merge is complete.
     pub(super) fn merge_step(
         &mut self,
         max_keys: usize,

@@ -3,10 +3,11 @@
 //! Every get and every put needs the latest record of its key, and a look-up in RocksDB
 //! costs more than the rest of the operation.
 //!
-//! The cache is never older than the engine, because a commit updates it *before* it writes.
-//! Otherwise a get could return an old value after a list had shown the new one. In exchange, an
-//! entry can be uncommitted, so a reader ignores entries that are newer than its own revision.
-//! Deleted keys are not cached, since compactions remove their rows.
+//! The cache is never older than RocksDB, because a commit updates the cache *before* it writes to
+//! RocksDB. Otherwise a get could return an old value after a list had shown the new one. The cache
+//! can therefore hold uncommitted puts, and a reader ignores entries that are newer than the
+//! reader's revision. Deletions are not cached, because a compaction removes their rows without
+//! updating the cache.
 
 use super::record;
 use super::revision::Revision;
@@ -21,8 +22,8 @@ const SHARDS: usize = if cfg!(test) { 2 } else { 64 };
 /// Memory per entry besides its record: its table slot, spare slots, and allocator rounding.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// The distance between the slots that are evicted in turn. An odd number reaches every slot, and a
-/// large one keeps the table evenly filled.
+/// Eviction moves through the table in steps of this many slots. The number is odd so that every
+/// slot is visited, and large so that the table stays evenly filled.
 const EVICTION_STRIDE: usize = 0x9e37_79b1;
 
 pub(super) struct KeyCache {
@@ -67,8 +68,8 @@ impl KeyCache {
         is_valid.then(|| (entry.at, Bytes::copy_from_slice(&entry.stored)))
     }
 
-    /// Caches a put that a reader at `revision` found in the engine, unless a later
-    /// commit may have replaced it.
+    /// Caches a put that a reader at `revision` found in RocksDB, unless a later commit may have
+    /// replaced it.
     pub(super) fn offer(&self, key: &[u8], revision: i64, at: Revision, stored: &[u8]) {
         let (mut shard, hash) = self.shard(key);
         if shard.changed_revision <= revision {
@@ -106,8 +107,8 @@ impl KeyCache {
 
     /// Locks the key's shard, and returns it with the key's hash.
     fn shard(&self, key: &[u8]) -> (MutexGuard<'_, Shard>, u64) {
-        // A fixed seed keeps simulations repeatable. Crafted collisions can lengthen a look-up
-        // only to the size of one shard, which is a few thousand entries by default.
+        // A fixed seed keeps simulations repeatable. A client could craft colliding keys, but a
+        // look-up would then scan at most one shard: a few thousand entries by default.
         let hash = foldhash::quality::FixedState::default().hash_one(key);
         // The table uses the lowest and the highest bits of the hash.
         (self.shards[(hash >> 32) as usize % SHARDS].lock(), hash)

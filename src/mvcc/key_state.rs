@@ -1,4 +1,4 @@
-//! One key as the writer sees it: its last change, and its rows in the engine.
+//! One key as the writer sees it: its last change, and its rows in RocksDB.
 
 use super::log_row::Predecessor;
 use super::record::{self, current_row};
@@ -12,9 +12,9 @@ pub(super) struct KeyState {
     /// The key's record or stub just before the revision of its latest change. If a transaction
     /// changes the key twice, both events use this record as their `prev_kv` (WAT-19).
     before: Option<Bytes>,
-    /// Whether the engine has the key in `Current`.
+    /// Whether the key has a committed row in `Current`.
     was_live: bool,
-    /// The revision stored in the key's `Deleted` row, if the engine has such a row.
+    /// The revision stored in the key's `Deleted` row, if RocksDB has such a row.
     deleted_at: Option<Revision>,
 }
 
@@ -118,7 +118,8 @@ impl KeyState {
         }
     }
 
-    /// The record or stub just before revision `main`, even if that revision has changed the key.
+    /// The key's record or stub as it was just before revision `main`. Changes made in `main`
+    /// itself are ignored.
     pub(super) fn stored_before(&self, main: i64) -> Option<&Bytes> {
         match &self.latest {
             Latest::Live { at, .. } | Latest::Deleted { at } if at.main == main => {

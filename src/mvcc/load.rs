@@ -27,7 +27,7 @@ pub struct Loader<'e> {
 pub struct Earlier<'a> {
     /// The key's previous change.
     pub change: Change<'a>,
-    /// The key's record before the revision of `change`.
+    /// The key's record as it was just before the main revision of `change`.
     pub before: Option<&'a [u8]>,
 }
 
@@ -110,8 +110,8 @@ impl<'e> Loader<'e> {
         } else {
             Kv::Encoded(&stored, found.version)
         };
-        // WAT-19: a key created in this revision has no prev_kv, even if the revision
-        // deleted it first.
+        // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
+        // key first.
         let is_created = found.create_revision == at.main;
         let prev = before.filter(|_| !is_created);
         self.rows.put_with(Column::Log, &at.to_bytes(), |row| {

@@ -11,10 +11,11 @@
 //! | 0, 4 or 12 | the predecessor, if any: its sub (u32) if inline, otherwise its revision |
 //! | rest | the event: type, `kv`, and finally `prev_kv` if there is one |
 //!
-//! An *inline* predecessor is the event's `prev_kv`. Reads and watches then need no second row, so
-//! rows below the compacted revision can be dropped. The predecessor and `prev_kv` differ only if a
-//! transaction changes a key twice (TXN-23, TXN-24): `prev_kv` is the pair before the transaction
-//! (WAT-19), and the predecessor is another row of the same revision.
+//! An *inline* predecessor is the event's `prev_kv`. The row then contains the previous record, so
+//! reads and watches still work after the predecessor's own row is compacted. The predecessor and
+//! `prev_kv` differ only if a transaction changes a key twice (TXN-23, TXN-24). In that case
+//! `prev_kv` is the record from before the transaction (WAT-19), and the predecessor is another row
+//! of the same revision.
 
 use super::record::{self, Fields};
 use super::revision::Revision;
@@ -32,7 +33,7 @@ pub(super) enum Predecessor<'a> {
     None,
     /// The key was deleted at this revision.
     Tombstone(Revision),
-    /// A put in another row of the same revision.
+    /// An earlier put in the same main revision. It has its own log row.
     Put(Revision),
     /// A put in an earlier revision, with its sub-revision and its record or stub.
     Inline { sub: u32, stored: &'a [u8] },

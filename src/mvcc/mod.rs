@@ -3,7 +3,8 @@
 //! This module lays out keys and their history in the columns of [`storage`](crate::storage). It
 //! serves current and old revisions, events, counts and hashes. One [`Writer`] changes the key
 //! space on the apply thread, and any number of [`Store`] handles read it without waiting for a
-//! commit. The module knows nothing of permissions or leases.
+//! commit. The module knows nothing of permissions or leases. In this module, *the log* means the
+//! column `Log`, not the raft log, and *the engine* means RocksDB.
 //!
 //! # One key's life
 //!
@@ -31,8 +32,8 @@
 //!   the deletion at 4. Row 4 contains `y`, put at 3, which is the answer. For a key that
 //!   does not exist any more, the walk starts in `Deleted`.
 //! - **The events from 3 on** are rows 3 to 5 of `Log`, ready to send.
-//! - **After compact 4**, reads below 4 are refused and those rows are dropped. Row 4 stays
-//!   for a watch from 4. Nothing is rewritten.
+//! - **After compact 4**, reads below 4 are refused, and rows 2 and 3 of `Log` are dropped. Row 4
+//!   stays for a watch from 4. Nothing is rewritten.
 //!
 //! # Files
 //!

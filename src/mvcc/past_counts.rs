@@ -1,8 +1,9 @@
 //! Caches the counts of a few old revisions.
 //!
-//! Every page of a list reports how many keys are left at the revision of the first page.
-//! Deriving those counts takes about half a microsecond for each later change. The result
-//! is kept for the next pages, and for lists at nearby revisions.
+//! Every page of a list reports how many keys are left at the revision of the first page. To get
+//! the counts at that revision, the later changes are undone in a copy of the count index, at about
+//! half a microsecond per change. The result is kept for the next pages, and for lists at nearby
+//! revisions.
 
 use super::counts::Counts;
 use parking_lot::Mutex;
@@ -15,9 +16,9 @@ pub(super) struct PastCounts {
 }
 
 impl PastCounts {
-    /// Cached counts share most of their memory with the current index. Each entry needs a few
-    /// kilobytes of its own, or as much as a whole index if all blocks have changed since it was
-    /// cached.
+    /// Cached counts share most of their memory with the current index. Each entry usually needs a
+    /// few kilobytes of its own. If all blocks have changed since it was cached, it needs as much
+    /// as a whole index.
     const MAX_KEPT: usize = 8;
 
     /// Returns the counts whose revision is closest to `revision`. The candidates are the cached

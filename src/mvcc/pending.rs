@@ -19,15 +19,15 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct Pending {
-    /// The latest state of each changed key, except for swept ones.
+    /// The latest state of each changed key. Keys that a sweep deletes are not included.
     keys: BTreeMap<Bytes, KeyState>,
-    /// The entries of `keys` that the running command has replaced, in order.
+    /// For each change of the running command, in order: the key and its previous entry in `keys`.
     undo: Vec<(Bytes, Option<KeyState>)>,
     /// New rows of `Log`, in order.
     log: Vec<StagedRow>,
     /// New rows of `Values`, in order.
     values: Vec<(Revision, Bytes)>,
-    /// Each change that replaced a large value, and the revision of that value.
+    /// For each replaced large value: the revision that replaced it, and the revision that put it.
     superseded: Vec<(Revision, Revision)>,
     sweeps: Vec<Sweep>,
     /// The events of each finished command that changed a key.
@@ -36,7 +36,8 @@ pub(super) struct Pending {
     deleted_meta: Vec<(Vec<u8>, Vec<u8>)>,
     meta: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
-    /// Set if a rejected command's sweep could not be erased. The commit must then fail.
+    /// Set if a command was rolled back, but the rows that its sweep had written could not be
+    /// erased. The commit must then fail.
     pub(super) failed_roll_back: Option<StorageError>,
 }
 
@@ -77,7 +78,8 @@ impl Pending {
     }
 
     pub(super) fn state_of(&self, key: &[u8]) -> Option<&KeyState> {
-        // A range deletion visits keys in ascending order, so one comparison usually decides.
+        // A range deletion visits keys in ascending order, so `key` is usually above all staged
+        // keys. One comparison then saves the look-up.
         let (highest, _) = self.keys.last_key_value()?;
         (key <= &highest[..]).then(|| self.keys.get(key))?
     }
@@ -133,7 +135,7 @@ impl Pending {
         }
     }
 
-    /// Keeps the changes since `mark` as one revision.
+    /// Ends a successful command: the changes since `mark` become one revision.
     pub(super) fn end_revision(&mut self, mark: &Mark, revision: i64, events: Vec<Event>) {
         let sweeps = &self.sweeps[mark.sweeps..];
         let others = self.undo.drain(..).map(|(key, _)| key);

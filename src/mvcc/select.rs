@@ -177,8 +177,8 @@ impl<'a> Plan<'a> {
             }
             let content = self.content_of(row.key, row.stored)?;
             if self.stop_at == Some(result.kvs.len()) {
-                // Keep one record beyond the limit, to show that there are more. Sorting may move
-                // this record into the result.
+                // Keep one record beyond the limit, so that the caller can set `more`. Sorting may
+                // move this record into the result.
                 result.kvs.push(buffer.copy(content));
                 let start = &keys::successor(row.key);
                 result.count += source.count(&KeyRange { start, ..*range })?;

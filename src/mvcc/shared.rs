@@ -13,7 +13,8 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-/// Each store has one instance. A commit or an install replaces [`Committed`] atomically.
+/// Each store has one instance. [`Committed`] is replaced atomically by each commit, and when a
+/// raft snapshot is installed.
 pub(super) struct Shared {
     /// Used only for size queries and writes. Reads use the generation in [`Committed`].
     pub(super) engine: Arc<Engine>,
@@ -24,7 +25,7 @@ pub(super) struct Shared {
     /// are updated. Otherwise a query would have to read the whole deletion from the log.
     pub(super) sweep_commit: RwLock<()>,
     finished_revision: AtomicI64,
-    /// The highest revision that a view has seen in the engine before the writer published it.
+    /// The highest revision that a view has seen in RocksDB before the writer published it.
     viewed_revision: AtomicI64,
     /// The number of watchers that want previous values. While it is 0, the writer does not
     /// read large previous values for events.
@@ -65,7 +66,7 @@ impl Shared {
         self.committed.load()
     }
 
-    /// Makes `committed` visible to readers. Its changes must already be written to the engine.
+    /// Makes `committed` visible to readers. Its changes must already be written to RocksDB.
     pub(super) fn publish(&self, committed: Committed) {
         self.committed.store(Arc::new(committed));
     }

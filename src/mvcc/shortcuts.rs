@@ -27,7 +27,7 @@ use std::collections::HashMap;
 /// A walk starts scanning only after this many steps, because most keys have few versions.
 const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };
 
-/// The scan reads this many rows per step of the walk, which costs less than the step's look-up.
+/// The scan reads this many rows per step of the walk. Together they cost less than one step.
 const SCAN_ROWS_PER_STEP: usize = 4;
 
 /// A walk starts probing only after this many steps, because a bisection takes about 20 seeks. The
@@ -66,8 +66,8 @@ impl<'a> Shortcuts<'a> {
     }
 
     /// Returns the change from which the walk for `key` should continue. `at` is the walk's current
-    /// position, and `steps` is its length so far. The result is either that position or an earlier
-    /// change that is still after the target.
+    /// position, and `steps` is its length so far. The result is either `at` or an earlier change
+    /// of the key that is still after the target revision.
     pub(super) fn skip(
         &mut self,
         key: &[u8],

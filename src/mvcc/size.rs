@@ -10,9 +10,9 @@ use crate::storage::{Bounds, Column, Columns, StorageError, keys};
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub};
 
-/// The indexes publish their sizes after at most this many changes. Publishing after every
-/// overwrite would copy too much memory. Readers get the unpublished changes from the log, which
-/// takes about 0.1 ms.
+/// The count index and the history index publish their sizes after at most this many changes.
+/// Publishing after every overwrite would copy too much memory. Readers get the unpublished changes
+/// from the log, which takes about 0.1 ms.
 pub(super) const MAX_UNPUBLISHED_CHANGES: usize = if cfg!(test) { 5 } else { 256 };
 
 /// A count of keys or old versions, and their total bytes. Both numbers can be negative if the
@@ -75,7 +75,7 @@ impl Sum for Size {
     }
 }
 
-/// The size of a pair before and after a change. A key that does not exist has size zero.
+/// The size of a key-value pair before and after a change. A key that does not exist has size zero.
 #[derive(Clone, Copy)]
 pub(super) struct SizeChange<'a> {
     pub(super) at: Revision,

@@ -41,15 +41,16 @@ pub struct Staged<'a> {
     /// The revision of the next change.
     next: Revision,
     compacted_revision: i64,
-    /// The command's events. `None` once a sweep has begun; watchers then read them from the log.
+    /// The command's events. `None` once a sweep has begun: watchers then read the events from the
+    /// log.
     events: Option<Vec<Event>>,
-    /// Remembers the key last read from the engine, because a transaction usually changes the key
-    /// that it has just compared. The key cache does not help if the key does not exist yet.
+    /// Remembers the key last read from RocksDB, because a transaction usually changes the key that
+    /// it has just compared. The key cache does not help if the key does not exist yet.
     last_loaded: Cell<Option<(Vec<u8>, KeyState)>>,
     is_finished: bool,
 }
 
-/// A pair that a command has replaced or deleted.
+/// A key-value pair that a command has replaced or deleted.
 #[derive(Clone, Debug)]
 pub struct Previous {
     pub key: Bytes,
@@ -108,7 +109,7 @@ impl<'a> Staged<'a> {
         Ok(Unread::new(snapshot, stored.collect::<Result<_, _>>()?))
     }
 
-    /// Writes a pair and returns the one that it replaces.
+    /// Puts a key. Returns the previous key-value pair, if the key existed.
     pub fn put(
         &mut self,
         key: Bytes,
@@ -214,8 +215,8 @@ impl<'a> Staged<'a> {
         let at = self.take_revision();
         let is_tombstone = kv.version == 0;
         let is_large = !is_tombstone && kv.value.len() >= self.shared.engine.large_value_bytes();
-        // WAT-19: a key created in this revision has no prev_kv, even if the revision
-        // deleted it first.
+        // WAT-19: a put that creates a key has no `prev_kv`, even if the same revision deleted the
+        // key first.
         let prev = state.stored_before(at.main).map(Bytes::as_ref);
         let prev = prev.filter(|_| kv.create_revision != at.main);
         let lacks_prev = prev.is_some_and(record::is_stub) && !self.shared.is_previous_wanted();
@@ -299,8 +300,8 @@ impl Drop for Staged<'_> {
 }
 
 impl Reads for Staged<'_> {
-    /// A request with a revision does not see this command's changes (TXN-15). Such a request is
-    /// answered from the engine, so the caller must first commit all earlier commands.
+    /// A request for a specific revision does not see this command's changes (TXN-15). Such a
+    /// request is answered from RocksDB, so the caller must first commit all earlier commands.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError> {
         let revision = self.revision();
         if request.revision > 0 {

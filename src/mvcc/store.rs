@@ -27,7 +27,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the key space in an engine. If the engine is empty, creates one at revision 1 (REV-1).
+    /// Opens the key space in an engine. If the engine is empty, creates a key space at revision 1
+    /// (REV-1).
     pub fn open(engine: Arc<Engine>) -> Result<(Store, Writer), StorageError> {
         create_if_empty(&engine)?;
         let write = |batch| engine.write(batch);

@@ -45,7 +45,7 @@ pub(super) struct Sweep {
 pub(super) enum SweptKeys {
     /// All committed keys in `first..=last`.
     Range { first: Bytes, last: Bytes },
-    /// Individual keys. Used when other keys between them must not be deleted.
+    /// Individual keys. Used when a range would also cover keys that must not be deleted.
     Set(BTreeSet<Bytes>),
 }
 
@@ -64,8 +64,8 @@ impl ChangedKeys {
         }
     }
 
-    /// Whether a key of `range` was changed. This gives a false positive if `range` contained no
-    /// keys but overlaps a swept range.
+    /// Whether a key of `range` was changed. The result is also true if `range` overlaps a swept
+    /// range but contained none of the deleted keys.
     pub fn overlaps(&self, range: &KeyRange<'_>) -> bool {
         self.parts.iter().any(|part| match &**part {
             SweptKeys::Range { first, last } => {

@@ -1,8 +1,8 @@
 //! Answers queries for the size of a prefix and of its children.
 //!
 //! Live sizes come from [`counts`](super::counts), and old versions from
-//! [`history_sizes`](super::history_sizes). Both indexes may be a few changes behind the snapshot.
-//! The missing changes are read from the log.
+//! [`history_sizes`](super::history_sizes). Both indexes may be a few changes behind the RocksDB
+//! snapshot that a query reads. The missing changes are read from the log.
 
 use super::range::{DisjointRanges, KeyRange, prefix_range};
 use super::record::current_row;
@@ -38,8 +38,8 @@ impl UsageReader<'_> {
             let committed = shared.load();
             let snapshot = committed.generation.snapshot_with_log();
             drop(no_sweep);
-            // Retry if a compaction has begun. It publishes its revision before it removes any
-            // rows.
+            // Retry if a compaction has begun, because the snapshot may lack rows that the indexes
+            // refer to. A compaction publishes its revision before it removes any rows.
             if shared.load().compacted_revision != committed.compacted_revision {
                 continue;
             }
@@ -174,8 +174,8 @@ impl UsageReader<'_> {
     }
 }
 
-/// Returns the first row key `>= start`. Does not seek if the iterator is already at that row,
-/// because a seek would step over RocksDB's tombstones before that row a second time.
+/// Returns the first row key `>= start`. Does not seek if the iterator is already there, because
+/// the seek would have to skip the same RocksDB tombstones again.
 fn advance<'r>(
     rows: &'r mut Rows<'_>,
     start: &[u8],

@@ -17,8 +17,8 @@ const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// Turns stubs into whole records.
 ///
-/// A missing record is reported as corruption. A reader without a snapshot must expect
-/// that error, because the value can be replaced and compacted while it reads.
+/// A missing record is reported as corruption. A reader without a snapshot can get that error from
+/// a healthy store, because the value can be replaced and compacted during the read.
 #[derive(Clone, Copy)]
 pub(super) struct Values<'a> {
     pub(super) columns: Columns<'a>,

@@ -1,5 +1,5 @@
-//! Reads of one pinned state. This is where a request is routed to the current revision or
-//! to the history.
+//! Reads from one RocksDB snapshot. A view decides whether a request is served from the current
+//! revision or from the history.
 
 mod changed;
 mod versions;
@@ -28,8 +28,8 @@ pub trait Reads {
     /// Answers a range request. A revision of 0 or less means this state's own revision.
     fn range(&self, request: &RangeRequest) -> Result<RangeResult, ReadError>;
 
-    /// Visits the live pairs of a range in key order until `visit` returns `Break`. Large values
-    /// may be left out unless `needs_values` is true.
+    /// Visits the live key-value pairs of a range in key order until `visit` returns `Break`. Large
+    /// values may be left out unless `needs_values` is true.
     fn scan(
         &self,
         key: &[u8],
@@ -47,8 +47,8 @@ pub trait Reads {
 /// The state at one moment. A view keeps RocksDB from removing replaced rows, so it should
 /// not outlive its request.
 ///
-/// A compaction never makes reads of the pinned revision fail (CMP-10). A caller that must stop
-/// once that revision is compacted (RST-9) checks
+/// Reads at the view's own revision succeed even after a later compaction (CMP-10). A caller that
+/// must stop once that revision is compacted (RST-9) checks
 /// [`Store::compacted_revision`](super::Store::compacted_revision).
 pub struct View {
     shared: Arc<Shared>,
@@ -102,8 +102,9 @@ impl View {
         Ok((result, Unread::new(self.snapshot, stored)))
     }
 
-    /// The error that these puts of distinct keys would get from a quota in this state. Also
-    /// returns `None` if the view was taken during a commit, when the quotas' usage is out of date.
+    /// Returns the quota error that these puts would cause, if any. Their keys must be distinct. If
+    /// the view was taken during a commit, the quotas' usage is out of date, and the result is
+    /// `None`.
     pub fn exceeded_quota(&self, puts: &[&PutRequest]) -> Result<Option<QuotaError>, ReadError> {
         if self.committed.revision != self.revision {
             return Ok(None);

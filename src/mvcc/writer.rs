@@ -121,7 +121,7 @@ impl Writer {
         self.compacted_revision
     }
 
-    /// Index and term of the last commit; zeros on a new store.
+    /// The raft index and term of the last commit; zeros on a new store.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
     }
@@ -202,8 +202,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Saves the history index. Call this before a flush, so that a start from the flushed state
-    /// need not replay the log for that index.
+    /// Saves the history index. Call this before a flush, so that a restart from the flushed state
+    /// can load the index without replaying the log.
     pub fn prepare_flush(&mut self) -> Result<(), StorageError> {
         let write = |batch| self.shared.engine.write(batch);
         self.history

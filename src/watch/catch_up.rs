@@ -1,13 +1,15 @@
 //! The catch-up thread, which delivers past events to watchers that are behind.
 //!
-//! It works in *turns*. A turn claims a group of queued watchers whose next revisions are close
-//! together. It reads history once for the group, from the ring or else the store, and queues each
-//! watcher's events in responses of whole revisions (WAT-25). Afterwards the watchers are at the
-//! same revision, so groups merge as they advance. Ten thousand watchers that resume at different
-//! revisions after a restart need only a few passes over the history.
+//! It works in *turns*. A turn claims a group of waiting watchers whose next revisions are close
+//! together. It reads history once for the group, from the ring (recent revisions in memory) or
+//! else from the store. Each watcher's events are queued in responses of whole revisions (WAT-25).
+//! A turn leaves its watchers at the same revision, so later turns can serve them together. Ten
+//! thousand watchers that resume at different revisions after a restart need only a few passes over
+//! the history.
 //!
-//! Every second turn serves the watchers that are nearly synced. The other turns sweep through the
-//! watchers, starting with the one furthest behind. So neither kind of watcher starves the other.
+//! Every second turn serves the watchers that are nearly synced. The other turns cycle through all
+//! waiting watchers, starting with the one furthest behind. So neither kind of watcher starves the
+//! other.
 //!
 //! A watcher becomes synced under the hub's lock, once it has every published revision. With a busy
 //! writer a watcher might never reach that point, so the last few revisions are read from the ring
@@ -44,7 +46,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 /// Otherwise one queued event could keep a whole page in memory.
 const COPIED_BELOW_BYTES: usize = PAGE_BYTES / 4;
 
-/// Limits on the revisions and events routed while the hub's lock is held (about 0.1 ms of work).
+/// Limits on the revisions and events that `route_remaining` handles under the hub's lock (about
+/// 0.1 ms of work).
 const JOIN_REVISIONS: i64 = 32;
 const JOIN_EVENTS: usize = 512;
 
@@ -60,11 +63,11 @@ pub(super) fn run(shared: &HubShared) {
 #[derive(Default)]
 pub struct CatchUpScheduler {
     turns: u64,
-    /// The revision at which the sweep continues.
+    /// The revision at which the current cycle through the waiting watchers continues.
     position: i64,
-    /// The revision at which this sweep ends. The next sweep starts with the watcher furthest
-    /// behind. `end` is fixed when a sweep begins, because new writes and slow readers could
-    /// otherwise keep the sweep going forever.
+    /// The revision at which this cycle ends. The next cycle starts with the watcher furthest
+    /// behind. `end` is fixed when a cycle begins, because new writes and slow readers could
+    /// otherwise keep the cycle going forever.
     end: i64,
 }
 
@@ -78,7 +81,8 @@ impl CatchUpScheduler {
         true
     }
 
-    /// Moves the sweep past the next queued watcher, and returns that watcher's next revision.
+    /// Moves `position` past the next waiting watcher, and returns the revision that this watcher
+    /// needs next.
     fn advance(&mut self, state: &HubState) -> Option<i64> {
         let mut from = state.queued_from(self.position)?;
         if !(self.position..self.end).contains(&from) {
@@ -188,7 +192,8 @@ impl CatchUpGroup {
         self.settle(shared);
     }
 
-    /// Reads one page and routes its events. Returns its size, or `None` at the end of history.
+    /// Reads one page, and adds its events to the matching watchers' responses. Returns the page's
+    /// size, or `None` at the end of history.
     fn read_page(
         &mut self,
         shared: &HubShared,
@@ -235,7 +240,8 @@ impl CatchUpGroup {
         Ok((self.reached > before).then_some(bytes))
     }
 
-    /// Routes a revision and queues the responses that are then full. Returns the revision's size.
+    /// Calls `route` for a revision, then queues each response that has become full. Returns the
+    /// revision's size.
     fn route_and_flush(
         &mut self,
         shared: &HubShared,
@@ -307,7 +313,9 @@ impl CatchUpGroup {
         }
     }
 
-    /// Routes the remaining published revisions under the hub's lock, if they are few and small.
+    /// Adds the remaining published revisions to the responses, so that the watchers can become
+    /// synced. This runs under the hub's lock, so it does nothing if too many revisions or events
+    /// remain.
     fn route_remaining(&mut self, shared: &HubShared, state: &HubState) {
         if state.published - self.reached >= JOIN_REVISIONS {
             return;
@@ -370,8 +378,8 @@ impl ClaimedWatcher {
         }
     }
 
-    /// Queues the collected events as one response. If the queue is full, parks the watcher and
-    /// drops the events, which are read again later.
+    /// Queues the collected events as one response. If the queue is full, drops the events and
+    /// parks the watcher. The events are read again once the queue has room.
     fn flush(&mut self, state: &mut HubState, current: i64) {
         let response = std::mem::take(&mut self.response);
         let count = response.events.len() as u64;
@@ -384,8 +392,8 @@ impl ClaimedWatcher {
         };
         if watcher.offer_events(response.events, current) {
             self.claim.next = response.last + 1;
-            // Update the watcher's position now, because the watcher may be suspended at any time,
-            // which ends the claim.
+            // Update `watcher.next` at once. If the watcher is suspended, the claim ends, and the
+            // watcher later resumes from that revision.
             watcher.next = self.claim.next;
             metrics::DEBUGGING_MVCC_EVENTS_TOTAL.inc_by(count);
         } else {

@@ -7,8 +7,8 @@ use crate::mvcc::{EventsPage, EventsRequest, ReadError, Store};
 
 /// Read access to a store's revisions. Tests use a scripted implementation.
 pub trait History: Send + Sync + 'static {
-    /// The last committed revision. May be ahead of the published one. Called
-    /// under the hub's lock: must not block.
+    /// The last committed revision. It may be ahead of the last revision published to the hub.
+    /// Called under the hub's lock: must not block.
     fn revision(&self) -> i64;
 
     /// The compacted revision, or a value below every revision if there was no compaction. Called

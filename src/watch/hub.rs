@@ -33,8 +33,8 @@ pub struct HubSettings {
 
 impl Default for HubSettings {
     /// A queue holds about 50 ms of writes at full rate. A reader that lags further is better
-    /// served by the larger responses of the catch-up thread. The ring is several times as large,
-    /// so such a reader needs no reads from the store.
+    /// served by the larger responses of the catch-up thread. The ring is several times as large as
+    /// a queue, so such a reader can usually catch up from memory.
     fn default() -> HubSettings {
         HubSettings {
             queue_responses: 1024,
@@ -109,7 +109,8 @@ impl Hub {
         }
     }
 
-    /// Counts one tick, and cancels the watchers suspended for more than `max_ticks` ticks.
+    /// Advances the timer of each suspended watcher by one tick. Cancels the watchers that have
+    /// been suspended for more than `max_ticks` ticks.
     pub fn tick_suspended(&self, max_ticks: u32) {
         let mut from = Some(0);
         while let Some(slot) = from {

@@ -85,8 +85,8 @@ pub enum Body {
         /// Whether a large response may be split into fragments.
         fragment: bool,
     },
-    /// The user lacks permission for the watched keys. The string is the reason for the client.
-    /// This response either cancels an existing watcher or is sent instead of `Created`.
+    /// The user lacks permission for the watched keys. The string is the reason that is sent to the
+    /// client. This response either cancels an existing watcher or is sent instead of `Created`.
     Denied(Arc<str>),
     /// Confirms the client's cancel request.
     Canceled,

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! A *synced* watcher gets each revision as soon as it is published. A watcher that is *behind* is
-//! served by the catch-up thread, from the ring or the store. In both states:
+//! served by the catch-up thread, from the *ring* (recent revisions in memory) or from the store.
+//! In both states:
 //!
 //! - Events arrive in order, without gaps or duplicates.
 //! - A revision is never split across responses.

@@ -91,9 +91,9 @@ impl ResponseQueue {
     }
 
     /// Queues a response, or drops it and returns false if the queue is full. If a progress
-    /// response is dropped, the client asks again (WAT-41). For dropped events, the caller must
-    /// park the watcher before it releases the hub's lock. Unparking takes that lock, so the wakeup
-    /// cannot be lost.
+    /// response is dropped, the client asks again (WAT-41). If events are dropped, the caller must
+    /// park the watcher while still holding the hub's lock. Unparking needs the same lock, so it
+    /// cannot run too early and miss the watcher.
     pub(super) fn offer(&self, response: Response) -> bool {
         let mut queue = self.queue.lock();
         let fits = response.is_control() || self.has_room(&queue, 1);

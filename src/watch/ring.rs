@@ -1,8 +1,9 @@
 //! An in-memory buffer of the latest revisions.
 //!
 //! Most watchers fall only slightly behind, and the ring lets them catch up without reading the
-//! store. It also supplies the last few revisions under the hub's lock, where I/O is not allowed.
-//! The ring is either empty or contains consecutive revisions up to the published one.
+//! store. A watcher must get its last few missing revisions under the hub's lock, where I/O is not
+//! allowed, so these always come from the ring. The ring is either empty or contains consecutive
+//! revisions up to the published one.
 
 use std::collections::VecDeque;
 use std::mem::size_of;
@@ -54,8 +55,7 @@ impl Ring {
     }
 
     /// Returns up to `max_revisions` revisions, starting at `from`. With `needs_prev`, stops before
-    /// a revision that lacks previous values. Returns `None` if not even the first revision can be
-    /// returned.
+    /// a revision that lacks previous values. Returns `None` instead of an empty page.
     pub(super) fn page(
         &self,
         from: i64,

@@ -16,7 +16,7 @@ pub(super) const WATCHERS_PER_LOCK: usize = 512;
 pub(super) struct HubShared {
     pub(super) history: Box<dyn History>,
     pub(super) state: Mutex<HubState>,
-    /// Wakes the catch-up thread when a watcher is queued or the thread must stop.
+    /// Wakes the catch-up thread when a watcher needs to catch up, or when the thread must stop.
     work: Condvar,
     is_stopping: AtomicBool,
 }
@@ -32,7 +32,7 @@ impl HubShared {
         }
     }
 
-    /// Changes the state, and wakes the catch-up thread if a watcher is then queued.
+    /// Changes the state, and wakes the catch-up thread if any watcher is waiting for it.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
@@ -42,7 +42,7 @@ impl HubShared {
         result
     }
 
-    /// Sleeps until a watcher is queued. Returns false if the thread must stop.
+    /// Sleeps until a watcher needs to catch up. Returns false if the thread must stop.
     pub(super) fn wait_for_work(&self) -> bool {
         let is_idle = |state: &mut HubState| !state.has_queued() && !self.is_stopping();
         self.work.wait_while(&mut self.state.lock(), is_idle);

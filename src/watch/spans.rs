@@ -3,7 +3,7 @@
 //! It is a treap ordered by start and end. Each node knows the greatest end in its subtree, so a
 //! search skips subtrees that end before the key. Equal intervals share a node. An insertion or
 //! removal costs O(log n), and a search costs O(log n) per distinct interval found. Priorities are
-//! random, so a client cannot choose ranges that make the tree, and the recursion, deep.
+//! random, so a client cannot choose ranges that unbalance the tree and cause deep recursion.
 
 use std::collections::BTreeSet;
 use std::mem;

@@ -16,11 +16,12 @@
 //!
 //! # Invariants
 //!
-//! - For a synced watcher, every matching event up to the published revision has been queued.
-//!   Progress goes through the same queue, so it may report that revision.
+//! - For a synced watcher, every matching event up to the published revision has been queued. A
+//!   progress response is queued behind those events, so it can safely report the published
+//!   revision.
 //! - For a watcher that is behind, exactly the matching events below `next` have been queued.
-//! - `next` of a queued or parked watcher is at most the published revision. That revision may
-//!   advance while a watcher is `Reading`, so `resume_at` compares it with `next` again.
+//! - For a `Queued` or `Parked` watcher, `next` is at most the published revision. The published
+//!   revision may advance while a watcher is `Reading`, so `resume_at` compares the two again.
 //! - Responses are queued only under the hub's lock. So a watcher gets nothing before its `Created`
 //!   response or after its `Canceled` response.
 
@@ -231,9 +232,9 @@ impl HubState {
         }
     }
 
-    /// Sends progress to `progress_notify` watchers that had no events since the last tick
-    /// (WAT-37). Visits at most `max_watchers`, starting at id `from`, and returns the id at which
-    /// to continue.
+    /// Sends progress to each watcher that has `progress_notify` set and got no events since the
+    /// last tick (WAT-37). Visits at most `max_watchers` watchers, starting at id `from`, and
+    /// returns the id at which to continue.
     pub(super) fn tick(&mut self, number: u64, from: i64, max_watchers: usize) -> Option<i64> {
         let stream = self.streams.get(&number)?;
         let mut rest = stream.notified.range(from..);
@@ -373,10 +374,10 @@ impl HubState {
         }
     }
 
-    /// Skips the unpublished revisions before `revision`. This happens after a snapshot was
-    /// installed, or when a revision is too large to publish. A watcher falls behind if
-    /// `is_affected` returns true for its range. The others stay synced, so a compaction cannot
-    /// cancel them.
+    /// Advances `published` to `revision - 1` without delivering any events. This happens after a
+    /// snapshot was installed, or when a revision is too large to publish. A watcher falls behind
+    /// if `is_affected` returns true for its range. The other watchers stay synced, so they are not
+    /// cancelled if the skipped revisions are compacted.
     fn skip_to(&mut self, revision: i64, is_affected: impl Fn(&KeyRange<'_>) -> bool) {
         for slot in 0..self.watchers.capacity() {
             let Some(watcher) = self.watchers.get(slot) else {
@@ -452,7 +453,7 @@ impl HubState {
 }
 
 impl StreamWatchers {
-    /// Chooses the id of a new watcher. A failure consumes no id (WAT-3, WAT-4).
+    /// Chooses the id of a new watcher. A refused request does not use up an id (WAT-3, WAT-4).
     fn choose_id(&mut self, wanted: i64) -> Result<i64, CreateError> {
         if wanted != 0 {
             let is_free = !self.slots.contains_key(&wanted);

@@ -62,8 +62,8 @@ impl StreamHandle {
     }
 
     /// Waits until the queue can take the response to another request. Call this before reading
-    /// each request, or a client that never reads could queue unlimited responses. Only one task
-    /// may wait at a time.
+    /// each request. Otherwise a client that never reads could queue unlimited responses. Only one
+    /// task may wait at a time.
     pub async fn room(&self) {
         poll_fn(|context| self.queue.poll_room(context)).await;
     }

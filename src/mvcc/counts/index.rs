@@ -46,8 +46,8 @@ impl CountIndex {
         }
     }
 
-    /// Loads the saved index and replays the log up to the engine's `revision`. If that is
-    /// not possible, counts every key.
+    /// Loads the saved index and replays the log up to `revision`, the store's current revision. If
+    /// that is not possible, counts every key.
     pub(in crate::mvcc) fn open(
         generation: &Generation,
         revision: i64,
@@ -83,8 +83,8 @@ impl CountIndex {
         Ok(is_whole && is_sound)
     }
 
-    /// Adds a change to the counts. The change must be written to the engine before the next call
-    /// to [`CountIndex::advance`]. Returns false if a count has become negative.
+    /// Adds a change to the counts. The change must be written to RocksDB before the next call to
+    /// [`CountIndex::advance`]. Returns false if a count has become negative.
     #[must_use]
     pub(in crate::mvcc) fn add(&mut self, change: SizeChange<'_>) -> bool {
         self.log_bytes_since_save += change.row_bytes;
@@ -108,8 +108,8 @@ impl CountIndex {
     }
 
     fn adjust(&mut self, at: Position, growth: Size) -> bool {
-        // Force the next `advance` to update the byte sizes. They may lag behind overwrites, but
-        // not behind a creation or a deletion.
+        // Force the next `advance` to update the byte sizes. Only overwrites may be missing from
+        // the published sizes, never a creation or a deletion.
         self.unpublished_changes = MAX_UNPUBLISHED_CHANGES;
         let keys = self.counts.adjust(at, growth);
         if !(MIN_BLOCK_KEYS..=MAX_BLOCK_KEYS).contains(&keys) {
@@ -119,7 +119,7 @@ impl CountIndex {
         keys >= 0
     }
 
-    /// Applies the deferred growth.
+    /// Adds the size changes in `deferred` to the counts, which makes their byte sizes exact.
     pub(in crate::mvcc) fn update_bytes(&mut self) {
         for (at, growth) in std::mem::take(&mut self.deferred).blocks {
             self.counts.adjust(at, growth);
@@ -128,7 +128,7 @@ impl CountIndex {
         self.unpublished_changes = 0;
     }
 
-    /// Moves the index to `revision` and rebalances its blocks. The engine must be at that
+    /// Moves the index to `revision` and rebalances its blocks. The data in RocksDB must be at that
     /// revision.
     pub(in crate::mvcc) fn advance(
         &mut self,
@@ -200,7 +200,7 @@ impl CountIndex {
         let groups = Arc::make_mut(&mut self.counts.groups);
         let removed = groups.remove(group);
         let blocks = groups[group - 1].blocks().chain(removed.blocks()).collect();
-        // The small block now has a neighbour, so queue it for another merge attempt.
+        // Joining the groups gives the small block a neighbour, so try again to merge it.
         self.unbalanced.extend(removed.fences.iter().cloned());
         groups.splice(group - 1..group, Group::many(blocks));
     }

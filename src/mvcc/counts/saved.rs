@@ -15,9 +15,10 @@ use std::sync::Arc;
 const HEAD_ROW: &[u8] = b"sizes";
 /// The key of a group's row is this prefix and the group's first fence.
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
-/// Earlier releases saved counts without byte sizes under this prefix. Our rows use different keys,
-/// because a member running such a release may receive this state in a snapshot. That member then
-/// finds no rows under the old prefix, and counts the keys again.
+/// Earlier releases saved counts without byte sizes under this prefix. This release must use
+/// another prefix, because a member that runs an earlier release may receive these rows in a
+/// snapshot, and would misread them. Instead, that member finds no saved counts, and counts the
+/// keys again.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.

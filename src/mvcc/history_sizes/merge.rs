@@ -6,8 +6,9 @@
 //! level 0   [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ]
 //! ```
 //!
-//! A query reads only the top segment of each stack. The parts of a merged segment stay on disk,
-//! and take its place once a compaction reaches it. So a compaction never rewrites a segment.
+//! For each span of revisions, a query reads only the segment at the highest level. The parts of a
+//! merged segment stay on disk, and replace it once its first revision is compacted. So a
+//! compaction never rewrites a segment.
 
 use super::segment::{self, HistorySegment, PageCursor, SegmentBuilder};
 use crate::mvcc::size::Size;
@@ -20,8 +21,8 @@ const PARTS: usize = if cfg!(test) { 2 } else { 8 };
 /// A merge in progress. It runs in short steps on the apply thread.
 pub(super) struct SegmentMerge {
     builder: SegmentBuilder,
-    /// A cursor for each part that has keys left, and the part's position. Sorted by key, in
-    /// descending order.
+    /// For each part that has keys left: its cursor, and its index in `parts()`. Sorted by the
+    /// cursors' keys, in descending order.
     cursors: Vec<(PageCursor, usize)>,
 }
 

@@ -1,5 +1,5 @@
-//! A segment covers a span of revisions. It holds the sizes of the versions that became history in
-//! that span, sorted by key.
+//! A segment covers a span of revisions. It holds the sizes of the versions that were overwritten
+//! or deleted in that span, sorted by key.
 //!
 //! A segment's rows are in `Meta` and never change. Its id is the (main, sub) pair of a change in
 //! its last revision.
@@ -11,9 +11,9 @@
 //! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
 //!
 //! Numbers in a page are varints. A size is two numbers: a version count and a byte count. The
-//! `versions` row is read only while the segment is partly compacted. A sweep's segment covers a
-//! single revision, so it does not need that row. Neither does a merged segment, whose parts are read
-//! instead.
+//! `versions` row is read only while the segment is partly compacted. A sweep's segment has no such
+//! row: it covers a single revision, so it is never partly compacted. A merged segment has none
+//! either, because its parts replace it when it is partly compacted.
 
 use super::tail::OldVersion;
 use crate::mvcc::range::DisjointRanges;
@@ -215,7 +215,7 @@ impl PageCursor {
         Ok(true)
     }
 
-    /// Moves to the start of the first page that has a key `>= key`. Returns false if there is none.
+    /// Moves to the start of the first page with a key `>= key`. Returns false if there is none.
     fn load_page(
         &mut self,
         key: &[u8],

@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = if cfg!(test) { 50 } else { 16 << 10 };
 
 #[derive(Clone, Copy)]
 pub(super) struct OldVersion<'a> {
-    /// The revision at which this version became history.
+    /// The revision that overwrote or deleted this version. For a tombstone, its own revision.
     pub(super) revision: i64,
     pub(super) bytes: u32,
     pub(super) key: &'a [u8],

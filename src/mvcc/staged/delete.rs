@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 const CHUNK_KEYS: usize = if cfg!(test) { 3 } else { 1024 };
 
 impl Staged<'_> {
-    /// Deletes the live keys of a range in one revision (DEL-3, DEL-7). Visits the pairs
-    /// in key order and returns their number.
+    /// Deletes the live keys of a range in one revision (DEL-3, DEL-7). Passes each deleted
+    /// key-value pair to `visit`, in key order. Returns the number of deleted keys.
     pub fn delete_range(
         &mut self,
         key: &[u8],
@@ -61,8 +61,8 @@ impl Staged<'_> {
         let (Some(first), Some(last)) = (doomed.first().cloned(), doomed.last().cloned()) else {
             return Ok(());
         };
-        // The keys of a lease are usually neighbours. Scan their range, and switch to look-ups once
-        // the scan has skipped more keys than it has deleted.
+        // The set holds the keys of a lease, which are usually adjacent. So scan their range, and
+        // switch to single look-ups once the scan has skipped more keys than it has deleted.
         let mut sweep = SweepBuilder::new(&self.shared.engine);
         let (mut from, end) = (first.to_vec(), keys::successor(&last));
         let (mut deleted, mut others) = (0_u64, 0);

@@ -23,8 +23,8 @@ pub(super) struct StagedSource<'a> {
     staged: Peekable<btree_map::Range<'a, Bytes, KeyState>>,
     /// The end of the source's range.
     upper_bound: Option<Vec<u8>>,
-    /// These two flags say which iterators are on the key last returned, and must advance next. If
-    /// both are on that key, the staged state takes precedence.
+    /// These two flags say which iterators point to the key last returned. The next call advances
+    /// those iterators. If both point to that key, the staged state takes precedence.
     is_on_stored: bool,
     is_on_staged: bool,
 }

@@ -118,7 +118,7 @@ fn read_until(store: &Store, is_done: &AtomicBool) {
     assert!(round > 0);
 }
 
-/// A get and a view could disagree, because a view reads the engine and a get reads the key cache.
+/// A get and a view could disagree, because a view reads RocksDB and a get reads the key cache.
 #[test]
 fn a_get_is_never_older_than_an_earlier_view() {
     let mut fixture = Fixture::new();
@@ -221,7 +221,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
     };
     write_revision(&mut target, 2);
     target.commit();
-    // This view must keep its state across all installs.
+    // This view must show the same state after every snapshot has been installed.
     let view = target.store.view().unwrap();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {

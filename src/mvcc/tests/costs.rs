@@ -106,7 +106,7 @@ fn an_old_revision_of_many_hot_keys() {
     assert_touches_at_most(1000, || assert_eq!(versions_at(&fixture, 101), [1; 100]));
 }
 
-/// Visits all changes twice, as a snapshot does, and checks their revisions.
+/// Visits all changes twice, as the export to a snapshot file does, and checks their revisions.
 fn visit_twice(fixture: &Fixture, expected: impl Iterator<Item = i64> + Clone) {
     let changes = fixture.store.changes().unwrap();
     for mut expected in [expected.clone(), expected] {
@@ -215,7 +215,7 @@ fn a_compaction_starts_where_the_last_one_ended() {
 fn sizes_are_updated_and_queried_without_a_scan() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 1000, 1);
-    // Tracking sizes adds no reads to the one look-up per key that a put needs anyway.
+    // A put needs one look-up per key. Tracking sizes must not add any reads.
     assert_touches_at_most(20, || fill(&mut fixture, "a", 20, 3));
     fixture.delete("a/05", "a0");
     let store = fixture.store.clone();

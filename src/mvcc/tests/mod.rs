@@ -1,6 +1,6 @@
 //! Tests of the key space as a whole.
 //!
-//! [`random`] runs random histories against [`model`], a plain map of histories; [`vectors`] holds
+//! [`random`] runs random histories against [`model`], a simple in-memory store; [`vectors`] holds
 //! fixed cases; [`recorded`] compares hashes with those recorded from etcd; [`concurrent`] reads
 //! while a writer writes; [`corrupt`] breaks rows; [`costs`] counts the rows that are read.
 

@@ -1,5 +1,5 @@
-//! The key space as a plain map of histories, written for clarity and not for speed.
-//! It follows the statements in behaviour.md.
+//! A model of the key space: a plain map from each key to its history. It is written for clarity
+//! and not for speed. It follows the statements in behaviour.md.
 
 use crate::mvcc::{EventKind, KeyRange, RangeResult, ReadError};
 use crate::proto::client::mvccpb::{Event, event::EventType};

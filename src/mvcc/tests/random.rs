@@ -157,7 +157,7 @@ struct Pair {
     is_previous_wanted: bool,
     fixture: Option<Fixture>,
     model: Model,
-    /// The model as of the last commit, which readers see.
+    /// The model as of the last commit. Readers must see this state.
     committed: Model,
     /// The model as of each commit, keyed by applied index.
     commits: BTreeMap<u64, Model>,
@@ -439,7 +439,7 @@ impl Pair {
         }
     }
 
-    /// Each view must still show the state that it pinned.
+    /// Each view must still show the state from when it was created.
     fn check_views(&mut self) {
         let compacted = self.committed.compacted_revision;
         for (view, model) in self.views.drain(..) {

@@ -1,4 +1,4 @@
-//! Fixed cases that the scripts cannot check through the API. The ids refer to behaviour.md.
+//! Fixed cases that the test scripts cannot check through the API. The ids refer to behaviour.md.
 
 use super::{Fixture, all_at, list, put};
 use crate::mvcc::{Event, EventKind, EventsRequest, ReadError, Reads};
@@ -216,7 +216,7 @@ fn a_hundred_thousand_keys_are_deleted_in_one_revision() {
     assert_eq!(page.revisions[0].events.len() as i64, KEYS);
 }
 
-/// Cached counts of an old revision stay correct for later pages and other revisions while
+/// Lists at old revisions reuse cached counts. Every page must report the right count, even while
 /// keys are created and deleted.
 #[test]
 fn pages_of_past_revisions_count_the_keys_of_that_revision() {

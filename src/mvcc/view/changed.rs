@@ -42,9 +42,8 @@ impl ChangeCandidates {
 }
 
 impl View {
-    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`. If a
-    /// key sorts before the page's `next` field and is not returned, it is the same at both
-    /// revisions.
+    /// Up to `limit` keys of `range` that may differ between the revisions `from` and `to`. All
+    /// other keys of `range` before the page's `next` key are the same at both revisions.
     pub fn change_candidates(
         &self,
         range: &KeyRange<'_>,
@@ -83,7 +82,8 @@ impl View {
         limit: usize,
         page: &mut ChangeCandidates,
     ) -> Result<(), StorageError> {
-        // Without this bound, RocksDB would step over all tombstones of a large deletion.
+        // End the scan where the page ends. Otherwise RocksDB could step over all the tombstones of
+        // a large deletion.
         let next = page.next.clone();
         let end = next.as_deref().map_or(range.end, RangeEnd::Before);
         let range = KeyRange { end, ..*range };

@@ -6,8 +6,8 @@
 //! some ticks.
 //!
 //! A watcher has no owner if it was created while authentication was off and clients could not log
-//! in. When authentication is enabled, its stream is ended, so that the client reconnects and logs
-//! in.
+//! in. When authentication is enabled, such a watcher's stream is ended, so that the client
+//! reconnects and logs in.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub(super) struct Suspension {
 }
 
 impl HubState {
-    /// Suspends or resumes the watchers of `max_watchers` slots, starting at `from`. Returns the
-    /// slot at which to continue, if any.
+    /// Checks the permissions of the watchers in up to `max_watchers` slots, starting at slot
+    /// `from`, and suspends or resumes them. Returns the slot at which to continue, if any.
     pub(in crate::watch) fn review(
         &mut self,
         from: usize,
@@ -50,8 +50,9 @@ impl HubState {
         (until < self.watchers.capacity()).then_some(until)
     }
 
-    /// Counts a tick for `max_watchers` suspended watchers, starting at slot `from`, and cancels
-    /// those suspended for more than `max_ticks`. Returns the slot at which to continue, if any.
+    /// Adds a tick to the timers of up to `max_watchers` suspended watchers, starting at slot
+    /// `from`. Cancels each watcher whose timer exceeds `max_ticks`. Returns the slot at which to
+    /// continue, if any.
     pub(in crate::watch) fn tick_suspended(
         &mut self,
         from: u32,

@@ -22,8 +22,8 @@ const FIRST: i64 = 2;
 
 #[derive(Default)]
 struct Script {
-    /// Element `i` is revision `FIRST + i`. Compaction removes nothing here, so every response can
-    /// be checked against it.
+    /// Element `i` is revision `FIRST + i`. A compaction removes nothing from this list, so every
+    /// response can be checked against the full history.
     log: Vec<RevisionEvents>,
     compacted: i64,
     /// The number of revisions in `log` that are published.
@@ -291,7 +291,8 @@ fn revisions_arrive_whole_filtered_and_with_requested_previous_values() {
 }
 
 /// Past events come first (WAT-25, VEC-6). A watch can start at the compacted revision but not
-/// before it (WAT-30, WAT-34), and that revision has no previous values (WAT-19).
+/// before it (WAT-30, WAT-34). The events of the compacted revision have no previous values
+/// (WAT-19).
 #[test]
 fn the_past_comes_first_and_ends_at_the_compacted_revision() {
     let (script, hub, handle, mut responses) = start(tiny());
@@ -483,7 +484,8 @@ fn a_closed_hub_ends_all_streams() {
 }
 
 /// A revision is stored before it is published. A watcher that catches up in between must not get
-/// that revision yet, or the next progress response would report an older one.
+/// that revision yet. Otherwise the next progress response would report a revision older than the
+/// watcher's last event.
 #[test]
 fn an_unpublished_revision_is_not_read_from_the_store() {
     let script = Scripted::default();
@@ -506,7 +508,7 @@ fn an_unpublished_revision_is_not_read_from_the_store() {
 }
 
 /// After a snapshot is installed, watchers read the missed events from the store, and get no
-/// progress until they are done (WAT-49).
+/// progress responses until they have caught up (WAT-49).
 #[test]
 fn watchers_outlive_a_replaced_store() {
     let (script, hub, handle, mut responses) = start(HubSettings::default());
