@@ -64,7 +64,7 @@ impl Meta {
     }
 }
 
-/// FNV1a with 64 bits.
+/// The 64-bit FNV1a hash.
 fn fnv_1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

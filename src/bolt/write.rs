@@ -1,9 +1,9 @@
 //! Writes a bbolt file sequentially, without seeking.
 //!
-//! Buckets are written one after another, each in key order, so only one page for each
-//! level of the tree is in memory. The meta pages at the start of the file contain its
-//! [`Layout`], which depends on the rest of the file. So a dry run computes the layout first,
-//! from the keys and the lengths of the values.
+//! Buckets are written one after another, each in key order, so only one page for each level of the
+//! tree is in memory. The meta pages come first in the file, but they contain the [`Layout`], which
+//! is known only after all other pages are written. A dry run therefore computes the layout in
+//! advance, from the keys and the lengths of the values.
 
 use super::meta::Meta;
 use super::page::{ELEMENT_LEN, HEAD_LEN, IS_BUCKET, PageKind, head};
@@ -33,8 +33,8 @@ impl Layout {
     }
 }
 
-/// Writes to `F`, which should be buffered, and syncs nothing. After an error the file
-/// is unusable.
+/// Writes a bbolt file to `F`, which should be buffered. It does not sync the file. After an error
+/// the file is unusable.
 pub struct BoltWriter<F> {
     file: F,
     next_page: u64,

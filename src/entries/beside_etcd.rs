@@ -1,6 +1,6 @@
-//! Refuses the transactions that would stop a member that runs etcd, or that etcd and stele would
-//! apply differently. They are refused before they are proposed, and only while a member may be
-//! running etcd.
+//! Refuses transactions that are unsafe in a cluster of both etcd and stele members: they would
+//! crash etcd, or the two programs would apply them differently. The check runs before a
+//! transaction is proposed, and only while some member may be running etcd.
 
 use crate::auth::{Check, no_leases};
 use crate::machine::command::Header;
@@ -26,9 +26,9 @@ pub fn check_beside_etcd(
     }
 }
 
-/// Before 3.7, etcd drops the ranges from a transaction that another member has proposed (etcd
-/// issue 18667). If one of them fails, the transaction fails on stele and succeeds on etcd. So no
-/// range may be able to fail.
+/// Refuses a transaction if one of its range requests could fail. Before 3.7, etcd skips the range
+/// requests in a transaction that another member has proposed (etcd issue 18667). A failing range
+/// would therefore make the transaction fail on stele but succeed on etcd.
 fn check_ranges(
     txn: &TxnRequest,
     header: &Header,
@@ -57,8 +57,9 @@ fn check_ranges(
     Ok(check.txn(txn)?)
 }
 
-/// `deleted` holds the ranges that earlier operations may have deleted. The ranges of both branches
-/// are added to it.
+/// Whether a put with `ignore_value` or `ignore_lease` may find its key already deleted. `deleted`
+/// holds the ranges that earlier operations may have deleted. This call adds the ranges that either
+/// branch of `txn` deletes.
 fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted: &mut Vec<KeyRange<'a>>) -> bool {
     let before = deleted.len();
     if branch_keeps_deleted_key(&txn.success, deleted) {

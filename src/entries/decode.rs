@@ -1,8 +1,9 @@
 //! Reads the command in an entry.
 //!
-//! The result depends on the entry and the options, never on the state. etcd uses some options
-//! when it applies an entry. For an entry that etcd proposed, the decoder puts those options into
-//! the command. An entry that stele proposed already carries the proposer's.
+//! The result depends on the entry and this member's options, never on the state. Options matter
+//! because etcd uses some of them, such as the minimum TTL, when it applies an entry. If etcd
+//! proposed the entry, the decoder puts this member's values into the command. If stele proposed
+//! it, the entry already carries the proposer's values.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -73,7 +74,8 @@ impl EntryDecoder {
             }
         }
         if header.is_etcd_format {
-            // An import by an earlier release has translated this entry, and gave it no context.
+            // An earlier release converted this entry to the first format during an import, but
+            // left its `context` empty.
             return first_format(&entry.data).map(Some);
         }
         let (number, content) = request.ok_or(UnknownCommand::Body)?;
@@ -103,7 +105,7 @@ impl EntryDecoder {
             field::LEASE_GRANT => Body::LeaseGrant(codec::decode(content)?),
             field::LEASE_REVOKE => Body::LeaseRevoke(codec::decode(content)?),
             field::ALARM => Body::Alarm(codec::decode(content)?),
-            // etcd applies a checkpoint in whichever term it arrives.
+            // etcd's checkpoints carry no term, so use the term of the entry.
             field::LEASE_CHECKPOINT => Body::LeaseCheckpoint(LeaseCheckpoints {
                 term,
                 ..LeaseCheckpoints::decode(content)?
@@ -223,11 +225,11 @@ pub fn proposal_id(entry: &Entry) -> Option<u64> {
     prost::encoding::decode_varint(&mut &*id).ok()
 }
 
-/// The encoded key of a header's field 1, a varint.
+/// The protobuf key (field 1, varint) that precedes the id in an encoded header.
 const ID_KEY: u8 = 1 << 3;
 
-/// Whether an entry of etcd may change the list of members or the cluster version. Such an entry
-/// changes no other data.
+/// Whether an entry from etcd's log may change the list of members or the cluster version. Such an
+/// entry changes no other data.
 pub fn is_about_members(entry: &Entry) -> bool {
     const FIELDS: [u32; 3] = [
         field::V2_METHOD,

@@ -39,7 +39,7 @@ pub fn encode(
             &LeaseRevokeRequest { id: expiry.id },
         ),
         Body::Alarm(request) => request_of(&header, field::ALARM, request),
-        // etcd skips the term and the sequence number.
+        // The checkpoints' term and sequence number are stele's own fields, which etcd skips.
         Body::LeaseCheckpoint(request) => request_of(&header, field::LEASE_CHECKPOINT, request),
         Body::AuthChange(request) => {
             let change = request.change.as_ref();
@@ -89,8 +89,9 @@ pub fn encode(
     }
 }
 
-/// Makes the entry that adds a founder. Every founder writes these entries by itself, so they have
-/// the same bytes as those of etcd 3.7.
+/// Makes the entry that adds a founder, one of the cluster's initial members. Each founder writes
+/// these entries to its own log, and the logs must match. The bytes are therefore exactly those
+/// that etcd 3.7 writes.
 pub fn adding_founder(member: &Member) -> Entry {
     let context = serde_json::to_vec(&JsonMember::from(member));
     entry_of(&ConfChange {
@@ -104,7 +105,8 @@ pub fn adding_founder(member: &Member) -> Entry {
 /// Makes an entry that earlier releases of stele can read.
 pub fn in_first_format(header: Header, body: Body) -> Entry {
     let context = Bytes::copy_from_slice(&header.id.to_be_bytes());
-    // These are raft-rs's numbers. It has none for an update, which is a normal entry.
+    // The numbers are raft-rs's values of `ConfChangeType`. raft-rs has no value for an update, so
+    // an update is written as a normal entry.
     let change = match &body {
         Body::MemberChange(change) => match change.kind() {
             Kind::Add | Kind::Promote => Some((0, member_id(change))),
@@ -134,8 +136,9 @@ pub fn in_first_format(header: Header, body: Body) -> Entry {
     Entry { context, ..entry }
 }
 
-/// etcd has no mark for a member's own commands. Where it checks permissions, they run as root,
-/// with an auth revision that is never out of date.
+/// etcd's header cannot mark a command as the member's own. If etcd would check the
+/// permissions for such a command, the header names root as the user, with an auth revision
+/// that is never out of date.
 fn etcd_header(mut header: Header, body: &Body) -> Header {
     let is_checked = is_checked_at_apply(body) || matches!(body, Body::LeaseExpiry(_));
     if std::mem::take(&mut header.is_member) && is_checked {

@@ -1,4 +1,4 @@
-//! Why an entry cannot be read. A member that meets such an entry stops.
+//! Why an entry cannot be read. An unreadable entry stops the member.
 
 use thiserror::Error;
 

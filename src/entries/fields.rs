@@ -3,8 +3,8 @@
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 
-/// The number and content of each length-delimited field. Other fields are skipped, as Go skips a
-/// field with an unexpected wire type.
+/// The number and content of each length-delimited field. Fields of other wire types are skipped,
+/// just as Go's decoder skips a field with an unexpected wire type.
 pub(super) fn delimited(
     mut rest: &[u8],
 ) -> impl Iterator<Item = Result<(u32, &[u8]), DecodeError>> {

@@ -35,9 +35,9 @@ pub(super) mod field {
     pub(in crate::entries) const CLUSTER_VERSION: u32 = 1300;
     pub(in crate::entries) const MEMBER_ATTRIBUTES: u32 = 1301;
     pub(in crate::entries) const DOWNGRADE: u32 = 1302;
-    /// The requests that change nothing: a range, the reads of users and roles, and one for tests.
+    /// The requests that change nothing: a range, the auth reads, and a request for etcd's tests.
     pub(in crate::entries) const READS: [u32; 7] = [3, AUTH_STATUS, 1102, 1106, 1107, 1202, 9900];
-    /// stele's extension, a `stele.Command`. etcd's own numbers end at 9900.
+    /// stele's extension, a `stele.Command`. etcd's highest field number is 9900.
     pub(in crate::entries) const EXTENSION: u32 = 30_000;
 }
 
@@ -100,7 +100,7 @@ pub(super) struct DowngradeInfo {
 pub(super) struct ConfChange {
     #[prost(uint64, tag = "1")]
     pub(super) proposal_id: u64,
-    /// `required` makes prost write a zero too, as etcd does.
+    /// `required` makes prost encode this field even if it is zero, as etcd does.
     #[prost(int32, required, tag = "2")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
@@ -126,6 +126,7 @@ pub(super) struct ChangeContext {
     #[serde(flatten)]
     pub(super) member: JsonMember,
     pub(super) is_promote: bool,
-    /// The proposer's `--max-learners`, if it runs stele. etcd ignores it and uses its own.
+    /// The proposer's `--max-learners`, if it runs stele. etcd ignores this field and uses its own
+    /// `--max-learners`.
     pub(super) stele_max_learners: Option<u32>,
 }

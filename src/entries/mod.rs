@@ -18,7 +18,7 @@
 //!
 //! Earlier releases of stele cannot read etcd's format. While one of them is a member, entries are
 //! in the *first format*: a `stele.Command`, with the proposal's id in the entry's `context`.
-//! Entries in etcd's format have no context, which is how the two are told apart.
+//! Entries in etcd's format have an empty `context`, which tells the two formats apart.
 
 mod beside_etcd;
 mod decode;
@@ -37,12 +37,13 @@ pub use error::EntryError;
 
 use crate::machine::command::Body;
 
-/// The deepest nesting of transactions in an entry. It is the limit of Go's protobuf library, which
-/// decodes 10,000 levels of messages. With default options etcd accepts a depth of 128.
+/// The deepest nesting of transactions in an entry. Go's protobuf library decodes at most 10,000
+/// levels of messages, and each nested transaction takes two levels. With default options etcd
+/// accepts a depth of 128.
 pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
 
-/// Whether the permissions for a command are checked when it is applied. etcd checks the others
-/// before it proposes them, and proposes some of them without a user.
+/// Whether the permissions for a command are checked when it is applied. For all other commands,
+/// etcd checks permissions before proposing, and the entry may not even name a user.
 fn is_checked_at_apply(body: &Body) -> bool {
     matches!(
         body,

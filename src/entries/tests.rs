@@ -1,5 +1,5 @@
-//! Tests of both formats, and of how the machine applies entries that etcd may apply too.
-//! tests/mixed applies the same kinds of entries beside real etcd.
+//! Tests of both entry formats, and of how the machine applies entries when another member may run
+//! etcd. `tests/mixed` covers the same kinds of entries in a cluster with real etcd.
 
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl Fixture {
         self
     }
 
-    /// The entry that this member would propose for itself.
+    /// The entry that this member would propose on its own behalf, not for a client.
     fn entry(&self, body: impl Into<Body>) -> Entry {
         let published = self.machine.published();
         encode(Origin::Member.header(1), body.into(), || {
@@ -335,7 +335,7 @@ fn an_unknown_request_is_an_error_and_a_read_has_no_effect() {
 
 #[test]
 fn a_field_with_a_wrong_wire_type_is_skipped() {
-    // The put's `lease` is a string.
+    // Encode the put's `lease` field as a string instead of an integer.
     let mut request = put().encode_to_vec();
     prost::encoding::string::encode(3, &"x".to_owned(), &mut request);
     let wrap = |number, content: &Vec<u8>| {
@@ -425,7 +425,7 @@ fn only_what_etcd_checks_needs_a_user() {
     let refused = fixture.apply(of_etcd(field::PUT, &put())).unwrap_err();
     assert_eq!(refused, Denied::UserEmpty.into());
     fixture.apply(of_etcd(field::ALARM, &alarm)).unwrap();
-    // The first format keeps its own rule.
+    // In the first format, even a compaction needs a user.
     let entry = in_first_format(Origin::Anybody.header(1), compaction.into());
     assert_eq!(fixture.apply(entry).unwrap_err(), Denied::UserEmpty.into());
 }

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! An entry after the recorded commit index may have been acknowledged, or may exist only on this
-//! member. The import leaves that question to raft. It keeps the vote, and every entry with its
-//! index and term, so that raft continues as it would after a restart of etcd.
+//! member. The import lets raft decide whether such an entry is committed. The import keeps the
+//! vote, and every entry with its index and term, so that raft continues as it would after a
+//! restart of etcd.
 //!
 //! The entries are copied unchanged, because the other members may still run etcd and may later
 //! receive them from this member.
@@ -146,8 +147,9 @@ fn command_of(entry: &Entry, decoder: &EntryDecoder) -> Result<Option<Command>, 
 }
 
 /// How many entries the import applies itself: those up to the last committed membership change.
-/// Consensus can start only if the state lists this member, and the entry that adds it may not be
-/// applied yet. etcd adds even the initial members through log entries.
+/// Consensus can start only if the state lists this member, but etcd may not have applied the entry
+/// that adds this member yet. This can affect any member, because etcd adds even the initial
+/// members through log entries.
 fn applied_in_import(tail: &Tail) -> usize {
     let last_change = tail.entries.iter().rposition(|entry| {
         entry.entry_type != EntryType::EntryNormal && entry.index <= tail.hard_state.commit

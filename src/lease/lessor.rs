@@ -25,14 +25,16 @@ use super::table::{LeaseChange, LeaseTime};
 use crate::metrics;
 
 /// After a restart or a leader change, at most this many leases expire in any second (LEA-31). This
-/// is three quarters of the revocation rate, which leaves capacity for new leases that expire.
+/// is three quarters of the rate at which the leader revokes leases. The last quarter is left for
+/// leases that are granted later.
 const ENDS_PER_SECOND: usize = 750;
 
-/// An expired lease is reported again after this long if it has not been
-/// revoked: its proposal may have been lost.
+/// An expired lease that still exists after this long is reported again, because the proposal to
+/// revoke it may have been lost.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time between two checkpoints of a lease. As in etcd, a lease that expires sooner gets none.
+/// Time between two checkpoints of a lease. As in etcd, a lease that expires within this time gets
+/// no checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// The result of a keep-alive.
@@ -228,7 +230,7 @@ impl Lessor {
         }
     }
 
-    /// Returns a sequence number for a checkpoint that supersedes all earlier ones.
+    /// Returns the next sequence number. A checkpoint with it supersedes all earlier checkpoints.
     pub fn next_sequence(&self) -> u64 {
         self.state.lock().next_sequence()
     }
@@ -257,8 +259,8 @@ impl Lessor {
         }
     }
 
-    /// Waits until an expired lease is revoked, or until the leader changes, which may revive the
-    /// lease (LEA-19).
+    /// Waits until an expired lease is revoked (LEA-19). The wait also ends if the leader changes,
+    /// because a new leader may revive the lease.
     pub async fn revocation(&self, id: i64) {
         let gone = {
             let mut state = self.state.lock();

@@ -10,8 +10,8 @@
 //! | `lease/` id | granted TTL in seconds; with a checkpoint, remaining seconds, term, sequence |
 //! | `attach/` id key | empty |
 //!
-//! Attachments have their own rows, so startup reads only those. etcd rebuilds them by scanning
-//! every key (LEA-10).
+//! Attachments have their own rows, so startup can load them without reading the keys. etcd scans
+//! every key to rebuild its attachments (LEA-10).
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -134,8 +134,8 @@ impl LeaseTable {
         Ok(table)
     }
 
-    /// Adds a lease. The proposer has already raised the TTL to the minimum, because the minimum
-    /// depends on that member's settings (LEA-3).
+    /// Adds a lease. The TTL must already be raised to the minimum (LEA-3). That cannot be done
+    /// here, because the minimum depends on settings that may differ between members.
     pub fn grant(
         &mut self,
         rows: &mut impl MetaRows,

@@ -1,7 +1,7 @@
 //! Compares the snapshot files of a cluster's members.
 //!
 //! All replicated data is compared, in a form that does not depend on the program that wrote it.
-//! Three things are left out, because healthy members differ in them:
+//! Three things are left out, because they can differ between healthy members:
 //!
 //! - The remaining time of a lease. etcd stores it only from cluster version 3.6 on.
 //! - The buckets `meta` and `cluster`. They describe the file, and stele writes the files for
@@ -9,8 +9,8 @@
 //! - The order of a role's permissions that begin at the same key.
 //!
 //! Files that were saved while clients wrote differ in their newest changes. The keys are therefore
-//! hashed at a revision that all files have. For the other data the caller must tell a lasting
-//! difference from a temporary one.
+//! hashed at a revision that all files have. Other data has no revisions, so the caller must find
+//! out whether a difference in it is lasting or temporary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ pub struct DifferingItem {
 #[derive(Debug, Default)]
 pub struct Comparison {
     /// The revision up to which the keys were compared. `None` if the files are compacted to
-    /// different revisions, in which case their hashes say nothing.
+    /// different revisions, because their hashes are then not comparable.
     pub revision: Option<i64>,
     /// Set if the hashes of the keys differ. Such a difference is never temporary.
     pub keys: Option<DifferingItem>,

@@ -46,8 +46,8 @@ pub(super) type RowResult<T> = Result<T, Box<dyn std::error::Error>>;
 /// overflow.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// The largest record accepted. It exceeds any request, yet two such records still fit into one row
-/// of the store's log column.
+/// The largest record accepted. The limit is larger than any request, but small enough that a
+/// record and its predecessor fit into one row of the store's log column.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 
 /// The length of the SHA-256 checksum at the end of a saved snapshot.
@@ -137,8 +137,8 @@ impl SnapshotFile {
     }
 
     /// The compacted revision, or -1 if there is none. As in etcd, this includes a compaction that
-    /// has not finished. If later revisions are missing from the file, returns the highest missing
-    /// one.
+    /// has not finished. If the file also lacks revisions above the compacted one, the highest
+    /// missing revision is returned instead.
     pub fn compacted_revision(&self) -> i64 {
         let compacted = self.survey.compacted.unwrap_or(-1);
         // Revision 1 is the empty store and never has a row, so it does not count as missing.
@@ -172,8 +172,8 @@ impl SnapshotFile {
         &self,
         revision: i64,
     ) -> Result<impl Iterator<Item = (i64, u32)>, FileError> {
-        // To save memory, identify each key by two hashes. Two keys practically never collide in
-        // both, and the random seeds protect against crafted files.
+        // To save memory, identify each key by two hashes. Different keys practically never have
+        // both hashes in common, and the random seeds protect against crafted files.
         let hashers = [RandomState::new(), RandomState::new()];
         let mut newest = FxHashMap::default();
         visit_rows(&self.reader, schema::KEY, |key, record| {
@@ -276,8 +276,8 @@ impl Survey {
         self.changes += 1;
         if main > self.revision + 1 {
             self.last_missing = main - 1;
-            // A gap in the revisions means that the rows before it were compacted, so each of them
-            // belongs to a different key.
+            // A gap in the revisions means that the history before it was compacted. Compaction
+            // leaves one row per key, so each row so far counts as a key.
             self.keys_estimate = self.changes as usize;
         } else if is_tombstone {
             self.keys_estimate = self.keys_estimate.saturating_sub(1);

@@ -1,4 +1,5 @@
-//! Computes HashKV of a snapshot file. It equals a server's hash of the same data (MNT-20, MNT-21).
+//! Computes the hash of a snapshot file's keys. The result equals a server's HashKV response for
+//! the same data (MNT-20, MNT-21).
 
 use super::file::{FileError, SnapshotFile, visit_rows};
 use super::schema;

@@ -1,4 +1,5 @@
-//! Raft snapshots in etcd's format: a database file, and a v2 store for raft's message.
+//! Raft snapshots in etcd's format. Each has two parts: a database file, and a v2 store that is
+//! sent inside raft's snapshot message.
 //!
 //! Unlike a client's snapshot file, such a database has no checksum, and it keeps the cluster's
 //! members and version. Its schema is that of the cluster version, so etcd 3.5 can open it.
@@ -60,8 +61,9 @@ impl PeerSnapshot {
         v2_store::write(&self.contents)
     }
 
-    /// Writes the database. `open` is called once the first bytes are ready, which for a large
-    /// store takes a while. `go_on` is called regularly, and cancels the work by returning false.
+    /// Writes the database. `open` receives the database's size and returns the output. It is
+    /// called only once that size is computed, which takes a while for a large store. `go_on` is
+    /// called regularly, and cancels the work by returning false.
     pub fn save<F: Write>(
         &self,
         open: impl FnOnce(u64) -> F,
@@ -94,7 +96,7 @@ pub fn load_from_peer(
     rows.check_schema().map_err(PeerSnapshotError::Unfit)?;
     let mut cluster = rows.cluster;
     // An etcd that has just restarted may announce an index that its database has already passed.
-    // The entries between the two would be applied twice.
+    // Refuse such a snapshot, or the entries between the two indexes would be applied twice.
     if cluster.applied.0 > announced.applied.0 {
         let (found, announced) = (cluster.applied.0, announced.applied.0);
         let problem = format!("it is at entry {found}, but entry {announced} was announced");

@@ -36,7 +36,7 @@ pub enum RestoreError {
     Finish(#[source] io::Error),
 }
 
-/// The cluster that a restore founds.
+/// The new cluster that a restore creates.
 #[derive(Debug, Clone)]
 pub struct Founding {
     pub identity: Identity,
@@ -139,8 +139,9 @@ pub fn load(
     Ok(Restored { revision, keys })
 }
 
-/// Whether the disk lacks the space for an on-disk sort of the keys. That sort saves memory, but
-/// needs up to the snapshot's size on disk. The new state needs up to twice that size in addition.
+/// Whether the disk lacks the space for an on-disk sort of the keys. Sorting on disk saves memory,
+/// but its temporary files can be as large as the snapshot. In addition, the new state can be twice
+/// as large as the snapshot.
 fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
     rustix::fs::statvfs(dir)

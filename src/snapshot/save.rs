@@ -148,7 +148,7 @@ pub(super) fn small_buckets(
             schema::CLUSTER_VERSION,
             version.text().as_bytes(),
         );
-        // The row exists since etcd 3.6, which takes its absence to mean 3.5.
+        // etcd 3.6 introduced the storage version row, and treats a file without it as 3.5.
         if version.release() >= (3, 6) {
             put(
                 schema::META,

@@ -27,7 +27,7 @@ pub(super) const CLUSTER: &[u8] = b"cluster";
 pub(super) const META: &[u8] = b"meta";
 pub(super) const QUOTAS: &[u8] = b"steleQuotas";
 
-/// The buckets that a snapshot has after [`KEY`], even if they are empty.
+/// The buckets that are always written after [`KEY`], even if they are empty.
 pub(super) const SMALL_BUCKETS: [&[u8]; 9] = [
     LEASE,
     ALARM,

@@ -1,4 +1,5 @@
-//! The members in etcd's v2 store, which is the `data` of its raft snapshots.
+//! Reads and writes the member list in etcd's v2 store. etcd sends that store as the `data` field
+//! of a raft snapshot.
 //!
 //! The store is a tree in JSON. Members are below `/0/members/<id>` and `/0/removed_members`, and
 //! the keys of v2 clients below `/1`. etcd 3.4 and 3.5 take their members from it, and etcd 3.6
@@ -31,8 +32,8 @@ struct Node {
     children: Option<BTreeMap<String, Node>>,
 }
 
-/// Reads the members and the cluster version. `learners` is raft's list. The flag in the JSON is
-/// unreliable, because etcd clears it when a learner's URLs change.
+/// Reads the members and the cluster version. `learners` comes from raft's configuration. The
+/// `isLearner` flag in the JSON is ignored, because etcd clears it when a learner's URLs change.
 pub fn read(store: &[u8], learners: &[u64]) -> Result<ImportedCluster, Box<dyn Error>> {
     let Store { root } = serde_json::from_slice(store)?;
     if root.below(&["1"]).next().is_some() {

@@ -1,5 +1,6 @@
-//! A cleanup optionally compacts the older half of the history, then rewrites the store's files. On
-//! its own, RocksDB frees space only as new writes arrive, and an alarm blocks new writes.
+//! A cleanup optionally compacts the older half of the history, then rewrites the store's files.
+//! The rewrite is needed because RocksDB by itself frees space only as new writes arrive, and a
+//! NOSPACE alarm blocks those writes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Space reserved for the raft log, which retains up to three flushes' worth of entries (32 MiB
-/// each). The rest of the reserve is for the next flush, and for writes that arrive before an alarm
-/// takes effect.
+/// Space reserved mainly for the raft log, which keeps the entries of up to three flushes (32 MiB
+/// per flush). The rest of this space is for the next flush, and for writes that arrive before an
+/// alarm takes effect.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 
 /// Writes are refused below this much free space. It leaves room for one flush and for deletions.

@@ -1,16 +1,16 @@
 //! Decides whether a member may compact history to make room.
 //!
 //! Deleted and overwritten values occupy space until a compaction, which cannot be undone. When
-//! etcd reaches its quota, it keeps this history and refuses writes, and applications may rely on
-//! that. By default, a member therefore compacts only for one of the reasons in
+//! etcd reaches its quota, it refuses writes and keeps this history. Applications may rely on the
+//! history being kept. By default, a member therefore compacts only for one of the reasons in
 //! [`HistoryPolicy::permission`].
 
 use std::time::{Duration, Instant};
 
 use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent, share};
 
-/// A deletion counts as an attempt to make room even if it precedes the alarm by up to this long.
-/// The reason is that a deletion writes to the store and can itself raise the alarm.
+/// A deletion of keys up to this long before the alarm still counts as an attempt to make room.
+/// Such a deletion may itself have raised the alarm, because it writes to the store.
 const DELETION_WINDOW: Duration = Duration::from_secs(10);
 
 /// `--stele-compact-when-full`.

@@ -19,15 +19,15 @@ use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent};
 use crate::metrics;
 use crate::storage::Engine;
 
-/// The loop uses the short interval when the store is within [`NEAR_BYTES`] of its limit. The
-/// fastest clients write a few tens of MB in that interval.
+/// The loop uses the short interval when the store is within [`NEAR_BYTES`] of its limit. Even the
+/// fastest clients write only a few tens of MB in one short interval.
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 const LONG_INTERVAL: Duration = Duration::from_secs(1);
 const NEAR_BYTES: u64 = 1 << 30;
 
-/// The space of a file that was just deleted may briefly be missing from both the member's file
-/// sizes and the free space. To hide such dips, we use the highest disk limit among this many
-/// recent measurements.
+/// Just after a file is deleted, its bytes may count neither as the member's files nor as free
+/// space, so the computed disk limit briefly drops. To hide such drops, we use the highest disk
+/// limit among this many recent measurements.
 const DISK_SAMPLES: usize = 5;
 
 /// The pause after a failed cleanup.
@@ -60,11 +60,11 @@ struct LastCleanup {
     revision: i64,
     /// The store's smallest size since the last successful cleanup.
     used_bytes: u64,
-    /// The size of the events at the compacted revision itself, or 0 if they are small. These bytes
-    /// do not count as used, because they cannot be freed during an alarm: that would take a
-    /// compaction to a later revision, and the alarm blocks the writes that would create one. The
-    /// events can be large because a deletion's events contain the deleted values, except for
-    /// values that are stored separately.
+    /// The size of the events at the compacted revision itself, or 0 if they are small. They can be
+    /// large, because a deletion's events contain the deleted values (except values that are stored
+    /// separately). These bytes do not count as used, because they cannot be freed during an alarm.
+    /// Only a compaction to a later revision frees them, and the alarm blocks the writes that would
+    /// create a later revision.
     event_bytes: u64,
 }
 
@@ -228,7 +228,8 @@ impl SpaceKeeper {
             return None;
         }
         match permission {
-            // Reclaim compacted rows before discarding history, unless writes are already refused.
+            // First free the space of rows that are already compacted. During an alarm, skip this
+            // step and discard more history at once.
             Some(_) if has_garbage && !fill.has_own_alarm => Some(Discard::Nothing),
             Some(reason)
                 if compacted < store.revision() && !self.has_room(fill, CLEANUP_PERCENT) =>

@@ -19,9 +19,9 @@ use crate::mvcc::Store;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
-/// A member may compact on its own to free space. For this long afterwards, a client's request to
-/// compact an already compacted revision succeeds instead of failing. That gives an operator time
-/// to finish the usual steps for recovering from NOSPACE.
+/// For this long after a member has compacted on its own to free space, a client's request to
+/// compact an already compacted revision succeeds. Without this, the compaction step of an
+/// operator's usual recovery from NOSPACE would fail.
 const RECOVERY_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// A write does not fit into the store.
@@ -106,7 +106,7 @@ impl StoreLimit {
         seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECOVERY_TIME)
     }
 
-    /// Called with the alarms that a client has activated. These are never cleared automatically.
+    /// Records that a client has activated `alarms`, so that they are never cleared automatically.
     pub async fn leave_to_operator(&self, alarms: &[AlarmMember]) {
         if alarms.contains(&self.alarm) {
             self.claim.lock().await.set(false);
@@ -202,7 +202,7 @@ impl StoreLimit {
 }
 
 impl AlarmClaim {
-    /// Creates or removes the marker file, without syncing. If a power failure loses it, an
+    /// Creates or removes the marker file, without syncing. If a power failure loses the file, an
     /// operator must disarm the alarm.
     fn set(&mut self, is_own: bool) {
         self.is_own = is_own;

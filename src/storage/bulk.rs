@@ -23,10 +23,11 @@ const FILE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 /// work, so the caller cannot keep more than two builders busy.
 const BUILDERS: usize = 2;
 
-/// Limit on files that are being built or synced. Syncing is slow but needs none of our memory.
+/// Limit on files that are being built or synced. It is higher than [`BUILDERS`], because a file
+/// that is only being synced holds no rows in memory.
 const MAX_UNFINISHED_FILES: usize = 8;
 
-/// Compared with LZ4's default, this saves 20% of the work and makes files 1% larger.
+/// Compared with LZ4's default acceleration, this saves 20% of the work and makes files 1% larger.
 const LZ4_ACCELERATION: i32 = 4;
 
 /// This is zlib's default. LZ4 ignores it, but RocksDB's API requires a value.

@@ -46,8 +46,8 @@ impl Engine {
 }
 
 impl Generation {
-    /// Whether the volume supports hard links. We cannot rely on RocksDB to fall back to copying:
-    /// it does so on EXDEV and ENOTSUP, but volumes without hard links usually return EPERM.
+    /// Whether the volume supports hard links. We must check this ourselves: RocksDB falls back to
+    /// copying only on EXDEV and ENOTSUP, but volumes without hard links usually return EPERM.
     pub(super) fn has_hard_links(&self) -> bool {
         let dir = self.db.path();
         let link = |path: &Path| fs::hard_link(dir.join(CURRENT), path);

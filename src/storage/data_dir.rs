@@ -42,15 +42,17 @@ const SNAP: &str = "snap";
 const DATABASE: &str = "snap/db";
 const STATE: &str = "snap/state";
 
-/// The content of [`DATABASE`]. If etcd is started here, it opens that file first and stops, since
-/// the file is not a bbolt database. With a missing or empty file, etcd would create a database.
+/// The content of [`DATABASE`], which keeps etcd from starting in this directory. etcd opens that
+/// file first, and stops because it is not a bbolt database. If the file were missing or empty,
+/// etcd would create a new database.
 const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it.\n\
     The data is in the folders beside this file. Export it with `etcdctl snapshot save`.\n";
 
 /// A non-empty bbolt file has at least four pages of 1 KiB.
 const MIN_BOLT_BYTES: u64 = 4096;
 
-/// File names that prevent creating a member in a directory, each with its error message.
+/// A directory that contains one of these names is refused for a new member. Each name is paired
+/// with its error message.
 const FOREIGN: &[(&str, &str)] = &[
     (
         restoring::RESTORING,
@@ -219,7 +221,8 @@ impl DataDir {
         self.state_dir.with_file_name("nospace")
     }
 
-    /// This file exists if the member has found that its data differs from etcd's.
+    /// This file exists if the member has found that its data differs from that of a
+    /// peer running etcd.
     pub fn diverged_file(&self) -> PathBuf {
         self.state_dir.with_file_name("diverged")
     }

@@ -1,4 +1,5 @@
-//! The engine: writes to the current generation, flushes it, and replaces it by another.
+//! The engine writes to the current generation, flushes it, and replaces it when a raft
+//! snapshot is installed.
 
 use super::generation::Generation;
 use super::options::Memory;
@@ -218,7 +219,7 @@ impl Engine {
         self.sizes.forget();
     }
 
-    /// Speeds up lists by merging the files of the current keys, if that is cheap. Runs on the
+    /// Speeds up lists by merging the files of the `Current` column, if that is cheap. Runs on the
     /// caller's thread, for up to a second.
     pub fn merge_if_listed(&self) -> Result<(), StorageError> {
         match self.compacting.try_lock() {

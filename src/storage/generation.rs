@@ -28,7 +28,8 @@ pub(crate) struct Generation {
     pub(super) is_listed: AtomicBool,
 }
 
-/// `Current` is merged for the sake of lists only up to this size, which takes about a second.
+/// [`Generation::merge_if_listed`] does nothing if `Current` is larger than this. Merging this many
+/// bytes takes about a second.
 const MAX_MERGED_BYTES: usize = 64 << 20;
 
 /// Pending file removals; see [`Generation::drop_files_after_flush`].
@@ -131,9 +132,9 @@ impl Generation {
     }
 
     /// After the next flush, removes the files that are entirely within `first..=last`, except on
-    /// level 0. Rows of the range in other files remain until a later call covers those files or
-    /// [`Generation::leftovers`] deletes the rows. A range deletion here would trigger a RocksDB
-    /// compaction that reads all of those rows.
+    /// level 0. Other files may also hold rows of the range. Those rows remain until a later call
+    /// covers their files, or [`Generation::leftovers`] deletes them. We avoid a range deletion
+    /// here, because it would trigger a RocksDB compaction that reads all of those rows.
     ///
     /// The caller must already have written the change that makes these rows obsolete. The flush
     /// makes that change durable first. Otherwise a crash could leave a state that still needs the
@@ -179,8 +180,9 @@ impl Generation {
         compaction.set_exclusive_manual_compaction(false);
         compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         self.set_blob_gc_age_cutoff(1.0)?;
-        // A running read may keep dead rows in the new files. Let RocksDB remove them when that
-        // read ends. This stays on until the history is next compacted.
+        // The new files keep any dead rows that a running read can still see. Let RocksDB
+        // rewrite those files when the read ends. The option stays on until the next compaction
+        // of the history.
         self.set_rewrites_after_reads(true)?;
         let unbounded = None::<&[u8]>;
         for handle in Column::ALL.map(|column| self.handle(column)) {
@@ -190,9 +192,10 @@ impl Generation {
         self.set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)
     }
 
-    /// Merges the files of `Current` if it has been listed since the last call, and a good part of
-    /// it is on level 0. A list reads every file of level 0, and RocksDB merges them only once there
-    /// are four. The merge writes at most four times the bytes that were flushed.
+    /// Merges the files of `Current` if a list has read the column since the last call, and at
+    /// least a quarter of its bytes are on level 0. This speeds up lists, which must read every
+    /// file on level 0. RocksDB by itself merges those files only once there are four. The merge
+    /// writes at most four times the bytes that were flushed.
     pub(super) fn merge_if_listed(&self) -> Result<(), rocksdb::Error> {
         if !self.is_listed.swap(false, Ordering::Relaxed) {
             return Ok(());

@@ -67,7 +67,7 @@ pub struct IncompleteState {
     dir: PathBuf,
     lacking: String,
     manifest_name: String,
-    /// The longest prefix of the manifest whose files are all present.
+    /// The longest prefix of the manifest that needs no missing or truncated file.
     usable: Option<Vec<u8>>,
 }
 

@@ -1,7 +1,7 @@
 //! Compares RocksDB's manifest with the files that are present.
 //!
-//! The manifest is a log of edits that add and remove files. Each prefix that ends outside an
-//! atomic group describes a state that a crash could have left. RocksDB's own
+//! The manifest is a log of edits that add and remove files. Cutting it after any edit, except
+//! inside an atomic group of edits, gives a state that a crash could have left. RocksDB's own
 //! `best_efforts_recovery` is no substitute for this module: it rolls each column back separately,
 //! and silently empties any column whose files are missing.
 //!
@@ -151,8 +151,8 @@ impl LackingFiles {
             return Some(table_name(*table));
         }
         let blob = self.lacking_blobs.keys().max()?;
-        // RocksDB drops, without logging an edit, every blob file that is older than all referenced
-        // blob files.
+        // A blob file is not needed if it is older than all blob files that tables refer to.
+        // RocksDB deletes such a file without recording that in the manifest.
         let is_needed = self.oldest_blobs.values().any(|oldest| oldest <= blob);
         is_needed.then(|| blob_name(*blob))
     }

@@ -25,8 +25,8 @@ pub struct Settings {
     pub memtable_bytes: usize,
     /// Threads for flushes and compactions.
     pub background_jobs: usize,
-    /// Values of at least this length are stored once, in `Values`. Smaller ones are stored inline,
-    /// because duplicating them is cheaper than an extra look-up.
+    /// Values of at least this length are stored once, in `Values`. Smaller ones are copied into
+    /// both `Current` and `Log`, because that is cheaper than an extra look-up.
     pub large_value_bytes: usize,
     /// For repeatable simulations: files change only on an explicit flush or compaction,
     /// and closing loses unflushed writes like a crash. The memtables must have room for
@@ -65,7 +65,7 @@ impl Settings {
 pub(super) struct Memory {
     pub(super) settings: Settings,
     /// The number of file descriptors that the store may use: a quarter of the process's limit. The
-    /// network listeners leave that many unused.
+    /// network listeners keep that many descriptors free for the store.
     pub(super) descriptors: u64,
     cache: Cache,
     write_buffers: WriteBufferManager,
@@ -185,8 +185,9 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         }
         Column::Meta => {
             table.set_block_size(4 << 10);
-            // Each flushed file spans the column's whole key range. Small upper levels keep
-            // compactions from rewriting the segments of the history index again and again.
+            // Each flushed file spans the column's whole key range, so merging it rewrites the
+            // whole next level. Keep the upper levels small, so that the large rows of the history
+            // index (`mvcc::history_sizes`) move below them and are not rewritten every time.
             options.set_max_bytes_for_level_base(8 << 20);
             options.set_target_file_size_base(4 << 20);
         }
@@ -205,9 +206,10 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
     Ok(options)
 }
 
-/// By default, when a read ends, RocksDB rewrites the last level's files to drop the rows that only
-/// that read could see. It does so even for files without such rows, so each file of an [`APPENDED`]
-/// column would be written twice. Returns the option that turns this on or off.
+/// Returns the option that turns RocksDB's rewrites after reads on or off. By default, when a read
+/// ends, RocksDB rewrites the last level's files to drop the rows that only that read could see. It
+/// does so even for files without such rows, so each file of an [`APPENDED`] column would be
+/// written twice.
 pub(super) fn rewrites_after_reads(is_on: bool) -> (&'static str, &'static str) {
     let delay_seconds = if is_on { "0" } else { "4294967295" };
     ("bottommost_file_compaction_delay", delay_seconds)

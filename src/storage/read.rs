@@ -24,7 +24,8 @@ impl Deref for Value<'_> {
 /// The limits of an iterator.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bounds {
-    /// The exclusive end, if any. Without one, RocksDB may scan deleted rows past the range.
+    /// The exclusive end, if any. Without an end, RocksDB may waste time skipping deleted rows
+    /// beyond the range that the caller needs.
     pub(crate) end: Option<Vec<u8>>,
     /// True for a scan of a whole column. Such a scan does not fill the block cache, because that
     /// would evict the blocks that clients need.

@@ -1,7 +1,7 @@
 //! The size of the state, for Status and the quota, and RocksDB's statistics for the metrics.
 //!
-//! The size includes data in files and memtables. It excludes memory that RocksDB has only
-//! reserved, which would make an empty store larger than a megabyte.
+//! The size includes data in files and memtables. It excludes memory that RocksDB has reserved but
+//! not filled. Counting that memory would make an empty store larger than a megabyte.
 
 use super::{Column, Generation};
 use parking_lot::Mutex;
@@ -70,8 +70,8 @@ impl Generation {
         self.sum(properties::TOTAL_SST_FILES_SIZE) + self.sum(TOTAL_BLOB_FILE_SIZE)
     }
 
-    /// The size on disk of the `Log` rows before `revision`. A file with rows on both sides of
-    /// `revision` is prorated by its range of revisions.
+    /// The size on disk of the `Log` rows before `revision`. If a file has rows on both sides of
+    /// `revision`, it counts in proportion to the share of its revisions that come before.
     fn log_bytes_before(&self, revision: i64) -> u64 {
         let mut files = self.db.live_files().unwrap_or_default();
         files.retain(|file| file.column_family_name == Column::Log.name());

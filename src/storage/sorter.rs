@@ -4,10 +4,10 @@
 //! Reading merges the runs. A run stores the fixed-size heads of all its rows first and then their
 //! values, so a reader that needs only the heads skips most of the file.
 //!
-//! A backup must also work on a volume that is nearly full or read-only. In that case the sorter
-//! keeps only the lowest revisions that fit in memory. Once those rows have been read, the caller
-//! supplies all rows again for the next pass. That takes one pass per full buffer, but no disk
-//! space.
+//! Backups use the sorter, and must work even if the volume is nearly full or read-only. Without a
+//! temporary file, the sorter keeps only the lowest revisions that fit in memory. Once those rows
+//! have been read, the caller supplies all rows again for the next pass. That takes one pass per
+//! full buffer, but no disk space.
 
 use super::StorageError;
 use bytes::Buf as _;

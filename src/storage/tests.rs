@@ -317,7 +317,7 @@ fn a_snapshot_outlives_changes_and_its_engine() {
 
 const MIB: u64 = 1 << 20;
 
-/// An empty store must not use up the tiny quotas of etcd's own tests.
+/// An empty store must report a size of 0, because etcd's own tests set tiny quotas.
 #[test]
 fn sizes_follow_what_is_written_and_removed() {
     let engine = TempEngine::new();

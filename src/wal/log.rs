@@ -176,8 +176,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Reads and verifies the entries `[low, high)`, or as many as fit in `max_bytes`
-    /// but at least one. The caller must not trim them meanwhile.
+    /// Reads and verifies the entries `[low, high)`. Stops before exceeding `max_bytes`, but always
+    /// returns at least one entry. The caller must not trim these entries during the call.
     pub fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let locations = self.locate(low, high, max_bytes)?;
         let mut entries = Vec::with_capacity(locations.len());

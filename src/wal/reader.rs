@@ -21,8 +21,9 @@ pub fn metadata(dir: &Path) -> Result<Option<Metadata>, WalError> {
         .transpose()
 }
 
-/// The first index of the log, taken from a segment's file name. Segments before a gap are ignored.
-/// A store with a lower applied index cannot start with this log. `None` if there is no log.
+/// The first index of the log, taken from a segment's file name. Segments before a gap are
+/// ignored. A store whose applied index is below this index cannot start with this log. `None` if
+/// there is no log.
 pub fn first_index(dir: &Path) -> Result<Option<u64>, WalError> {
     let ids = segment::list(&DiskDirectory(dir.to_owned()))?;
     Ok(ids
@@ -43,8 +44,8 @@ pub struct LogContents {
     pub hard_state: HardState,
     /// The index and term of each snapshot that the commit index covers, oldest first.
     pub snapshots: Vec<(u64, u64)>,
-    /// Consecutive entries. They begin after the requested index if etcd has purged the earlier
-    /// entries, or has received a snapshot in their place.
+    /// Consecutive entries, normally starting at the requested index. They start later if etcd has
+    /// purged the earlier entries, or has received a snapshot in their place.
     pub entries: Vec<Entry>,
 }
 

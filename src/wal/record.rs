@@ -6,8 +6,8 @@
 //! | `n` | protobuf: type = 1, crc = 2, data = 3 |
 //! | `p` | zeros up to a multiple of 8, so that a length never spans two sectors |
 //!
-//! These three parts form a *frame*. The crc is the previous record's CRC-32C, continued over this
-//! record's data. It covers neither the length nor the type.
+//! These three parts form a *frame*. The crc is the CRC-32C of this record's data, with the
+//! previous record's crc as the initial value. It covers neither the length nor the type.
 
 use bytes::Bytes;
 use crc32c::crc32c_append;

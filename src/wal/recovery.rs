@@ -14,7 +14,8 @@ use super::scan::{self, ENTRY_GAP, MALFORMED, Remainder};
 use super::segment::{self, Segment, SegmentId};
 use super::writer::{SegmentWriter, WalSettings};
 
-/// Limit on the extra segments (32 MB) that are read at startup only to serve lagging peers.
+/// Startup reads up to this many segments (32 MB in all) that the member itself does not need, so
+/// that it can send their entries to lagging peers.
 const MAX_HISTORY_SEGMENTS: usize = 4;
 
 /// Recovers the log from the segments in `ids`, which must not be empty. The log must reach back to

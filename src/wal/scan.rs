@@ -5,8 +5,9 @@
 //! or has a sector of zeros. Any other unreadable record is damage.
 //!
 //! That rule would mistake a zeroed page or a wrong length in the middle of a segment for a torn
-//! write. For our own logs we are stricter: a write is synced before the next one begins, so a
-//! later write proves that the unreadable record was written completely and damaged afterwards.
+//! write. For stele's own logs we are stricter, because each write is synced before the next one
+//! begins. If a later write follows the unreadable record, that record must have been written
+//! completely and damaged afterwards.
 
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
@@ -236,8 +237,8 @@ fn has_later_write(rest: &Bytes) -> bool {
 
 /// Whether the zeros at `offset` result from copying a log that was being written. The copier may
 /// read preallocated zeros just before the writer fills them, and then read newer records further
-/// on. Such zeros begin at a frame boundary inside a sector, whereas a failing disk loses whole
-/// sectors.
+/// on. Such zeros can be told from damage because they begin in the middle of a sector, at a frame
+/// boundary. A failing disk loses whole sectors.
 fn is_overtaken_copy(rest: &[u8], offset: u64) -> bool {
     let (sector, _) = split_at_sector(rest, offset);
     // The zeros must extend past the length field, because one flipped bit could zero that field.

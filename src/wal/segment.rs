@@ -14,7 +14,7 @@ use super::error::WalError;
 pub(super) struct SegmentId {
     /// The segments of a log are numbered consecutively.
     pub(super) sequence: u64,
-    /// Earlier segments have no valid entry with this or a higher index.
+    /// All valid entries in earlier segments have a lower index than this.
     pub(super) first_index: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Appends to the last segment, and starts the next one.
 //!
-//! A sync is cheapest when the write has only replaced bytes on the disk. If it has grown the file
-//! or used a block for the first time, the file system must sync its metadata too. So space is
+//! A sync is cheapest after a write that only overwrote existing bytes. If the write has grown the
+//! file or used a block for the first time, the file system must sync its metadata too. So space is
 //! preallocated. While writes are small, that space is also filled with zeros in advance.
 //!
 //! The last segment always ends in zeros, and the others are truncated to their records. If the log

@@ -158,8 +158,8 @@ pub(super) fn remove_durably(path: &Path) -> Result<(), OpenError> {
         .map_err(at(path))
 }
 
-/// Creates a directory and its missing parents; each parent is synced, or the
-/// new entry could be gone after a power cut.
+/// Creates a directory and its missing parents. The parent of each new directory is synced, so that
+/// the new directory survives a power cut.
 pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());

@@ -1,10 +1,10 @@
 //! Upgrades formats 1 and 2, which have `FORMAT`, `LOCK`, `state*` and `raft/` at the top
 //! of the data directory.
 //!
-//! The upgrade first writes the new version to the top-level `FORMAT`, so that earlier releases
-//! refuse the directory, and removes that file last. The steps in between are renames, which the
-//! next start completes after a crash. Other modules convert the contents: consensus rewrites the
-//! log, and the store adds the column and the counts that format 1 lacks.
+//! The first step writes the new version to the top-level `FORMAT`, so that earlier releases refuse
+//! the directory. The last step removes that file. The steps in between are renames, which the next
+//! start completes after a crash. Other modules convert the contents: consensus rewrites the log,
+//! and the store adds the column and the counts that format 1 lacks.
 
 use std::path::Path;
 
