@@ -2,7 +2,7 @@
 //!
 //! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged.
 //! That is why some `*_total` metrics are gauges. Metrics that only stele has begin with `stele_`.
-//! Those of the v2 store, the gRPC proxy, Go's runtime and bbolt do not exist here.
+//! stele has no metrics for the v2 store, the gRPC proxy, Go's runtime or bbolt.
 //!
 //! Each metric has a static named after it, minus `etcd_`: `SERVER_HAS_LEADER.set(1)` sets
 //! `etcd_server_has_leader`. The statics are global, so members in one test process share them.

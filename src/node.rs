@@ -131,7 +131,8 @@ pub struct Node {
     client_addrs: Vec<SocketAddr>,
     /// Becomes true once clients are served.
     is_ready: value::Receiver<bool>,
-    /// Cancelled if this member's data differs from its peers', or the user root cannot be created.
+    /// Cancelled if this member must not serve: its data differs from its peers' data, or the root
+    /// user cannot be created.
     unfit: CancellationToken,
     chores: Chores,
     /// The listeners of the client and metrics ports.
@@ -175,7 +176,8 @@ impl Node {
 
         let opened = founding::open(&config, data_dir).await?;
         // Bind the peer port only after `founding::open`, in which the members of a new cluster
-        // query each other. A query to a bound but unserved port would hang instead of failing.
+        // query each other. If our port were bound but not served yet, their queries would hang
+        // instead of failing.
         let peer_runtime = SideRuntime::for_peers().map_err(StartError::Threads)?;
         let peer_ports = {
             let _there = peer_runtime.handle().enter();
@@ -363,8 +365,9 @@ async fn ending<S: Future<Output = ()>>(
 }
 
 /// How long a member keeps running after it learns of its removal, as in etcd's `stopWithDelay`.
-/// The peers may need its last messages to learn that the removal is committed. Until then they
-/// count it as a voter, so stopping at once could leave a two-member cluster stuck forever.
+/// The peers may need its last messages to learn that the removal is committed. Until they learn
+/// that, they count it as a voter. If it stopped at once, the other member of a two-member cluster
+/// could never reach a quorum again.
 const REMOVED_STAY: Duration = Duration::from_secs(1);
 
 /// The timeout for handing over leadership at shutdown. A healthy cluster needs milliseconds.

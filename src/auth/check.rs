@@ -2,8 +2,8 @@
 //!
 //! This is the only code that traverses a request to check permissions. It checks a transaction's
 //! compares, both branches and all nested operations, regardless of which branch will run (AUT-34).
-//! A put gets the same check inside and outside a transaction. etcd has had vulnerabilities where
-//! such checks were implemented twice (CVE-2026-33343, CVE-2026-44283).
+//! A put gets the same check inside and outside a transaction. etcd had separate checks for the two
+//! cases, which led to vulnerabilities (CVE-2026-33343, CVE-2026-44283).
 //!
 //! `permission` computes each user's access. The machine runs these checks when it applies a
 //! command, and `rpc` runs them when it reads.
@@ -102,8 +102,8 @@ impl Check<'_> {
     }
 
     /// Checks that the user may access every key in a sorted set. `seek(k)` returns the set's first
-    /// key `>= k`. It runs at most n + 1 times, where n is the number of permitted ranges that
-    /// contain any of the keys.
+    /// key `>= k`. `seek` is called once for each permitted range that contains a key of the set,
+    /// and at most once more.
     pub fn key_set<K: AsRef<[u8]>, E: From<Denied>>(
         &self,
         access: Access,

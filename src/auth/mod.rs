@@ -4,7 +4,7 @@
 //!
 //! The replicated half belongs to the state machine and is deterministic. [`table`] stores users
 //! and roles, [`permission`] computes each user's access, and [`check`] checks requests against it.
-//! The machine and `rpc` use the same checks, so neither can miss an operation.
+//! The machine and `rpc` share these checks, so both check an operation in the same way.
 //!
 //! The local half belongs to this member. [`password`] hashes and verifies passwords, which is slow
 //! and needs random salts. [`token`] maps a call's token to its user, and [`jwt`] implements signed

@@ -84,8 +84,8 @@ impl Passwords {
         self.run(move || {
             // A malformed hash matches no password.
             let hash = std::str::from_utf8(&hash).unwrap_or_default();
-            // Older etcd hashed the first 72 bytes of a longer password, and etcd
-            // still accepts such a login. `bcrypt::verify` ignores the rest too.
+            // Older etcd let users set longer passwords and hashed only the first 72 bytes. These
+            // users can still log in, as in etcd, because `bcrypt::verify` ignores the extra bytes.
             let is_same = bcrypt::verify(password.as_bytes(), hash).unwrap_or(false);
             is_same && is_real
         })

@@ -179,7 +179,7 @@ impl PermittedRanges {
         PermittedRanges(sorted)
     }
 
-    /// The only range that can contain `key`.
+    /// The last range that starts at or before `key`. No other range can contain `key`.
     fn last_starting_by(&self, key: &[u8]) -> Option<&PermittedRange> {
         let after = self.0.partition_point(|range| *range.start <= *key);
         self.0[..after].last()

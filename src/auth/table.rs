@@ -287,9 +287,9 @@ impl AuthTable {
     }
 
     /// Grants a permission to a role. If the role already has a permission for this range, that
-    /// permission's access type is replaced (AUT-19). etcd differs when another range of the role
-    /// starts at the same key: it adds a second permission for the range and keeps the old
-    /// permission. `follows_etcd` selects etcd's rule.
+    /// permission's access type is replaced (AUT-19). With `follows_etcd`, only the role's first
+    /// permission with the same start key can be replaced, as in etcd. If that permission has a
+    /// different range end, the new permission is added and all old ones stay.
     pub fn grant_permission(
         &mut self,
         rows: &mut impl MetaRows,

@@ -1,8 +1,8 @@
 //! Issues tokens and maps them back to their users.
 //!
-//! A *simple* token consists of 16 secret letters and a log index next to the login's entry. Each
-//! member keeps it in memory until it has been unused for its TTL (AUT-24). A signed token (`jwt`)
-//! contains its user's name.
+//! A *simple* token consists of 16 secret letters and a log index. The index is that of the login's
+//! entry or, in etcd's format, of the previous entry. Each member keeps the token in memory until
+//! it has been unused for its TTL (AUT-24). A signed token (`jwt`) contains its user's name.
 //!
 //! A token issued by one member works on the others: if this member has not applied the login's
 //! entry yet, the call waits for it.
@@ -24,7 +24,8 @@ use super::{AuthInfo, IssueError, TokenChange};
 const SECRET_LETTERS: usize = 16;
 
 /// How long to wait for the log entry whose index a token contains. The wait is limited because a
-/// client can make up an index, and a member that lags further cannot serve the user anyway.
+/// client can make up an index. A member that lags by more than this could not serve the user
+/// anyway.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kind of token that this member issues.
@@ -48,7 +49,7 @@ pub enum Issued {
 /// This member's token provider.
 pub struct Tokens {
     kind: TokenKind,
-    /// The logins of all log entries up to this index have been applied on this member.
+    /// This member has applied all logins up to this log index.
     applied_index: watch::Sender<u64>,
 }
 
@@ -89,7 +90,8 @@ impl Tokens {
                 if let Some(identity) = look() {
                     return Some(identity);
                 }
-                // The login is the entry with this index, or in etcd's format the next one.
+                // The token ends in a log index. The login's entry has that index or, in etcd's
+                // format, the next index.
                 let index: u64 = token.split_once('.')?.1.parse().ok()?;
                 self.wait_until_applied(index).await?;
                 if let Some(identity) = look() {

@@ -120,7 +120,8 @@ struct ByAge {
     period: Duration,
     /// The most recently sampled revisions, oldest first. They cover one retention period.
     samples: VecDeque<i64>,
-    /// Time to wait after `last_success`: the period at first, then the compaction interval.
+    /// Time to wait after `last_success`. It is `period` before the first compaction, and the
+    /// compaction interval afterwards.
     wait: Duration,
     last_success: Instant,
     last_compacted: i64,

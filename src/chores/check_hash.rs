@@ -127,8 +127,8 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     let own = own_answer(&subject.store).await;
     let (at, own) = own.map_err(|error| error.to_string())?;
     let answers = ask_others(subject, at).await;
-    // The barrier brings this member up to date. After it, our revision is at least as high as any
-    // that a healthy peer has reported, so a peer with a higher one must be corrupt.
+    // The read barrier brings this member up to date with all healthy peers. So a peer that has
+    // reported a revision above our new revision must be corrupt.
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = Answer {

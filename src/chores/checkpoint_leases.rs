@@ -1,7 +1,7 @@
 //! Records the remaining time of long leases.
 //!
 //! Without checkpoints, a new leader restarts every lease with its full TTL, so an abandoned lease
-//! can last hours longer (LEA-30, LEA-32). The lessor reports a lease as due five minutes after its
+//! can last hours longer (LEA-30, LEA-32). A lease is due for a checkpoint five minutes after its
 //! last renewal or checkpoint. The constants below come from etcd's `lease/lessor.go`, although
 //! etcd has checkpoints off by default.
 

@@ -1,9 +1,9 @@
 //! Sets the cluster version while some members run etcd.
 //!
-//! etcd's members wait for their leader to set it, and choose their storage schema by it. So a
-//! leader that runs stele does what etcd's leader does (etcd's
-//! server/etcdserver/version/monitor.go). Only the members that run etcd count: replacing etcd 3.5
-//! with stele must not raise the version, or etcd 3.5 could not come back.
+//! Members that run etcd expect the leader to set the cluster version, which determines their
+//! storage schema. So a stele leader sets it as an etcd leader would (etcd's
+//! server/etcdserver/version/monitor.go), but considers only the members that run etcd. Otherwise
+//! replacing etcd 3.5 with stele would raise the version, and etcd 3.5 could not rejoin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use crate::machine::Published;
 use crate::machine::command::Version;
 use crate::snapshot::parse_version;
 
-/// Until a version is set, etcd reports it as not decided, and refuses members that want to join.
+/// How often to check the cluster version. The interval is short because etcd refuses new members
+/// until a version is set.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member may take to tell its version.
+/// Timeout for asking a member for its version.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs until consensus stops.
@@ -62,7 +63,8 @@ async fn lowest_of_etcd(peers: &Peers, published: &Published) -> Option<Version>
     versions.into_iter().min_by_key(Version::release)
 }
 
-/// The version to propose, if it differs from the current one. It is never above this member's.
+/// The cluster version to propose, or `None` if it would not change. The cluster version is never
+/// raised above this member's own version.
 fn next_version(
     current: Option<Version>,
     downgrade: Option<Version>,

@@ -1,11 +1,12 @@
-//! While some members run etcd, checks that this member has the same keys as they have.
+//! Checks that this member has the same keys as the members that run etcd, if there are any.
 //!
-//! Two programs apply the same entries there, so a bug in either would make their data drift apart.
-//! The cluster was etcd's first, so etcd's data counts as right. A member that differs from it must
-//! leave before it votes for more writes or sends its state to others.
+//! In a mixed cluster, etcd and stele apply the same entries, so a bug in either could make their
+//! data diverge. etcd's data counts as correct, because the cluster ran etcd first. A stele member
+//! whose data differs must leave before it votes for more writes or sends its state to others.
 //!
-//! The member stays if it agrees with one voter that runs etcd, or with a majority of all voters.
-//! Otherwise one damaged etcd could stop the whole cluster. It then only logs the difference.
+//! The member stays, and only logs the difference, if its data matches at least one voter that runs
+//! etcd or a majority of all voters. Without this exception, one damaged etcd member could stop the
+//! whole cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,14 +17,15 @@ use tracing::{error, info, warn};
 use super::check_hash::{Subject, ask_others, own_answer};
 use crate::consensus::Consensus;
 
-/// The pause before the first comparison, and after one that has no result or found a difference.
+/// The pause before the first comparison. Also used after a comparison that was inconclusive or
+/// found this member's data to be wrong.
 const SHORT_PAUSE: Duration = Duration::from_secs(2);
 
-/// The pause after a comparison that found the data equal.
+/// The pause after a comparison that confirmed this member's data.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
 
-/// Each member reads all its keys for a hash. The pause is at least this many times the duration of
-/// the last comparison, so that a large store is not read most of the time.
+/// The pause is at least this many times as long as the last comparison took. A comparison reads
+/// all keys on every member, so a fixed pause would keep a large store busy most of the time.
 const PAUSE_FACTOR: u32 = 30;
 
 /// How long the other members get to apply the revision that this member has hashed.
@@ -51,8 +53,8 @@ enum Verdict {
     DiffersFrom(u64),
 }
 
-/// Returns when two comparisons in a row have found this member different, or with `None` when
-/// consensus stops.
+/// Runs until this member's data differs from etcd's in two comparisons in a row. Returns `None` if
+/// consensus stops first.
 pub async fn run(consensus: Consensus, subject: Subject) -> Option<Divergence> {
     let (mut pause, mut last) = (SHORT_PAUSE, Verdict::Unknown);
     loop {
@@ -158,8 +160,8 @@ fn judge(voters: &[Voter]) -> Verdict {
 mod tests {
     use super::*;
 
-    /// One letter per voter: `E` for etcd and `S` for stele. It is a capital if the voter's hash is
-    /// equal, and `?` is an etcd without an answer.
+    /// `voters` has one character per voter: `E` for etcd and `S` for stele. Lower case means that
+    /// the voter's hash differs from ours. `?` is an etcd voter that did not respond.
     fn verdict(voters: &str) -> Verdict {
         let voter = |(id, letter): (u64, char)| Voter {
             id,

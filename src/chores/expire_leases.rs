@@ -6,8 +6,8 @@
 //!
 //! A deposed leader may see a lease expire that the new leader has renewed (etcd issue 15247). To
 //! guard against that, each proposal carries the term in which the lease was found expired, and is
-//! appended only while this member leads that term. Within one term, only that term's leader can
-//! append entries or renew leases.
+//! appended only while this member leads that term. This is enough, because no other member can
+//! renew the lease during that term.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,8 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Limits revocations to 1,000 a second, so that a mass expiry does not crowd out client writes.
 const REVOCATIONS_PER_ROUND: usize = 500;
 
-/// The maximum number of proposals in flight. They share one group commit, and a higher limit gains
-/// nothing.
+/// The maximum number of proposals in flight. They share one sync of the raft log. A higher limit
+/// gains nothing.
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until consensus stops.

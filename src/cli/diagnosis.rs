@@ -33,7 +33,8 @@ pub(super) fn diagnose(dir: &Path) -> Option<String> {
     }
     let disk = statvfs(existing).ok()?;
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    // Some file systems report no sizes, or no inodes.
+    // Some file systems report a total of 0 blocks or 0 inodes. That does not mean that they are
+    // full.
     let lack = if disk.f_files > 0 && disk.f_favail == 0 {
         "no free inodes".to_owned()
     } else if disk.f_blocks > 0 && free_bytes < FULL_BELOW_BYTES {

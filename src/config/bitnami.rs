@@ -1,9 +1,9 @@
 //! Translates the variables of Bitnami's etcd image into etcd's own.
 //!
-//! Compose files and charts written for that image configure it by variables
-//! that etcd does not know: `ALLOW_NONE_AUTHENTICATION`, `ETCD_ROOT_PASSWORD`,
-//! `ETCD_CFG_...`, and `..._FILE` for secrets. Bitnami's image handles them in shell scripts.
-//! stele reads them itself, so it never serves clients before the password is set.
+//! Compose files and charts written for that image configure it by variables that etcd does not
+//! know: `ALLOW_NONE_AUTHENTICATION`, `ETCD_ROOT_PASSWORD`, `ETCD_CFG_...`, and `..._FILE` for
+//! secrets. Bitnami's image handles them in shell scripts. stele reads them itself, which lets it
+//! set the root password before it serves any client.
 //!
 //! These variables take effect only if [`SWITCH`] is set, as it is in stele's image. Elsewhere
 //! stele ignores them as etcd does, because they may be meant for another program, such as a backup
@@ -91,7 +91,8 @@ pub(super) struct BitnamiSettings {
 }
 
 /// Replaces Bitnami's variables in `variables` with etcd's. `is_given` says whether a flag is on
-/// the command line. Such a flag gets no default, because a flag conflicts with its own variable.
+/// the command line. Bitnami's default is not applied to such a flag, because defaults are set as
+/// variables, and setting both a flag and its variable is an error.
 ///
 /// # Errors
 /// If a required password or snapshot is missing, or if ignoring the variables would
@@ -207,7 +208,7 @@ fn check(variables: &Variables, notices: &mut Vec<String>) -> Result<(), ConfigE
     Ok(())
 }
 
-/// The snapshot that a new cluster starts from. The file must also exist at later starts.
+/// The snapshot that a new cluster starts from. A missing file is an error even on a restart.
 fn initial_snapshot(variables: &Variables) -> Result<Option<PathBuf>, ConfigError> {
     if !is_yes(variables, FROM_SNAPSHOT) {
         return Ok(None);
@@ -240,8 +241,9 @@ fn flag_of(name: &str) -> Option<&'static Flag> {
 /// Replaces each `ETCD_CFG_` variable with etcd's variable for its flag.
 fn take_any_flags(variables: &mut Variables) {
     let mut taken = Vec::from_iter(variables.extract_if(.., |name, _| flag_of(name).is_some()));
-    // If two variables set one flag, the one with the shorter name wins. This fixed rule avoids
-    // taking the certificate from `ETCD_CFG_CERT_FILE` but its key from `ETCD_CFG_CLIENT_KEY_FILE`.
+    // If two variables set one flag, the one with the shorter name wins. Without a fixed rule, the
+    // certificate could come from `ETCD_CFG_CERT_FILE` while the key comes from
+    // `ETCD_CFG_CLIENT_KEY_FILE`.
     taken.sort_by_key(|(name, _)| Reverse(name.len()));
     for (name, mut value) in taken {
         let flag = flag_of(&name).expect("only variables with a flag were taken");

@@ -28,7 +28,7 @@ pub struct WithoutEffect {
     pub reason: &'static str,
 }
 
-/// All options without effect, except those that etcd itself has ignored since 2.0.
+/// The options that stele ignores. Options that are obsolete in etcd too are left out.
 pub fn without_effect() -> impl Iterator<Item = WithoutEffect> {
     let without = |flag: &'static Flag| {
         let (is_for_good, reason) = match flag.support {

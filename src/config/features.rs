@@ -1,8 +1,8 @@
 //! Parses `--feature-gates`.
 //!
-//! All of etcd 3.7's gates are accepted, because an unknown gate is a startup error and manifests
-//! use them (kubeadm passes `InitialCorruptCheck=true`). A gate that has no effect in stele causes
-//! a warning if it differs from its default.
+//! An unknown gate is a startup error. All of etcd 3.7's gates are accepted, because existing
+//! manifests use them (kubeadm passes `InitialCorruptCheck=true`). A gate that has no effect in
+//! stele causes a warning if it differs from its default.
 //!
 //! Unlike in etcd, lease checkpoints are on by default and always persist. `AutoPromoteLearners`
 //! exists only in stele.
@@ -53,7 +53,7 @@ const fn beta(name: &'static str) -> Feature {
 
 /// All gates with their defaults.
 const GATES: &[Feature] = &[
-    // These two set all alpha gates and all beta gates, except those that are set explicitly.
+    // `AllAlpha` and `AllBeta` switch every gate of their stage that is not set explicitly.
     alpha("AllAlpha").built(),
     beta("AllBeta").built(),
     alpha("StopGRPCServiceOnDefrag"),

@@ -200,8 +200,9 @@ impl Joining {
     }
 }
 
-/// A member with client URLs has started before. If its directory is empty, it has lost its votes
-/// and the entries that it acknowledged, so it must be removed and added again.
+/// Fails if the member has client URLs, which shows that it has started before. Its data directory
+/// is empty, so it has lost its votes and the entries that it acknowledged. Such a member must be
+/// removed and added again.
 fn check_not_started(member: &Member) -> Result<(), ConfigError> {
     let id = member.id;
     match member.client_ur_ls.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! The total is `--stele-memory-bytes`, or else the limit of the process's cgroup. A cgroup limit
 //! can lower the default budgets but never raises them, because other processes may share the
-//! cgroup. A budget that is set with its own option is never adjusted.
+//! cgroup. A budget that is set explicitly, such as with `--stele-cache-bytes`, is never adjusted.
 
 use std::fs;
 use std::path::Path;
@@ -76,8 +76,9 @@ fn divide(values: &FlagValues, cgroup_bytes: Option<usize>) -> Result<MemoryShar
     })
 }
 
-/// The lowest memory limit among the listed cgroups and their ancestors. Missing files are normal:
-/// in a container, `root` is the container's own group.
+/// The lowest memory limit among the listed cgroups and their ancestors. Missing files are skipped:
+/// in a container, `root` is the container's own cgroup, so the listed paths may not exist under
+/// it.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<usize> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;

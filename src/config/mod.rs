@@ -2,7 +2,8 @@
 //!
 //! `flags` is the table of all options. `source` collects their values from the command line, the
 //! environment or a file, and `value` parses each one. The other files validate one group of
-//! options each. No module below `node` sees a `Config`.
+//! options each. `node` derives each component's settings from the `Config`, so the components
+//! never see it.
 //!
 //! An option is never ignored silently: it works, causes a warning in [`Config::notices`], or
 //! fails the start. This module does not write to the disk.

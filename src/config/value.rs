@@ -90,7 +90,7 @@ impl fmt::Display for FlagValue {
 }
 
 impl FlagKind {
-    /// Whether the flag needs no value, and takes one only after `=`.
+    /// Whether the flag can be given without a value. Such a flag accepts a value only after `=`.
     pub(super) fn is_switch(self) -> bool {
         matches!(self, FlagKind::Bool | FlagKind::Switch)
     }

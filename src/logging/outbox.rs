@@ -1,9 +1,10 @@
 //! A queue of log lines, and the thread that writes them in order.
 //!
 //! A full pipe or a stalled disk must not block the threads that log, because one of them sends
-//! raft's heartbeats. But a queued line is lost if the process dies right after logging an error.
-//! So a caller waits until its line is written, for at most [`MAX_WAIT`]. After a timeout, lines
-//! are queued without waiting. When the queue is full, new lines are dropped and counted.
+//! raft's heartbeats. But without any wait, an error that is logged just before the process dies
+//! would be lost. So a caller waits until its line is written, for at most [`MAX_WAIT`]. After a
+//! timeout, lines are queued without waiting. When the queue is full, new lines are dropped and
+//! counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -33,7 +33,8 @@ pub(super) struct RotatingFile {
     file: File,
     bytes: u64,
     rotation: Rotation,
-    /// The most recently started cleanup thread. A file that it misses is left for the next run.
+    /// The most recently started cleanup thread. A file that is rotated while it runs may not be
+    /// cleaned up until the next rotation.
     cleanup: Option<JoinHandle<()>>,
 }
 

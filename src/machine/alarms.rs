@@ -112,8 +112,9 @@ impl Machine {
         }
     }
 
-    /// Must follow a commit. If an alarm were visible before the writes that caused it, a member that
-    /// replays its log could find enough room and clear the alarm.
+    /// Publishes the alarms to other threads. Call this only after a commit, so that an alarm is
+    /// never visible before the writes that caused it. Otherwise a member that replays its log
+    /// could see NOSPACE while its store still has room, and clear the alarm.
     pub(super) fn publish_alarms(&mut self) {
         if std::mem::take(&mut self.alarms.is_unpublished) {
             self.published.set_alarms(self.alarms.list());

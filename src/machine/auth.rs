@@ -71,7 +71,8 @@ impl Machine {
         }
         let user = permissions.name(&request.user);
         let user = user.ok_or(AuthError::UserNotFound)?;
-        // etcd uses the index of the previous entry. Each member must make the same token.
+        // etcd puts the previous entry's index into the token. Do the same for an entry in etcd's
+        // format, because all members must compute the same token.
         let index = index - u64::from(is_etcd_format(header));
         let token = format!("{}.{index}", request.secret);
         self.effects.tokens.push(TokenChange::Issued {

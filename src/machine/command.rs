@@ -76,7 +76,8 @@ pub enum Reply {
 #[derive(Debug)]
 pub struct Deletion {
     pub response: DeleteRangeResponse,
-    /// A large deletion returns its deleted pairs here instead of in `response`, to be read later.
+    /// The deleted key-value pairs of a large deletion. They are read later, so `response` does not
+    /// contain them.
     pub previous: Option<mvcc::Unread>,
 }
 
@@ -190,7 +191,8 @@ impl Body {
         )
     }
 
-    /// The term whose leader alone may append this command, if there is such a limit.
+    /// Some commands may be appended only by the leader of one specific term. Returns that term, or
+    /// `None` for all other commands.
     pub fn leader_term(&self) -> Option<u64> {
         match self {
             Body::LeaseExpiry(expiry) => Some(expiry.term),

@@ -21,8 +21,8 @@ pub struct ImportedCluster {
 }
 
 impl ImportedCluster {
-    /// Writes the cluster into a state that has no members yet. A raft snapshot needs no
-    /// `identity`, because the install adds it.
+    /// Writes the cluster into a state that has no members yet. Pass no `identity` when building a
+    /// raft snapshot, because the member that installs the snapshot adds its own identity.
     pub fn write(&self, engine: &Engine, identity: Option<Identity>) -> Result<(), StorageError> {
         let mut batch = Batch::new();
         if let Some(identity) = identity {

@@ -85,8 +85,8 @@ impl KvCommand<'_> {
         let mut value = request.value.clone();
         let mut lease = request.lease;
         if request.ignore_value || request.ignore_lease {
-            // An earlier operation of the transaction may have deleted the key since the check. etcd
-            // 3.5 crashes in that case; we refuse the command.
+            // An earlier operation of the transaction may have deleted the key after `check_put`
+            // found it. etcd 3.5 crashes in that case; we refuse the command.
             let kept = staged.get(&request.key)?.ok_or(CommandError::KeyNotFound)?;
             if request.ignore_value {
                 value = kept.value;

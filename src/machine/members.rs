@@ -53,7 +53,7 @@ pub enum Start {
     /// index 1, term 1. Members that join later get it as a snapshot.
     NewCluster,
     /// A member that joins an existing cluster. It stores only enough to reach the leader, which
-    /// sends it a snapshot or, if the leader is etcd, perhaps the whole log.
+    /// then sends it a snapshot. An etcd leader may send the whole log instead.
     Joining,
 }
 
@@ -202,8 +202,8 @@ impl Members {
 }
 
 impl Machine {
-    /// Stores the name, client URLs and version that a member publishes; it cannot change
-    /// its other attributes this way. Ignored for an unknown or removed member.
+    /// Stores the name, client URLs and version that a member publishes. The member's other
+    /// attributes do not change. Does nothing for an unknown or removed member.
     pub(super) fn publish(&mut self, header: Option<&Header>, request: &Publish) {
         let Some(published) = &request.member else {
             return;
@@ -239,8 +239,9 @@ impl Machine {
         change: &MemberChange,
     ) -> Result<Vec<Member>, CommandError> {
         if self.applied.0 == 0 && is_etcd_format(header) {
-            // etcd's log begins by adding the founders. So the list starts empty, and the members
-            // that were stored for reaching the leader are added again by later entries.
+            // This member is replaying etcd's log, whose first entries add the founders to an empty
+            // list. So drop the members that were stored only for reaching the leader. The log adds
+            // them again.
             for id in std::mem::take(&mut self.members.by_id).into_keys() {
                 self.writer.delete_meta(&row_key(id));
             }
@@ -257,8 +258,8 @@ impl Machine {
     }
 
     /// Whether a member that runs etcd may apply this command too. The answer depends only on the
-    /// entry and the member list. The published versions would not do, because a member loses them
-    /// when it installs a snapshot from etcd.
+    /// entry and the member list. It must not depend on the members' published versions, because a
+    /// member loses those when it installs a snapshot from etcd.
     pub(super) fn may_have_etcd(&self, header: Option<&Header>) -> bool {
         header.is_some_and(|header| {
             let mut ids = self.members.by_id.keys();

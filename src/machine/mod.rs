@@ -159,8 +159,8 @@ impl Machine {
         self.leases.leases()
     }
 
-    /// The voters and learners, including staged changes. Empty on a joining member, which must not
-    /// campaign before it has received a snapshot or the log.
+    /// The voters and learners, including staged changes. Empty on a joining member until it has
+    /// received a snapshot or the log, so that it cannot start an election before then.
     pub fn conf(&self) -> Conf {
         if self.applied.0 == 0 {
             return Conf::default();
@@ -173,7 +173,8 @@ impl Machine {
         self.writer.staged_bytes()
     }
 
-    /// Advances the applied index past an entry without a command, such as a new leader's first.
+    /// Advances the applied index past an entry without a command, such as the empty entry that a
+    /// new leader appends.
     pub fn skip(&mut self, index: u64, term: u64) {
         assert!(
             index > self.applied.0 && term >= self.applied.1,
@@ -327,8 +328,8 @@ impl Machine {
     }
 
     /// Revokes an expired lease. The command is refused if its entry's term differs from the term
-    /// in which the lease was found expired, because a new leader extends all leases (etcd issue
-    /// 15247).
+    /// in which the lease was found expired. A new leader extends all leases, so the lease may be
+    /// alive again (etcd issue 15247).
     fn expire(&mut self, term: u64, expiry: &LeaseExpiry) -> Result<(), ApplyError> {
         if expiry.term != term {
             return Err(CommandError::LeaderChanged.into());

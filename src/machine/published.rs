@@ -49,8 +49,9 @@ impl Published {
         self.permissions.load()
     }
 
-    /// The cluster version to report. `None` until a member has published its version. A founder that
-    /// has not started yet might run etcd. While there is one, this is this member's own version.
+    /// The cluster version to report. `None` until a member has published its version. The version
+    /// is undecided while a founder has not started, because that founder might run etcd. During
+    /// that time, this member reports its own version.
     pub fn cluster_version(&self) -> Option<Version> {
         self.versions.load().cluster.map(Version::or_own)
     }
@@ -60,7 +61,7 @@ impl Published {
         self.versions.load().decided()
     }
 
-    /// Whether entries are written in etcd's format. They are unless a member runs an earlier
+    /// Whether entries are written in etcd's format. False only while a member runs an earlier
     /// release of stele.
     pub fn uses_etcd_format(&self) -> bool {
         self.versions.load().uses_etcd_format()

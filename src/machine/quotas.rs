@@ -2,7 +2,7 @@
 //!
 //! A member whose release lacks quota support would accept writes that the others refuse. Setting
 //! the first quota therefore raises the cluster version, which keeps such releases from joining.
-//! For the same reason no quota can be set while a member may be running etcd.
+//! etcd lacks these quotas too, so no quota can be set while a member may be running etcd.
 
 use prost::Message as _;
 

@@ -4,8 +4,9 @@
 //! decision and a revoked permission cannot be used by any later command. Commands from a member
 //! itself are always allowed. Clients may not propose the internal commands.
 //!
-//! In etcd's format, only commands on keys, revocations, changes of users and roles, and quotas
-//! reach this check. `rpc` authorizes the others before it proposes them.
+//! For entries in etcd's format, this check covers only four kinds of command: key operations,
+//! lease revocations, changes to users and roles, and quota changes. `rpc` authorizes all other
+//! commands before it proposes them.
 
 use super::command::{Body, Header};
 use super::{CommandError, Machine};

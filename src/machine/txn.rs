@@ -87,8 +87,9 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
     })
 }
 
-/// The error that the transaction would get from a quota if it were applied to the store's present
-/// state. Also returns `None` if finding that out could be slow, or needs more than the puts' sizes.
+/// Predicts whether a quota would refuse the transaction in the store's current state, and returns
+/// that error. Makes no prediction (`None`) if the compares could be slow to evaluate, or if the
+/// result depends on more than the sizes of the puts.
 pub fn exceeded_quota(
     store: &Store,
     request: &TxnRequest,
@@ -108,7 +109,8 @@ pub fn exceeded_quota(
     }
 }
 
-/// The puts of a branch. Empty if the branch deletes, keeps a value or has a nested transaction.
+/// The puts of a branch. Empty if the branch contains a delete, a put with `ignore_value` or a
+/// nested transaction.
 fn plain_puts(ops: &[RequestOp]) -> Vec<&PutRequest> {
     let writes = ops.iter().filter(|op| as_range(op).is_none());
     let puts = writes.map(|op| match &op.request {

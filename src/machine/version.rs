@@ -10,9 +10,10 @@
 //!   own. So a completed upgrade cannot be rolled back (as in etcd's
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
 //!
-//! A version has two parts: etcd's release, and stele's command set. Members that run etcd set the
-//! first part with a command (`Body::ClusterVersion`). stele does not raise it from 3.5 or 3.6, so
-//! that release of etcd can join again.
+//! A version has two parts: an etcd release, and a *command set*, which is a number that says which
+//! commands stele supports. While some members run etcd, the leader sets the release with
+//! `Body::ClusterVersion`. A cluster at release 3.5 or 3.6 stays there after stele has replaced all
+//! its members, so that the old etcd can rejoin.
 
 use std::collections::BTreeMap;
 
@@ -63,9 +64,9 @@ impl Version {
     };
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
-    /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 is required only
-    /// once a quota is created. As long as no quota has been created, a member with command set 2
-    /// can stay in the cluster.
+    /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 adds only quotas,
+    /// and creating a quota raises the cluster version. Until then, a member with command set 2 can
+    /// stay in the cluster.
     fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {
@@ -96,7 +97,7 @@ impl Version {
         }
     }
 
-    /// Replaces a release of 0.0, which means "not decided yet", with this member's.
+    /// If the release is 0.0, which means "not decided yet", substitutes this member's own release.
     pub(super) fn or_own(self) -> Version {
         match self.major {
             0 => Version {
@@ -122,7 +123,7 @@ impl Version {
         )))
     }
 
-    /// The part that is a release of etcd, for comparisons.
+    /// The etcd release as (major, minor), for comparisons.
     pub fn release(&self) -> (u32, u32) {
         (self.major, self.minor)
     }
@@ -242,8 +243,8 @@ impl Versions {
         }
     }
 
-    /// The cluster version, unless its release is still open. A new cluster of etcd starts at 3.0
-    /// if some founders have not answered.
+    /// The cluster version, or `None` while its etcd release is undecided. Release 3.0 counts as
+    /// undecided, because a new etcd cluster uses it until all founders have responded.
     pub(super) fn decided(&self) -> Option<Version> {
         self.cluster.filter(|cluster| cluster.release() > (3, 0))
     }
@@ -284,7 +285,7 @@ impl Versions {
         self.store(writer, needed.joint(self.cluster.unwrap_or(needed)));
     }
 
-    /// Sets the release of etcd at which the cluster works. A downgrade lowers it.
+    /// Sets the etcd release in the cluster version. During a downgrade, the release can go down.
     pub(super) fn set_cluster(
         &mut self,
         writer: &mut Writer,

@@ -1,4 +1,4 @@
-//! Keeps a member whose data differs from etcd's out of its cluster.
+//! Keeps this member out of the cluster once its data differs from that of the etcd members.
 //!
 //! The member stops, so it neither votes nor sends its state. A file records the reason, so that a
 //! supervisor that restarts the process does not bring the member back.
@@ -15,7 +15,8 @@ use crate::chores::{check_hash, compare_with_etcd};
 use crate::consensus::Consensus;
 use crate::storage::data_dir::sync_dir;
 
-/// Compares this member with etcd until it differs. Then writes `file` and cancels `unfit`.
+/// Regularly compares this member's data with etcd's. If they differ, writes the reason to `file`
+/// and cancels `unfit`.
 pub(super) async fn watch(
     consensus: Consensus,
     subject: check_hash::Subject,

@@ -108,7 +108,7 @@ fn with_slots(ports: Vec<Listener>, slots: &Slots) -> Vec<Listener> {
     ports.map(|port| port.with_slots(slots.clone())).collect()
 }
 
-/// As in etcd, the metrics ports compare a client's address with its certificate, while the
+/// As in etcd, the metrics ports check that a client's address matches its certificate, while the
 /// client ports do not (server/embed/etcd.go, `createMetricsListener`).
 fn metrics_tls(config: &Config) -> Option<tls::ServerTls> {
     let settings = config.tls.clone()?;

@@ -5,8 +5,9 @@
 //!
 //! - `member/` is listed. Every copy begins with this. It suspends deletions in the raft log, so
 //!   that the copied log has every entry that the copied state lacks.
-//! - A marker file is opened. This suspends deletions of RocksDB's files, in time for kubeadm's
-//!   second attempt at the latest. `du` and `find` open no files, so they do not trigger it.
+//! - A marker file, which the running server never reopens, is opened. This suspends deletions of
+//!   RocksDB's files. It may come too late for kubeadm's first attempt, but not for the second.
+//!   `du` and `find` open no files, so they do not trigger it.
 //!
 //! Such a suspension is a *hold*. The end of a copy cannot be detected, so a hold ends after a
 //! timeout, or when the disk is nearly full.
@@ -32,11 +33,13 @@ use crate::storage::{DataDir, Engine, HeldFiles};
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
 
-/// Further signs of a copy keep deletions suspended, for up to this multiple of the normal time.
-/// Without a limit, a program that polls the directory would block deletions forever.
+/// Each further sign of a copy extends the suspension of deletions, up to this multiple of its
+/// normal length. Without a limit, a program that polls the directory would block deletions
+/// forever.
 const MAX_LENGTHS: u32 = 4;
 
-/// The minimum time between two holds, which lets consensus delete old log segments.
+/// The minimum time between two suspensions of deletions. Consensus can delete old log segments
+/// during this pause.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Deletions resume when free space falls below this or a quarter of the disk, whichever is
@@ -61,7 +64,8 @@ pub(super) fn watch(
     };
     async {
         if let Err(error) = serving.await {
-            // Do not warn: many hosts run out of inotify instances, and never copy the directory.
+            // This is not a warning: running out of inotify instances is common, and it matters
+            // only if the directory is copied.
             info!(%error, "cannot watch the data directory; a copy of it may fail under load");
         }
     }

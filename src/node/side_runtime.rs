@@ -11,7 +11,7 @@ use crate::rpc::max_readers;
 /// At this niceness, a long read still gets a quarter of a contended CPU, so it cannot starve.
 const LONG_READS_NICENESS: i32 = 5;
 
-/// A runtime that async code may drop: it shuts down without waiting.
+/// A runtime that shuts down without waiting when it is dropped, so async code may drop it.
 pub(super) struct SideRuntime(Option<Runtime>);
 
 impl SideRuntime {

@@ -11,8 +11,8 @@ use crate::mvcc::Store;
 use crate::proto::space::{Quota, QuotaStatus};
 
 pub(super) fn refresh(store: &Store) {
-    // Reading the sizes would wait for this commit and block a thread that serves requests. Leave
-    // the gauges at their previous values instead.
+    // While a very large deletion is being committed, reading the sizes would block a thread that
+    // serves requests. Leave the gauges at their previous values instead.
     if store.is_committing_sweep() {
         return;
     }

@@ -1,6 +1,6 @@
 //! The subset of OpenTelemetry's trace messages that we send. Field numbers and types come from
-//! `opentelemetry/proto/trace/v1/trace.proto` and its imports. A list that always has one element
-//! is declared as a single field, which has the same encoding.
+//! `opentelemetry/proto/trace/v1/trace.proto` and its imports. A repeated field in which we always
+//! send one element is declared as a plain field. The encoding is the same.
 
 /// The collector's gRPC method.
 pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
@@ -31,7 +31,7 @@ pub(super) struct Resource {
     pub(super) attributes: Vec<Attribute>,
 }
 
-/// Spans that one library has made.
+/// The spans from one instrumentation scope. Our only scope is stele itself.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ScopeSpans {
     #[prost(message, required, tag = "1")]

@@ -1,8 +1,9 @@
 //! `check cluster`: compares all replicated data of all members, whether they run stele or etcd.
 //!
-//! It downloads a snapshot from each member, which is the one call that shows all data and that
-//! learners answer too. While clients write, the snapshots are taken at slightly different moments.
-//! So a difference counts only if the next round of snapshots shows the same one.
+//! It downloads a snapshot from each member, because no other call returns all data and also works
+//! on learners. While clients write, the snapshots are taken at slightly different moments. Keys
+//! can still be compared at a common revision. A difference in other data is reported only if the
+//! next round of snapshots shows it again.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -20,7 +21,8 @@ use crate::proto::client::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::client::etcdserverpb::{Member, MemberListRequest};
 use crate::snapshot::{Comparison, DifferingItem, SnapshotFile, compare};
 
-/// Limit on rounds. A further round is needed only if a compaction fell between two snapshots.
+/// Limit on rounds of snapshots. More than two rounds are needed only if a compaction happens
+/// between the snapshots of one round.
 const MAX_ROUNDS: usize = 5;
 
 /// The pause between rounds, in which a member that lags a little catches up.
@@ -68,7 +70,7 @@ async fn list_members(link: Link) -> Result<Vec<Member>, String> {
     Ok(response.map_err(status_text)?.into_inner().members)
 }
 
-/// Returns the revision at which the members agree, or their lasting differences.
+/// Returns the revision at which the members agree, or the differences that were confirmed.
 async fn compare_in_rounds(
     client: &ClientOptions,
     connector: &Connector,
@@ -83,7 +85,8 @@ async fn compare_in_rounds(
             file.map_err(|error| format!("no snapshot of member {}: {error}", name(member)))
         });
         let files = try_join_all(files).await?;
-        // Reading the files takes long, and the connection's keep-alive pings must go on.
+        // Compare on another thread, so that this slow step does not delay the connection's
+        // keep-alive pings.
         let comparing = tokio::task::spawn_blocking(move || compare(&files));
         let comparison = comparing.await.map_err(|error| error.to_string())?;
         let Comparison {
@@ -130,7 +133,7 @@ async fn snapshot_of(
         }
     }
     outcome?;
-    // Other downloads go on meanwhile.
+    // Open the file on another thread, so that the other downloads continue.
     let opening = tokio::task::spawn_blocking(move || SnapshotFile::open(&path, true));
     let opened = opening.await.map_err(|error| error.to_string())?;
     opened.map_err(|error| error.to_string())
@@ -143,7 +146,8 @@ async fn save(connector: &Connector, url: &Url, path: &Path) -> Result<(), Strin
         connector.with_link(url, saving).await
     };
     match attempt().await {
-        // The login went through another member, and etcd does not wait until it has applied it.
+        // We logged in at another member. etcd rejects the token until it has applied that login,
+        // so wait and retry.
         Err(error) if error.ends_with("invalid auth token") => {
             tokio::time::sleep(2 * PAUSE).await;
             attempt().await

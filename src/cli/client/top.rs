@@ -115,8 +115,8 @@ impl TopOptions {
         };
         let total = client.usage(request).await?.into_inner();
         let mut lines = vec![Line::new(&root, total.usage, total.growth)];
-        // The pages still to request. Each page's priority is its prefix's size minus the children
-        // that were already listed, so the largest remainder is read first.
+        // The pages still to request. They are ordered by how many bytes under their prefix have
+        // not been listed yet, largest first.
         let mut pages = BinaryHeap::new();
         pages.extend((self.depth > 0).then(|| (lines[0].size(), root, Bytes::new(), self.depth)));
         let mut requests = 0;

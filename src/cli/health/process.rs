@@ -8,7 +8,7 @@ use crate::config::{self, Action, Config};
 /// The names of the server's binary.
 const SERVERS: [&str; 2] = ["etcd", "stele"];
 
-/// The image's scripts that end by starting the server.
+/// Scripts in the container image that start the server as their last step.
 const STARTERS: [&str; 2] = [
     "/usr/local/bin/start-member",
     "/opt/bitnami/scripts/etcd/run.sh",

@@ -19,7 +19,8 @@ const PUBLISH_LIMIT: Duration = Duration::from_secs(1);
 /// The pause between attempts to publish, and between checks of whether an attempt took effect.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 
-/// How often the members' versions are checked. An upgrade takes longer than this.
+/// How often the members' versions are checked. Upgrading a member takes longer than this, so no
+/// upgrade is missed.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds this member's entry for the member list from its options.
@@ -52,8 +53,8 @@ pub(super) async fn at_start(
                 }
             };
             let proposing = async {
-                // Catch up first. The members' versions decide the format of the entry, and a
-                // member stops on an entry in a format that it does not know.
+                // Catch up first. We need the members' versions to choose the entry's format,
+                // because an entry in an unknown format would stop a member.
                 consensus.read_barrier().await?;
                 propose(consensus, member).await
             };
@@ -83,8 +84,8 @@ pub(super) async fn at_start(
 }
 
 /// Publishes this member again whenever the members or their versions change, and once at the start
-/// in case a change was missed. A peer may not know this member's version, because stele's first
-/// release does not store versions and a snapshot from etcd has none.
+/// in case a change was missed. This is needed because a peer may lack this member's version:
+/// stele's first release does not store versions, and a snapshot from etcd contains none.
 pub(super) async fn after_upgrades(
     consensus: &Consensus,
     member: &Member,
