@@ -1,9 +1,9 @@
 //! Measures the cost of auth. The same requests run first without auth, and then with a token. The
 //! token's user can access only the keys that the requests use.
 //!
-//! Both measurements are made in the same round, on the same server and data, and the sample
-//! reports their ratio. On a busy machine, separate rounds would not be comparable. Auth is
-//! disabled again afterwards.
+//! The sample reports the ratio of the two measurements. Both run in the same round, on the same
+//! server and data, because separate rounds are not comparable on a busy machine. Auth is disabled
+//! again afterwards.
 
 use stele::proto::authpb::{Permission, permission};
 use stele::proto::etcdserverpb::{
@@ -23,8 +23,8 @@ const ROOT: &str = "root";
 const USER: &str = "user";
 const PASSWORD: &str = "password";
 
-/// The names under which a sample reports its rate, CPU time per operation and p99, each as a ratio
-/// to the baseline.
+/// Keys in a sample's `extra` map. Their values are the sample's rate, CPU time per operation and
+/// p99, each divided by the baseline's.
 pub const RATE_CHANGE: &str = "rate_of_that_without";
 pub const CPU_CHANGE: &str = "cpu_of_that_without";
 pub const P99_CHANGE: &str = "p99_of_that_without";
@@ -50,7 +50,7 @@ pub async fn beside_wrong_logins(target: &mut Target, clients: usize, timing: Ti
     compared(beside, &alone)
 }
 
-/// Adds to `sample` its ratios to the baseline sample, which is passed as `without`.
+/// Compares `sample` with the baseline `without`, and stores the ratios in `sample`.
 pub fn compared(sample: Sample, without: &Sample) -> Sample {
     let rate = sample.operations_per_s / without.operations_per_s;
     let cpu = sample.cpu_us_per_operation / without.cpu_us_per_operation;

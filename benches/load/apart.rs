@@ -1,7 +1,7 @@
 //! Pins servers and clients to separate CPUs.
 //!
-//! By default, servers and clients share all CPUs, so the clients take CPU time from the server.
-//! The faster a server is, the more this lowers its results.
+//! By default, servers and clients share all CPUs, so the clients take CPU time from the server. A
+//! faster server keeps the clients busier, so its results suffer more.
 
 use std::io;
 use std::sync::LazyLock;

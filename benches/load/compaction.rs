@@ -10,7 +10,7 @@ use crate::measure::{Running, Sample, Timing};
 use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 
-/// Compacts away overwritten versions; `versions` is their number. Measures puts until the physical
+/// Compacts the oldest changes; `versions` is their number. Measures puts until the physical
 /// compaction has finished and the usual measuring interval has passed.
 pub async fn run(target: &Target, versions: usize, writers: usize, timing: Timing) -> Sample {
     // An empty store is at revision 1, and each transaction that loaded the data added one

@@ -37,7 +37,7 @@ pub enum By {
 /// Puts the keys under their own prefix and deletes them with one request. Each key counts as one
 /// operation. Latency and peak memory are measured from the moment the request is sent.
 ///
-/// The request may time out while the deletion continues (after 7 s in etcd). The latency is then
+/// The request may time out (after 7 s in etcd) while the deletion continues. The latency is then
 /// the time until the keys are gone.
 pub async fn run(target: &mut Target, deletion: Deletion) -> Sample {
     let keys = KeySpace::new(PREFIX, deletion.keys);

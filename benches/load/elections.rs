@@ -15,7 +15,8 @@ use crate::support::client::Clients;
 use crate::support::process::Server;
 use crate::target::Target;
 
-/// The resolution of the measurement. An election takes about a second with the default timeouts.
+/// The time between puts, which is also the resolution of the measurement. An election takes about
+/// a second with the default timeouts.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Longer than any election takes.
@@ -68,7 +69,8 @@ pub async fn run(target: &mut Target, kills: usize) -> Sample {
     .with("worst_ms", latencies.max() as f64 / 1000.0)
 }
 
-/// Makes the first member the leader, so that the same clients talk to the leader in every run.
+/// Makes the first member the leader. This keeps runs comparable, because the same clients are then
+/// connected to the leader each time.
 pub async fn lead_with_first(target: &Target) {
     let began = Instant::now();
     loop {

@@ -1,7 +1,8 @@
 //! Measures whether a server keeps serving a light client while a neighbour causes heavy load.
 //!
 //! The heavy load has its own thread and runtime, so processing its responses does not delay the
-//! measured client. Its rate is reported too, so that a server cannot win by starving it.
+//! measured client. The neighbour's rate is reported too, so that a server cannot get a good result
+//! by starving the neighbour.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -87,8 +87,8 @@ pub async fn run(target: &Target, flood: Flood, timing: Timing) -> Sample {
 }
 
 async fn send(mut socket: TcpStream, flood: Flood) -> io::Result<()> {
-    // Keep the send buffer small, or we would measure the CPU time that the flood spends filling
-    // it.
+    // Keep the send buffer small. Filling a large buffer takes CPU time on the client's side, which
+    // would distort the measurement.
     socket2::SockRef::from(&socket).set_send_buffer_size(64 << 10)?;
     let (mut reader, mut writer) = socket.split();
     let fields = [

@@ -1,5 +1,5 @@
-//! Measures calls whose cost must not grow with the history: a get of a key's first version, and
-//! HashKV and a snapshot after a compaction.
+//! Measures three calls whose cost must not grow with the history: a get of a key's first version,
+//! `HashKV` after a compaction, and a snapshot after a compaction.
 
 use bytes::Bytes;
 use stele::proto::etcdserverpb::{
@@ -76,7 +76,7 @@ pub enum Scan {
     Snapshot,
 }
 
-/// Compacts the whole history in the first round, then measures one scan.
+/// Measures one scan. The first call for a target compacts the whole history beforehand.
 pub async fn scan_after_compaction(target: &mut Target, scan: Scan) -> Sample {
     let mut wire = target.wire();
     if !std::mem::replace(&mut target.is_compacted, true) {

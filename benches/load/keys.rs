@@ -10,10 +10,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 
-/// The pool is larger than any server's compression block or window.
+/// The size of the pool of random bytes. It exceeds every server's compression block and window.
 const POOL_BYTES: usize = 16 << 20;
 
-/// As in Kubernetes, keys are paths of a few dozen bytes.
+/// The digits of a key's number. With its prefix, a key has a few dozen bytes, as in Kubernetes.
 const DIGITS: usize = 10;
 
 #[derive(Clone, Debug)]

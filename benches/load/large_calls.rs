@@ -1,7 +1,7 @@
 //! One client puts and renews a short lease while four others repeat a large call.
 //!
-//! The results are the slowest put and whether the lease survived. The rate of the large
-//! calls is reported too, so that a server cannot win by starving them.
+//! The results are the slowest put and whether the lease survived. The rate of the large calls is
+//! reported too, so that a server cannot get a good result by starving them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,7 +39,7 @@ pub enum LargeCall {
     GzipList,
     /// A transaction of ten ranges of 10 MB each.
     ReadTxn,
-    /// 3.9 MB of empty operations in JSON, which the server parses and refuses.
+    /// A transaction with 3.9 MB of empty operations in JSON. The server parses and refuses it.
     JsonBody,
     /// Lists the keys of a lease that has very many keys attached.
     LeaseKeys,

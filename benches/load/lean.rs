@@ -1,4 +1,4 @@
-//! A gRPC client for small unary calls that writes its frames itself.
+//! A gRPC client for small unary calls. It writes the HTTP/2 frames itself.
 //!
 //! For a get, tonic's client uses several times as much CPU as stele does, so the benchmark would
 //! mostly measure the client. Like grpc-go, this client uses HPACK indexing for its header fields
@@ -136,8 +136,8 @@ impl LeanConnection {
             }
             input.drain(..input.len() - rest.len());
             if open_before - self.open.len() > 1 {
-                // Yield, so that clients that have just received a response can queue their next
-                // request.
+                // Several clients have just received a response. Yield, so that they can queue
+                // their next requests.
                 tokio::task::yield_now().await;
             }
             let fitting = batch

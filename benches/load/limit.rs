@@ -2,8 +2,8 @@
 //! the best performance that the transport and the client allow.
 //!
 //! The server is this same binary, started with [`ARGUMENT`] and the flags of the other servers. A
-//! read returns fixed records (a single key is echoed, so that the client can check it), a write
-//! returns a header, and a watch gets the events of puts.
+//! list returns fixed records. A get returns a record with the requested key, so that the client's
+//! check passes. A write returns only a header, and a watch gets the events of puts.
 
 mod calls;
 mod content;

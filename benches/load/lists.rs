@@ -25,8 +25,8 @@ pub enum List {
     Page,
     /// Consecutive pages at a past revision.
     PinnedPages,
-    /// Reads every page once at an old revision. `revisions` is the number of times that another
-    /// key has changed since that revision.
+    /// Reads every page once at an old revision. Puts to an unrelated key make that revision old;
+    /// `revisions` is their number.
     OldPages {
         revisions: usize,
     },
@@ -188,7 +188,7 @@ impl ListClient {
     }
 
     async fn prefix_size(&mut self) {
-        // Dropping `digits` digits from a key gives a prefix of up to 10^digits keys.
+        // Removing a key's last `digits` digits gives a prefix that matches up to 10^digits keys.
         let digits = self.random.random_range(0..=self.space.len().ilog10());
         let key = self.space.random_key(&mut self.random);
         let prefix = key.slice(..key.len() - digits as usize);

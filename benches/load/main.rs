@@ -8,7 +8,7 @@
 //!
 //! Each server is a child process, so its resource usage can be measured separately. With
 //! `--cluster`, etcd and stele have three members each, and their usage is summed. [`scenarios`]
-//! lists the loads, [`rounds`] runs them, and [`report`] prints the results. Compare ratios,
+//! lists the workloads, [`rounds`] runs them, and [`report`] prints the results. Compare ratios,
 //! because absolute numbers vary with the machine and the day.
 //!
 //! An unexpected response ends the run. The load generator shares the machine with the servers, so

@@ -63,7 +63,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Measures the start of processes, from `began` until now, as one operation.
+    /// Builds a sample for a server's startup. The time since `began` counts as one operation.
     pub fn of_start(processes: Processes, began: Instant) -> Sample {
         let elapsed = began.elapsed();
         let mut latencies = latencies();
@@ -71,7 +71,7 @@ impl Sample {
         let started = Ended {
             elapsed,
             cpu_us: processes.cpu_us(),
-            // There is no reading of the disk counter from before the start.
+            // The bytes written are unknown, because the disk counter was not read at `began`.
             disk_bytes: 0,
             thread_us: processes.threads().cpu_us_since(&Threads::default()),
             rss_bytes: processes.rss_bytes(),

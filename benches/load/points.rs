@@ -1,4 +1,4 @@
-//! Measures requests for single keys: puts, gets, Kubernetes' read-compare-write, and a mix.
+//! Measures requests for single keys: puts, gets, updates as in Kubernetes, and a mix.
 
 use std::sync::Arc;
 

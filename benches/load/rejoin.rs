@@ -1,5 +1,6 @@
 //! Measures how long it takes to replace a member that has lost its data. The member is removed,
-//! added again and started empty, and serves once it has received a snapshot.
+//! added again and started without data. The time runs from that start until the member has
+//! received a snapshot and serves clients.
 
 use std::time::{Duration, Instant};
 

@@ -32,8 +32,8 @@ pub struct Row {
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
     pub target: Kind,
-    /// The round with the median rate, but with the CPU time of all rounds. RocksDB compacts only in
-    /// some rounds, so a single round would show too much or too little.
+    /// The round with the median rate. Its CPU time is replaced by the average of all rounds,
+    /// because RocksDB compacts in some rounds and not in others.
     pub median: Sample,
     pub rounds: Vec<Sample>,
 }
@@ -125,7 +125,7 @@ async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [T
             median: sample.clone(),
             rounds: vec![sample],
         });
-        // The work that a load leaves behind must not slow down the next target.
+        // Let this server finish its background work, which would slow down the next target.
         target.wait_until_idle().await;
     }
     let row = Row {

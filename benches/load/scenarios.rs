@@ -57,7 +57,7 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Headline {
-    /// Operations per second. If there is only one operation, this is the inverse of its duration.
+    /// Operations per second. For a single operation, this is 1 divided by its duration.
     Rate,
     P99,
     Memory,

@@ -11,7 +11,7 @@ pub struct Sizes {
     /// with each version count in `versions`.
     pub small: usize,
     pub versions: &'static [usize],
-    /// The number of events that a watcher catches up on, and of versions that are compacted.
+    /// The length of a long history, in changes. Scenarios watch it, read it and compact it.
     pub history: usize,
     /// The number of keys in the scenarios with large lists.
     pub large: usize,

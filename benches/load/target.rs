@@ -17,7 +17,7 @@ use crate::wire::Wire;
 /// Large enough for ten million keys with some history. The quota does not affect speed.
 const QUOTA: &str = "--quota-backend-bytes=17179869184";
 
-/// The timeout for a start. It is long because etcd reads its whole database first.
+/// How long a server may take to start. This is long because etcd reads its whole database first.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The kinds of server, in the order in which they run.
@@ -68,7 +68,7 @@ pub struct Target {
     pub token: Option<String>,
     pub is_compacted: bool,
     pub tls: Option<TlsPort>,
-    /// Whether even small calls use tonic's client instead of the lean client.
+    /// Whether even small calls use tonic's client instead of [`LeanClient`].
     pub is_tonic_only: bool,
 }
 
@@ -162,8 +162,8 @@ impl Target {
         }
     }
 
-    /// Creates clients and spreads them over [`connections`]. The connections go to the members in
-    /// turn, starting with the leader.
+    /// Creates clients that share the number of connections given by [`connections`]. The
+    /// connections are assigned to the members round-robin, starting with the leader.
     pub fn wires(&self, clients: usize) -> Vec<Wire> {
         let members: Vec<&Server> = self.members().collect();
         let shared: Vec<Wire> = (0..connections(clients))
@@ -173,7 +173,7 @@ impl Target {
         shared.iter().cycle().take(clients).cloned().collect()
     }
 
-    /// Like [`Target::wires`], but with the lean client, which supports only small unary calls.
+    /// Like [`Target::wires`], but uses [`LeanClient`], which supports only small unary calls.
     pub fn lean_wires(&self, clients: usize) -> Vec<Wire> {
         if self.is_tonic_only {
             return self.wires(clients);

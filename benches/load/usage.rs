@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-/// `USER_HZ`, the unit of times in `/proc`: 100 on every architecture that
-/// this project builds for.
+/// The length of a clock tick, which is the unit of times in `/proc`. There are 100 ticks per
+/// second (`USER_HZ`) on every architecture that this project builds for.
 const TICK_US: u64 = 10_000;
 
 /// A target's processes, one per member. All figures are summed over them.
@@ -58,8 +58,9 @@ struct Process {
 /// Syncs all file systems, then returns the bytes written to all disks since boot. Nothing else
 /// should write during a run.
 ///
-/// Linux's per-process counter would be too high. It charges a whole page cache folio each time the
-/// folio becomes dirty, so small appends to a log are counted many times.
+/// Linux's per-process counter would be too high. It counts a whole folio (a group of cached pages)
+/// each time the folio becomes dirty. With small appends to a log, the same folio is counted many
+/// times.
 pub fn disk_bytes() -> u64 {
     rustix::fs::sync();
     let path = "/proc/vmstat";

@@ -1,8 +1,8 @@
 //! Measures watch delivery, with many watchers of one prefix or with one watcher per key.
 //!
-//! Each value contains its writer, a sequence number and the send time. A writer waits until all
-//! watchers have received its last put, so no backlog builds up and every event is checked. An
-//! operation is one received event, and its latency is measured from the put.
+//! Each value contains its writer's index, a sequence number and the send time. A writer waits
+//! until all watchers have received its last put, so no backlog builds up and every event is
+//! checked. An operation is one received event, and its latency is measured from the put.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const PER_STREAM: usize = 100;
 /// Size of the stamp at the start of each value: writer, sequence number, nanoseconds.
 const STAMP_BYTES: usize = 4 + 8 + 8;
 
-/// The sequence number that tells a watcher to stop.
+/// The stop marker: a sequence number that tells a watcher to stop.
 const LAST: u64 = u64::MAX;
 
 pub async fn run(target: &Target, fan: Fan, writers: usize, timing: Timing) -> Sample {
@@ -254,7 +254,7 @@ async fn open_stream(wire: &mut Wire, watches: Vec<WatchCreateRequest>) -> Watch
     Watchers { stream, keys }
 }
 
-/// Puts the stop marker for every watcher.
+/// Puts values with the sequence number [`LAST`], so that every watcher stops.
 async fn dismiss(target: &Target, fan: Fan) {
     let mut wire = target.wire();
     let mut random = StdRng::seed_from_u64(0);

@@ -1,5 +1,5 @@
-//! Three members were killed while their logs and databases differed. After a restart, they must
-//! all have the same data.
+//! Starts a cluster from the data directories of three killed members, whose logs and databases
+//! differ. After the start, all members must have the same data.
 
 use std::path::Path;
 
@@ -18,8 +18,8 @@ async fn raft_decides_the_ends_of_the_logs() {
         extract(&format!("{release}-cluster"), dir.path());
         let expected = std::fs::read(dir.path().join("hash.json")).unwrap();
         let expected: Value = serde_json::from_slice(&expected).unwrap();
-        // Start m1 and m3 first, so that they must rebuild the data from m3's log. m2 already has
-        // the data in its database.
+        // Start m2 last, because only its database is up to date. Without m2, the members m1 and m3
+        // must rebuild the data from m3's log.
         let mut first = ["m1", "m3"].map(|name| spawn(dir.path(), name));
         for member in &mut first {
             check(member, &expected).await;

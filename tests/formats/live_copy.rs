@@ -32,8 +32,8 @@ async fn copy_slowly(from: &Path, to: &Path, is_reversed: bool, writers: &Writer
     is_whole
 }
 
-/// Flushes and compactions happen during every attempt. The test runs on a single thread, so the
-/// clients pause while a file is copied.
+/// The member flushes and compacts its files during every attempt to copy them. The test runs on a
+/// single thread, so the clients pause while a file is copied.
 #[tokio::test]
 async fn a_slow_copy_succeeds_and_starts() {
     for round in 0..setting("STELE_COPY_ROUNDS", 2) {

@@ -53,7 +53,7 @@ async fn a_server_has_everything_and_can_write() {
 
         let value = "new".repeat(1000);
         server.clients().put("overwritten", value.clone()).await;
-        // Kill the server before it has flushed anything in the new format.
+        // Kill the server before it has flushed anything in the current format.
         server.kill();
         server.restart().await;
         check_contents(&server).await;

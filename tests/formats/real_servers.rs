@@ -103,8 +103,8 @@ async fn a_rolling_upgrade_loses_nothing() {
         .argument("--snapshot-catchup-entries=10");
     let mut members = Server::start_cluster(&settings, 3).await;
     let writers = Writers::start(&members, 2000);
-    // While it is down, each member misses enough writes to need a snapshot. The last member also
-    // restarts once on the old release, and so receives a snapshot before its upgrade.
+    // While it is down, each member misses enough writes to need a snapshot. The last member first
+    // restarts on the old release, so that the old release also receives a snapshot.
     let (old, new) = (Program::FormerStele, Program::Stele);
     for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
         writers.wait_for(50).await;

@@ -105,7 +105,7 @@ impl Client {
         piece.len()
     }
 
-    /// Advances the clock. The session runs only when one of its timers is due.
+    /// Advances the simulated clock, and runs the session each time one of its timers is due.
     pub(crate) fn wait(&mut self, seconds: u64) {
         let until = self.now + Duration::from_secs(seconds);
         while let Some(time) = self.session.next_timer().filter(|time| *time <= until)

@@ -6,8 +6,8 @@ use stele::h2::{End, ErrorCode, Limits};
 use crate::client::{Client, WIDE};
 use crate::frames::{self, DATA, END_STREAM, HEADERS, PING, frame, headers, post, window_update};
 
-/// Checks that the server reads a flood at a rate of `per_second` units. `unit` builds the frames
-/// of one unit, and the flood is large enough to last five seconds.
+/// Checks that the server throttles a flood. The flood repeats the frames that `unit` builds. The
+/// server should read `per_second` repetitions a second, and so need five seconds for the flood.
 #[track_caller]
 fn assert_is_throttled(per_second: u32, unit: impl Fn(u32) -> Vec<u8>) -> Client {
     let mut client = Client::new(WIDE);

@@ -1,7 +1,7 @@
 //! Tests the HTTP/2 server in isolation, with a small service in place of etcd's API.
 //!
-//! Most tests drive a session frame by frame on a simulated clock. This lets them test the real
-//! limits, even those of a minute or of hundreds of megabytes.
+//! Most tests drive a session frame by frame on a simulated clock. They can therefore use the real
+//! limits, even a timeout of a minute or a cap of hundreds of megabytes.
 
 mod client;
 mod flow;

@@ -31,8 +31,8 @@ fn frames() {
     println!("{seed} connections in {seconds} s");
 }
 
-/// The client changes its flow-control windows at random. The server must stay within them and
-/// complete every response.
+/// The client changes its flow-control windows at random. The server must stay within these windows
+/// and complete every response.
 fn lawful_client(random: &mut StdRng) {
     let size = |random: &mut StdRng| {
         1 + (random.random_range(0..300_000_u32) >> random.random_range(0..12))

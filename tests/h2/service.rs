@@ -2,12 +2,12 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/whole/N` | N bytes, given to the stream at once |
-//! | `/long/N` | N bytes, given while the stream is writable |
+//! | `/whole/N` | N bytes, queued all at once |
+//! | `/long/N` | N bytes, queued in pieces whenever the stream is writable |
 //! | `/message/N` | empty, once N bytes have arrived |
 //! | `/sleep/N` | 1 MiB, after N seconds |
 //! | `/deadline/N` | none; the deadline is in N seconds |
-//! | `/ignore` | none, and it reads nothing |
+//! | `/ignore` | none, and the request body is never read |
 //! | `/fields` | the request's header fields |
 //! | any other | `hello` and the request's body, once that is complete |
 

@@ -1,6 +1,7 @@
 //! Script commands for users, roles and logins.
 //!
-//! Tokens are never printed. A simple token's format is checked, and a JWT's claims are shown.
+//! Tokens are never printed. For a simple token, the output says only whether its format is
+//! correct. For a JWT, it shows the header and the claims.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -189,7 +190,8 @@ impl Session {
         Ok(vec![format!("{header} {}", described(&response.token))])
     }
 
-    /// Runs `as NAME`. If a command follows the name, the token applies only to that command.
+    /// Runs `as NAME`, which makes later calls use that user's token. If a command follows the
+    /// name, only that command uses the token.
     pub(crate) async fn speak_as(&mut self, line: &Line) -> Result<Vec<String>> {
         let rest = line.text.trim_start_matches("as").trim_start();
         let (name, command) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -253,7 +255,7 @@ fn json(part: &str) -> serde_json::Value {
     serde_json::from_slice(&decoded).unwrap_or_default()
 }
 
-/// Shows the claims, with `exp` as the remaining minutes.
+/// Formats a JWT's claims. The expiry time `exp` is shown as the number of minutes left.
 fn claims_of(part: &str) -> String {
     let mut claims = json(part);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -4,14 +4,15 @@
 use crate::support::process::Program;
 use crate::target::Role;
 
-/// These areas test how a request is parsed and evaluated, which does not depend on the member's
-/// role. `tests/differential` sends such requests through all members.
+/// The scripts in these folders test how a request is parsed and evaluated. That is the same on a
+/// leader and a follower. `tests/differential` sends such requests through all members.
 const SAME_EVERYWHERE: [&str; 6] = ["delete/", "gateway/", "put/", "range/", "revision/", "txn/"];
 
 pub(crate) fn is_exempt(script: &str, program: Program, role: Role) -> bool {
     match script {
         _ if role == Role::Alone => false,
-        // The harness cannot log in to these servers, so it cannot compare the members' data.
+        // This script's servers cannot issue tokens, so the harness cannot log in to compare the
+        // members' data.
         "auth/jwt_verify_only" => true,
         // Only the leader sees renewals, and only the leader can transfer leadership.
         "lease/list_follows_renewals" | "maintenance/move_leader" => role == Role::Follower,

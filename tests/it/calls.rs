@@ -47,8 +47,8 @@ impl Session {
         })
     }
 
-    /// Merges the messages of a RangeStream as a client would, and checks that all but the last
-    /// contain only keys. The commands in `meanwhile` run after the first message.
+    /// Merges the messages of a `RangeStream` as a client would. Checks that only the last message
+    /// has a header, `more` or `count`. The commands in `meanwhile` run after the first message.
     async fn range_stream(
         &mut self,
         words: &[Word],
@@ -91,8 +91,8 @@ impl Session {
                 let (ttl, id) = (given.need()?.number()?, given.number("id")?);
                 let request = self.request(LeaseGrantRequest { ttl, id });
                 let response = client.lease_grant(request).await?.into_inner();
-                // Replace a server-chosen ID with a name only if the ID is valid. An invalid ID is
-                // printed as a number, so that the script fails.
+                // If the server chose the ID, print a name such as `$lease1` instead. An invalid ID
+                // gets no name, so the output differs from the recording and the script fails.
                 if id == 0 && response.id > 0 {
                     self.names.name_lease(response.id);
                 }
@@ -212,8 +212,9 @@ impl Session {
         })
     }
 
-    /// Parses a member ID, which is a number or `self`. For `self`, it queries the member unless an
-    /// earlier response has included the ID.
+    /// Parses a member ID, which is a number or `self`. `self` means the member that the script
+    /// talks to. If no response has included that member's ID yet, this sends a request to learn
+    /// it.
     async fn member_id(&mut self, word: Word) -> Result<u64> {
         if word.bytes != "self" {
             return Ok(word.number()?.cast_unsigned());

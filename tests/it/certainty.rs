@@ -1,8 +1,9 @@
 //! Decides when a failed script runs again, so that no test fails by chance.
 //!
-//! Real etcd sometimes responds differently on a busy machine, so a recording counts as stale only
-//! if all [`RUNS`] runs differ. A wrong response from our server always fails the test. There is
-//! one exception for both servers: a script runs again if a stalled machine caused an election.
+//! Real etcd sometimes responds differently on a busy machine. Against etcd, a script therefore
+//! fails only if it differs from its recorded output in all [`RUNS`] runs. Against stele, the first
+//! wrong response fails the test, unless the leader changed during the script. A stalled machine
+//! can cause such an election, so the script then runs again.
 //!
 //! Each retry and its cause are written directly to stderr, bypassing the test runner's
 //! capture.

@@ -32,11 +32,10 @@ const NOT_YET: &str = "**not yet**";
 /// Headings for differences that do not belong to a single call, flag or other item.
 const TOPICS: [&str; 4] = ["gRPC", "JSON gateway", "TLS", "Process"];
 
-/// Both etcd 3.7 and stele refuse this flag. stele accepts the other flags that etcd has
-/// dropped.
+/// stele accepts all flags that etcd 3.7 has dropped, except this one.
 const REFUSED: &str = "--discovery";
 
-/// These metrics come from the scraper. etcd itself does not export them.
+/// Prometheus adds these metrics when it scrapes a server. etcd itself does not export them.
 const METRICS_OF_OTHERS: [&str; 1] = ["up"];
 
 const HEAD: &str = "\
@@ -56,8 +55,8 @@ Each call, flag, feature gate, endpoint and metric of etcd, and what stele does 
 /// Compares COMPAT.md with the detected support. If `is_written` is true, rewrites the page
 /// instead.
 ///
-/// The page must list everything and claim nothing that is unsupported. If the page marks a
-/// supported item as "not yet", the test only prints a reminder.
+/// The page must list every item, and must mark each unsupported item as "not yet". If the page
+/// marks a supported item as "not yet", the test only prints a reminder.
 pub(crate) async fn check(is_written: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("COMPAT.md");
     let page = Page::find().await;
@@ -103,7 +102,7 @@ struct Row {
     name: String,
     remark: String,
     is_there: bool,
-    /// A detected difference, as opposed to one from `differences.tsv`.
+    /// A difference from etcd that this test has detected. `differences.tsv` lists the others.
     difference: Option<String>,
 }
 
@@ -319,7 +318,8 @@ fn flags_of_etcd() -> Section {
     }
 }
 
-/// Detects which feature gates have an effect. Setting any other gate produces a notice.
+/// Detects which feature gates have an effect, by switching each one. For a gate without effect,
+/// the configuration contains a notice.
 fn gates() -> Section {
     let rows = config_of(&[]).features.into_iter().map(|feature| {
         let switch = format!("--feature-gates={}={}", feature.name, !feature.is_on);

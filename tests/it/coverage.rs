@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{run, statements};
 
-/// Statements and whole groups that have no script.
+/// The statements that have no script. A bare prefix such as `CLU` exempts all its statements.
 const EXEMPT: &[&str] = &[
     // These need members that fail or change: see tests/robustness and the tests of consensus.
     "CLU GEN-11a GEN-12 GEN-13 WAT-13 WAT-49 LEA-22 LEA-23 LEA-24a LEA-27 LEA-33 MNT-22",

@@ -1,9 +1,9 @@
-//! Checks many watch events and summarises them in one line per watcher, regardless of how they
-//! were split into responses.
+//! Checks many watch events and summarises them in one line per watcher. The summary does not
+//! depend on how the server split the events into responses.
 //!
-//! A violation of these rules is printed as FAULT, which no recording contains:
+//! If the events break one of these rules, the summary contains FAULT and the script fails:
 //! - Revisions are in order.
-//! - Only fragments split a revision.
+//! - A revision's events are in one response, unless that response is fragmented.
 //! - A header's revision is at least that of its events.
 //! - No event follows a progress response that covers its revision.
 
@@ -27,8 +27,8 @@ impl EventSummary {
         self.events
     }
 
-    /// Records a response with events or with progress for the whole stream. Returns false for
-    /// other responses.
+    /// Records a response if it contains events, or if it reports progress for the whole stream.
+    /// Returns false for other responses.
     pub(crate) fn takes(&mut self, response: &WatchResponse) -> bool {
         let is_progress = response.watch_id == -1 && !response.created && !response.canceled;
         if response.events.is_empty() && !is_progress {

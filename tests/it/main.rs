@@ -1,5 +1,5 @@
-//! Runs the scripts of `tests/scripts`, which the README there describes. Behaviour that scripts
-//! cannot express is tested in [`protocols`], [`slow_readers`] and [`watch_rights`].
+//! Runs the scripts in `tests/scripts`. The README in that folder describes their format. Behaviour
+//! that scripts cannot express is tested in [`protocols`], [`slow_readers`] and [`watch_rights`].
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 

@@ -191,7 +191,7 @@ async fn grpc_web_is_served_to_allowed_origins_and_hosts() {
             let headers = [GRPC_WEB, ("host", "other.example")];
             assert_eq!(http1.send(method, RANGE, &headers, b"").await.status(), 421);
         }
-        // The host check must also apply to an `:authority` that would be invalid in a URI.
+        // `--host-whitelist` must also apply to an `:authority` that would be invalid in a URI.
         let mut client = RawClient::connect(&server).await;
         let id = client.open(RANGE, &[(":authority", "x y"), GRPC_WEB]).await;
         client.send(&frame(DATA, END_STREAM, id, GET_A)).await;
@@ -314,7 +314,7 @@ impl HttpClient {
     }
 }
 
-/// A client that sends raw HTTP/2 frames, which client libraries do not allow.
+/// A client that sends raw HTTP/2 frames. Client libraries do not offer that much control.
 struct RawClient {
     stream: TcpStream,
     next_id: u32,

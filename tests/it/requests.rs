@@ -144,8 +144,8 @@ fn unrolled(line: &Line) -> Result<Vec<Line>> {
     line.unrolled()?.context("a loop is: for NAME FROM TO")
 }
 
-/// Parses `TARGET KEY [END] RESULT VALUE`. The value goes into the oneof field that matches the
-/// target. The option `union=` selects another field, and `union=none` omits the value.
+/// Parses `TARGET KEY [END] RESULT VALUE`. The value goes into the field of `target_union` that
+/// matches the target. The option `union=` selects another field, and `union=none` omits the value.
 fn compare(words: &[Word]) -> Result<Compare> {
     let mut given = Arguments::new(words, &["union"]);
     let target = words::choice(given.need()?.text()?, &COMPARE_TARGETS)?;

@@ -17,8 +17,8 @@ use crate::session::Session;
 use crate::support::process::Program;
 use crate::target::{Role, Target};
 
-/// The time limit for one command. A command may be a loop of
-/// thousands of replicated writes, on a machine that runs a dozen servers.
+/// The time limit for one command. It is long because a command may be a loop of thousands of
+/// replicated writes, and the machine may run a dozen servers at once.
 const TIME_LIMIT: Duration = Duration::from_secs(240);
 
 /// How many servers run at a time. A starting server mostly waits, so several can share a CPU.
@@ -150,7 +150,8 @@ fn difference(commands: &[String], expected: &[String], actual: &[String]) -> St
         .iter()
         .map(|line| format!("    > {line}\n"))
         .collect();
-    // Compute the longest common subsequence backwards. Outputs are short, so a full table is fine.
+    // `common[e][a]` is the length of the longest common subsequence of `expected[e..]` and
+    // `actual[a..]`. Outputs are short, so the table stays small.
     let mut common = vec![vec![0_usize; actual.len() + 1]; expected.len() + 1];
     for e in (0..expected.len()).rev() {
         for a in (0..actual.len()).rev() {

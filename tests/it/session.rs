@@ -112,8 +112,8 @@ impl Session {
         Ok(printed)
     }
 
-    /// Runs an unrolled loop. Prints all output of the last round, but only the errors of earlier
-    /// rounds.
+    /// Runs the expanded lines of a `for` loop. Prints all output of the last round, but only the
+    /// errors of earlier rounds.
     async fn repeat(&mut self, lines: &[Line], lines_per_round: usize) -> Result<Vec<String>> {
         let mut printed = Vec::new();
         for (position, line) in lines.iter().enumerate() {
@@ -129,7 +129,7 @@ impl Session {
     async fn control(&mut self, verb: &str, given: &mut Arguments) -> Result<()> {
         match verb {
             "open" => {
-                // Each stream has its own connection, so that an unread stream blocks no calls.
+                // Each stream has its own connection, so that an unread stream cannot block calls.
                 let (channel, request) = (self.new_channel(), self.request_without_timeout(()));
                 self.streams
                     .insert(given.text()?, streams::open(channel, request, given)?);
@@ -179,7 +179,7 @@ impl Session {
         Clients::new(self.channel.clone())
     }
 
-    /// Adds the pending metadata and the token to a message.
+    /// Builds a request with the current token and any metadata that the script set for this call.
     pub(crate) fn request_without_timeout<T>(&mut self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         *request.metadata_mut() = std::mem::take(&mut self.metadata);

@@ -1,13 +1,13 @@
 //! Prints responses. Fields on which all correct servers agree are printed as they are. Values
 //! that a server chooses are checked or replaced by names:
 //!
-//! - A header's IDs and term are printed only if the IDs change or the term decreases. So
-//!   `rev=2` means that the header is complete.
+//! - A header's IDs and term are printed only if they are zero, the IDs change or the term
+//!   decreases. A bare `rev=2` therefore means that the rest of the header is correct.
 //! - Lease IDs that the server chose are `$lease1`, `$lease2` and so on. Later commands can use
 //!   these names.
 //! - The member's own ID is `self`.
-//! - A cluster prints like a single member. The expected leader is `self`, and the other
-//!   members are omitted if all are listed correctly.
+//! - A cluster gives the same output as a single member. Its expected leader is printed as `self`,
+//!   and member lists omit each peer whose entry is correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,8 @@ pub(crate) struct Names {
     pub(crate) member_id: u64,
     cluster_id: u64,
     raft_term: u64,
-    /// The leader has changed. Calls that were running at that time may report the old term.
+    /// Whether the script has moved the leadership. Calls that were running during that move may
+    /// report the old term.
     pub(crate) has_changed_leader: bool,
     pub(crate) cluster: Option<Cluster>,
 }
@@ -85,7 +86,7 @@ impl Names {
         }
     }
 
-    /// Prints the revision, and any other field that is missing or wrong.
+    /// Formats a header. The revision is always shown, and other fields only if missing or wrong.
     pub(crate) fn header(&mut self, header: Option<ResponseHeader>) -> String {
         let Some(header) = header else {
             return "no-header".to_owned();
@@ -131,7 +132,7 @@ impl Names {
         text
     }
 
-    /// A `DELETE` event prints a value only if the server wrongly sent one.
+    /// Formats an event. For a `DELETE`, the value is shown only if the server wrongly sent one.
     pub(crate) fn event(&self, event: &Event) -> Vec<String> {
         let kind = name_of(event.r#type, &["PUT", "DELETE"]);
         let pair = match &event.kv {
@@ -296,7 +297,7 @@ pub(crate) fn delete(header: &str, response: &DeleteRangeResponse, names: &Names
 
 pub(crate) fn txn(header: &str, response: &TxnResponse, names: &Names) -> Vec<String> {
     let mut lines = vec![format!("{header} succeeded={}", response.succeeded)];
-    // Scripts with this many operations test limits, so the content is omitted.
+    // Print only the number of responses. Such large transactions occur only in tests of limits.
     if response.responses.len() > 20 {
         lines.push(format!("  {} responses", response.responses.len()));
         return lines;
@@ -339,8 +340,8 @@ fn nested(header: Option<ResponseHeader>) -> String {
 
 pub(crate) fn time_to_live(response: &LeaseTimeToLiveResponse, names: &mut Names) -> String {
     let header = names.header(response.header);
-    // Print the remaining time as "full" if at least three quarters of the TTL are left. The margin
-    // allows for a slow previous command.
+    // Print the remaining time as "full" if at least three quarters of the TTL are left. This
+    // tolerance keeps the output the same if the previous command was slow.
     let tolerance = (response.granted_ttl / 4).max(2);
     let is_full = (response.granted_ttl - tolerance..=response.granted_ttl).contains(&response.ttl);
     let remaining = match response.ttl {

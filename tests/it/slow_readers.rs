@@ -20,7 +20,7 @@ const CLIENTS: usize = 100;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
 
-/// The server's memory budget for responses. It has room for a few of them.
+/// The server's memory budget for responses. It is enough for a few lists of all keys.
 const BUDGET_BYTES: usize = 64 << 20;
 
 /// How much the server's memory may grow. This is far more than the budget plus overhead, and far

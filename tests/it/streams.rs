@@ -85,8 +85,9 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         }
     }
 
-    /// Sending on a refused stream is not an error, because the time of the refusal varies. As
-    /// in gRPC clients, the next read reports the status.
+    /// Sends a request. This succeeds even if the server has refused the stream, because the
+    /// refusal may arrive before or after the send. As in gRPC clients, the next read reports the
+    /// status.
     async fn send(&self, request: Q) -> Result<()> {
         let requests = self
             .requests
@@ -96,8 +97,8 @@ impl<Q: Send + 'static, A: Send + 'static> Stream<Q, A> {
         Ok(())
     }
 
-    /// Runs a command that works on every kind of stream. Returns the responses, and the reason why
-    /// no more arrived.
+    /// Runs a command that works on every kind of stream. Returns the responses. If the stream
+    /// ended or timed out, also returns a line that says so.
     async fn receive(&mut self, verb: &str, words: &[Word]) -> Result<(Vec<A>, Option<String>)> {
         let (most, patience) = match verb {
             "expect" => (argument(words)?, TIME_LIMIT),
@@ -225,8 +226,8 @@ impl Stream<WatchRequest, WatchResponse> {
         Ok(Vec::new())
     }
 
-    /// A server ignores progress requests while watchers are behind, so this repeats the
-    /// request. Other responses are printed too.
+    /// Repeats a progress request until a response arrives, and prints that response whatever its
+    /// kind. One request is not enough, because a server ignores it while watchers are behind.
     async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>> {
         for _ in 0..100 {
             let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));

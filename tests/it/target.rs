@@ -1,8 +1,8 @@
-//! The server that a script talks to: a single member, or the leader or a follower of a
-//! three-member cluster. All must give the same responses.
+//! The server that a script talks to. It is a single member, the leader of a three-member cluster,
+//! or a follower in such a cluster. The responses must be the same in all three cases.
 //!
-//! In a cluster the script always talks to the first member. After every start, leadership is
-//! moved if necessary to give that member its role.
+//! In a cluster the script always talks to the first member. After every start, the harness moves
+//! the leadership if that member does not have the requested role.
 
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) async fn start(program: Program, role: Role, flags: Vec<String>) -> Result<Target> {
-        // A slow machine must not cause warnings.
+        // Raise the thresholds, so that a slow machine causes no warnings about slow requests.
         let mut settings = Settings::new(program)
             .argument("--warning-apply-duration=1h")
             .argument("--warning-unary-request-duration=1h");
@@ -175,8 +175,8 @@ impl Target {
         })
     }
 
-    /// Whether all members still report the expected leader. An unplanned election is not the
-    /// script's fault.
+    /// Whether all members still report the expected leader. If not, an unplanned election may have
+    /// made the script fail, and the script is run again.
     pub(crate) async fn has_kept_role(&self) -> bool {
         self.role == Role::Alone
             || matches!(self.ask().await, Ok((_, Some(leader))) if leader == self.leader)

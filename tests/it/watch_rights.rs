@@ -1,5 +1,5 @@
 //! Tests watches that are open while permissions change. Scripts cannot cover this: their output is
-//! recorded from etcd, which checks a watch's permissions only when it is created.
+//! recorded from etcd, which checks permissions only when a watch is created.
 
 use stele::proto::client::etcdserverpb::watch_client::WatchClient;
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion;

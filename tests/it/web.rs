@@ -80,7 +80,8 @@ impl Session {
                 printed.push(format!("  {}", document(&text, fields, &mut self.names)));
             }
         }
-        // Collapse consecutive lines of non-JSON text, because such text differs between servers.
+        // Text that is not JSON differs between servers, so each such line became a placeholder.
+        // Merge consecutive placeholders, because the number of lines differs too.
         printed.dedup_by(|next, before| next == before && next.ends_with(OWN_WORDS));
         Ok(printed)
     }
@@ -239,8 +240,8 @@ fn id_named(id: &str, names: &Names) -> String {
     }
 }
 
-/// Prints a remaining TTL as "full" if it is within two seconds of the granted TTL. The margin
-/// allows for a slow previous command.
+/// Prints a remaining TTL as "full" if it is within two seconds of the granted TTL. This tolerance
+/// keeps the output the same if the previous command was slow.
 fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     let seconds = |name| object.get(name)?.as_str()?.parse::<i64>().ok();
     if let (Some(left), Some(granted)) = (seconds("TTL"), seconds("grantedTTL"))
@@ -251,8 +252,8 @@ fn with_full_time(mut object: Map<String, Value>) -> Map<String, Value> {
     object
 }
 
-/// Removes the error keys that we add for clients of older releases: `error` if it equals
-/// `message`, and the HTTP status in streams.
+/// Removes the JSON keys that stele adds to errors for clients of older etcd releases. These are
+/// `error` (a copy of `message`) and, in streams, `grpc_code` and the HTTP status.
 fn without_old_keys(mut object: Map<String, Value>) -> Map<String, Value> {
     if object.contains_key("code") {
         if object.get("error") == object.get("message") {

@@ -126,8 +126,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// `names` are the command's options. A bare word `name` or `name=value` is an option, and
-    /// every other word is an argument.
+    /// `names` are the command's options. An unquoted word is an option if it has the form `name`
+    /// or `name=value` with one of these names. Every other word is an argument.
     pub(crate) fn new(words: &[Word], names: &[&str]) -> Arguments {
         let (mut plain, mut options) = (Vec::new(), Vec::new());
         for word in words {
@@ -182,7 +182,8 @@ impl Arguments {
         self.value(name)?.map_or(Ok(0), |word| word.number())
     }
 
-    /// Parses an enum option. A name in `values` yields its index, and a number is used as it is.
+    /// Parses an enum option. If its value is listed in `values`, returns the index in that list. A
+    /// numeric value is returned unchanged.
     pub(crate) fn choice(&mut self, name: &str, values: &[&str]) -> Result<i32> {
         match self.value(name)? {
             None => Ok(0),

@@ -75,8 +75,9 @@ async fn a_restore_raises_the_revision_beyond_32_bits() {
 #[test]
 fn a_directory_of_another_user_is_named_as_such() {
     const NOBODY: u32 = 65534;
-    // Copy the binary, because another user may not have access to Cargo's target directory. Use
-    // `cp`, because a file that this process has open for writing cannot be executed.
+    // Copy the binary, because another user may not have access to Cargo's target directory. Let
+    // `cp` write the copy. If this process wrote it, another test's child could inherit the open
+    // file, and Linux does not execute a file that is open for writing.
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Streams that require a leader, while a member loses its leader and gets one again (GEN-19).
+//! Tests streams that require a leader, on a member that loses its leader and regains it (GEN-19).
 
 use stele::proto::client::etcdserverpb::watch_request::RequestUnion::CreateRequest;
 use stele::proto::client::etcdserverpb::{StatusRequest, WatchCreateRequest, WatchRequest};
@@ -8,7 +8,7 @@ use tonic::{Request, Status};
 use crate::support::mixed::Wait;
 use crate::support::process::{Program, Server, Settings};
 
-/// Opens a watch stream that requires a leader, and returns its first response or its error.
+/// Opens a watch stream that requires a leader, and waits for its first response or its error.
 async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Result<(), Status> {
     let requests = tokio_stream::iter(request).chain(tokio_stream::pending());
     let mut request = Request::new(requests);
@@ -25,7 +25,8 @@ async fn watch_with_leader(member: &Server, request: Option<WatchRequest>) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_is_accepted_as_soon_as_the_leader_is_back() {
     let mut members = Server::start_cluster(&Settings::new(Program::Stele), 2).await;
-    // A stream without requests gets no response, and ends once the leader counts as lost.
+    // This stream sends no request, so it gets no response. It ends with an error once the member
+    // notices that it has no leader.
     members[1].kill();
     let ended = watch_with_leader(&members[0], None).await;
     assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");

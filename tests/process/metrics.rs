@@ -1,9 +1,9 @@
 //! Compares the metrics of stele and real etcd after the same load, so that dashboards made for
 //! etcd keep working.
 //!
-//! stele must have each of etcd's series, with the same type, labels and histogram bounds. A series
-//! that is not zero in etcd must not be zero in stele. `tests/data/differences.tsv` lists the
-//! exceptions. Gauges can lag, so only a difference that repeats is a failure.
+//! stele must have each of etcd's series, with the same type, labels and histogram bounds. If a
+//! series is nonzero in etcd, it must be nonzero in stele too. `tests/data/differences.tsv` lists
+//! the exceptions. Gauges can lag, so only a difference that repeats is a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,8 +63,9 @@ const VARYING: &[&str] = &[
     "From",
 ];
 
-/// Maps each series to whether it is nonzero. A histogram is represented by its count. Metric types
-/// and histogram bounds have entries too, which are always false.
+/// Maps each series to whether it is nonzero. For a histogram, its count is used. The map also has
+/// an entry for each metric's type and each bucket bound, so that those are compared too. These
+/// entries are always false.
 type Scrape = BTreeMap<String, bool>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,7 +115,8 @@ async fn loaded(program: Program) -> Server {
     panic!("{program:?} refuses the load: {failure:?}");
 }
 
-/// The series that etcd has (`there`) and stele lacks (`here`), except for deliberate differences.
+/// Returns etcd's series that are missing in stele or wrongly stay at zero, except for deliberate
+/// differences. `there` is etcd's scrape, and `here` is stele's.
 fn lacking(there: &Scrape, here: &Scrape) -> BTreeSet<String> {
     let lacks = |(series, moved): (&String, &bool)| match here.get(series) {
         None => Some(format!("{series} is missing")),

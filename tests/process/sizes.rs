@@ -142,7 +142,8 @@ impl Member {
     }
 }
 
-/// Each top-level prefix has enough keys that deleting it needs a sweep.
+/// Builds a key with three levels. A top-level prefix has 20,000 keys, so deleting it is large
+/// enough to need a sweep (see the terms in ARCHITECTURE.md).
 fn key(number: u32) -> Vec<u8> {
     let (top, middle, last) = (number / 20_000, number % 20_000 / 100, number % 100);
     format!("/{top:03}/{middle:03}/{last:02}").into_bytes()

@@ -21,7 +21,7 @@ const CLIENTS: u32 = 64;
 /// Each client gets this many responses before the signal is sent.
 const WARM_UP: u32 = 5;
 
-/// How many times a stop is repeated if unrelated elections disturb it.
+/// The maximum number of attempts to stop a member without an unrelated election interfering.
 const ATTEMPTS: usize = 20;
 
 /// The results of the calls that ended after the signal.

@@ -1,5 +1,5 @@
-//! Kills the tool or the server during a save or a restore. The result must be complete, or must
-//! allow another attempt.
+//! Kills the tool or the server while a snapshot is saved or restored. Afterwards, either the
+//! operation is complete or it can be run again.
 
 use std::path::Path;
 use std::process::Child;
@@ -98,7 +98,7 @@ async fn a_restore_survives_a_crash_at_each_step() {
     }
 }
 
-/// Puts new keys until a put fails. Returns how many puts were acknowledged.
+/// Puts keys numbered from `first` until a put fails. Returns the number of the key that failed.
 fn write(mut clients: Clients, first: usize) -> JoinHandle<usize> {
     tokio::spawn(async move {
         for number in first.. {
@@ -132,7 +132,7 @@ async fn an_interrupted_save_leaves_no_partial_file() {
         kill_within(&mut saving, took);
         check_whole_if_there(&file);
 
-        // Save again over the files that the killed tool left, and this time kill the server.
+        // Save again, and this time kill the server. The first save may have left a partial file.
         let _ = std::fs::remove_file(&file);
         let mut saving = spawn(Tool::Stele, &arguments, &[]);
         std::thread::sleep(took.mul_f64(rand::random()));

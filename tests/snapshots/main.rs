@@ -161,7 +161,7 @@ async fn round_trips(seed: u64) {
     let expected = content(&etcd).await;
     assert!(expected.keys > 10 && expected.leases.len() > 1);
     let mut server = etcd;
-    // Alternate between the tools, so that each tool saves both kinds of server.
+    // Alternate between the tools, so that each tool saves a snapshot from both etcd and stele.
     for saver in [Tool::Stele, Tool::Etcdctl, Tool::Stele] {
         for restorer in [Tool::Stele, Tool::Etcdutl] {
             let dir = tempfile::tempdir().unwrap();
@@ -220,8 +220,8 @@ async fn commands_of_manuals_run_unchanged() {
     assert_eq!(content(&server).await, expected);
 }
 
-/// With Bitnami's environment variables, each member restores the same file, but only at its first
-/// start.
+/// The environment variables of Bitnami's etcd image can name a snapshot file to start from. Each
+/// member must restore that file at its first start, but not after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_begins_with_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");

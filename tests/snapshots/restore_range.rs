@@ -51,8 +51,9 @@ async fn a_prefix_is_restored() {
     assert!(after.iter().map(content).eq(before.iter().map(content)));
 }
 
-/// The tool prints each restored key. The test does not read that output, so the tool blocks on a
-/// full pipe, after it has fetched a page of keys but before it has restored them all.
+/// The tool prints each restored key. The test does not read that output at first, so the tool
+/// blocks on a full pipe. At that point it has fetched a page of keys, but has restored only some
+/// of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_was_changed_meanwhile_is_left_alone() {
     const KEYS: usize = 200;

@@ -20,7 +20,8 @@ async fn start(mode: &str) -> (Server, Client) {
     (server, client)
 }
 
-/// Waits for several rounds of the space keeper, then checks that it has not cleared the alarm.
+/// Gives the server time to measure its disk usage several times. Then checks that it has not
+/// cleared the alarm.
 async fn assert_stays_refused(client: &mut Client) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(client.put().await.unwrap_err().message(), NO_SPACE);

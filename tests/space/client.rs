@@ -50,7 +50,7 @@ impl Client {
         self.0.kv.txn(request).await.map(drop)
     }
 
-    /// Writes the groups in turn until one fails. Returns how many succeeded, and the error.
+    /// Writes each group of keys until a write fails. Returns how many succeeded, and the error.
     pub async fn fill(
         &mut self,
         groups: impl Iterator<Item = usize>,
@@ -110,7 +110,7 @@ impl Client {
         self.0.kv.compact(request).await.map(drop)
     }
 
-    /// Returns the member ids of the NOSPACE alarms in the response.
+    /// Sends an alarm request for NOSPACE. Returns the member ids of the alarms in the response.
     pub async fn alarm(&mut self, action: AlarmAction, member_id: u64) -> Vec<u64> {
         let request = AlarmRequest {
             action: action.into(),

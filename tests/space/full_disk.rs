@@ -1,4 +1,4 @@
-//! Another program fills the disk.
+//! Tests a member whose disk is filled by another program.
 
 use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
@@ -25,8 +25,8 @@ async fn a_member_refuses_writes_until_there_is_room_again() {
     assert!(server.log_tail().contains("no more room on its disk"));
 }
 
-/// The disk reserve is turned off, so stele's write hits the full disk. This simulates another
-/// program that fills the disk before the alarm can stop writes.
+/// The test turns off stele's disk reserve, so no alarm is raised and a write fails on the full
+/// disk. This simulates another program that fills the disk before the alarm can stop writes.
 #[tokio::test]
 #[ignore = "mounts a volume and needs real etcd"]
 async fn a_failed_write_stops_the_server_as_it_stops_etcd_and_loses_nothing() {
@@ -71,7 +71,8 @@ async fn a_store_that_outgrew_the_reserve_before_an_upgrade_stays_writable() {
     let settings = Settings::new(Program::Stele).argument(&volume.flag());
     let mut server = Server::start(settings.argument("--stele-disk-reserve-bytes=-1")).await;
     let mut client = Client::of(&server);
-    // Write 70 MiB. That exceeds the automatic limit, which here is a third of the volume.
+    // Write 70 MiB. That exceeds the size limit that stele derives from the disk by default, which
+    // here is a third of the volume.
     for number in 0..70 * 16 {
         client.write(number, LARGE).await.unwrap();
     }

@@ -57,8 +57,8 @@ async fn four_lists_of_everything_stay_within_the_limit() {
             println!(
                 "{megabytes} MB in values of {value_bytes}: {served} served, peak {peak} bytes"
             );
-            // The server reads large values while it sends them, so it can serve a list of them
-            // that is larger than its memory limit.
+            // The server reads each large value from disk only when it sends that value. A list of
+            // large values can therefore exceed the memory limit and still be served.
             assert_eq!(served > 0, megabytes == 130 || value_bytes == LARGE);
             assert!(cgroup.is_some() || peak < LIMIT_BYTES);
         }

@@ -1,9 +1,11 @@
-//! A runaway client writes into small volumes, and no operator steps in.
+//! Tests that members on small volumes recover without an operator from a runaway client, which
+//! writes until it is refused.
 //!
 //! In each cycle, the runaway client creates keys until it is refused, and its keys are then
-//! deleted. Under a prefix quota it also overwrites them, which produces more history than the
-//! store can hold. A second client, the bystander, writes at the same time. To get a baseline, the
-//! bystander also writes during a quiet phase before each cycle.
+//! deleted. If its prefix has a quota, the client also overwrites its keys before the deletion.
+//! That produces more history than the store can hold. A second client, the bystander, writes at
+//! the same time. To get a baseline, the bystander also writes during a quiet phase before each
+//! cycle.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -110,7 +112,8 @@ async fn run(size: u64, has_quota: bool) {
         min_free_mib
     );
     if has_quota {
-        // Accepted overwrites are ordinary load, which no quota limits.
+        // This p99 is only printed, not checked. Overwrites stay within the quota, so they slow
+        // down the bystander like any other load.
         println!("p99 beside its overwrites: {:.1?}", churning.p99());
     }
     assert!(min_free_mib > 0);
@@ -127,8 +130,8 @@ fn pace() -> Interval {
     pace
 }
 
-/// Creates keys, and keeps trying for at least `insistence` once they are refused. Returns the
-/// number of accepted writes.
+/// Creates keys until the server refuses them, then keeps trying for at least `insistence`. Returns
+/// the number of accepted writes.
 async fn fill(client: &mut Client, has_quota: bool, insistence: Duration) -> Result<usize, String> {
     let mut pace = pace();
     let expected = if has_quota {

@@ -34,8 +34,8 @@ struct View {
     roles: Vec<(String, Vec<Permission>)>,
 }
 
-/// Compares the voters with these client URLs, then all members. If auth is on, root's password
-/// must be [`PASSWORD`].
+/// Compares the voters at `urls` through the client API, then the snapshots of all members. If auth
+/// is on, root's password must be [`PASSWORD`].
 pub async fn compare(urls: &[String]) -> Result<()> {
     let mut clients = Vec::new();
     for url in urls {
@@ -77,7 +77,7 @@ pub async fn run_stele(words: &str, urls: &[String], has_auth: bool) -> Output {
     output.unwrap().expect("stele can be run")
 }
 
-/// All that a command has printed.
+/// A command's stdout, followed by its stderr.
 pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
@@ -104,10 +104,11 @@ async fn views(clients: &[Client]) -> Result<Vec<View>> {
 }
 
 async fn view(client: &Client) -> Result<View> {
-    // The linearizable list brings the member up to date. Unlike a range, it works under any alarm.
+    // A linearizable call waits until the member has applied all committed entries. Use
+    // `MemberList` for this, because an alarm can make a range request fail.
     let list = MemberListRequest { linearizable: true };
     let members = client.insist(list).await?.members;
-    // For revision 0, etcd never answers from its cache of hashes (MNT-23).
+    // Ask for revision 0 (the latest), so that etcd does not return a cached hash (MNT-23).
     let hash = client.insist(HashKvRequest { revision: 0 }).await?;
     let leases = client.insist(LeaseLeasesRequest {}).await?.leases;
     let alarms = client.insist(AlarmRequest::default()).await?.alarms;
@@ -137,7 +138,8 @@ async fn view(client: &Client) -> Result<View> {
     for role in client.insist(AuthRoleListRequest {}).await?.roles {
         let request = AuthRoleGetRequest { role: role.clone() };
         let mut permissions = client.insist(request).await?.perm;
-        // Since 3.6, the role root shows a made-up permission instead of the stored ones (AUT-21).
+        // Ignore the permissions of the role `root`. Since etcd 3.6, the response has one fixed
+        // permission instead of the stored ones (AUT-21).
         if role == ROOT {
             permissions.clear();
         }

@@ -1,7 +1,7 @@
 //! The store at every revision, rebuilt from its events. It shares no code with the server.
 //!
-//! A history is consistent: no revision is missing, and each event's create revision, version and
-//! previous value follow from the earlier events.
+//! A history accepts only consistent events: no revision is missing, and each event's create
+//! revision, version and previous value follow from the earlier events.
 
 use std::collections::BTreeMap;
 

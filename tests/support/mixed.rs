@@ -1,8 +1,10 @@
-//! A cluster whose members may be real etcd or stele, and the steps of an operator who changes it.
+//! A cluster whose members may be real etcd or stele. Its methods are the steps that an operator
+//! takes to change the membership.
 //!
-//! Members are numbered from 0. A number keeps its ports and its log file when its member is
-//! replaced, so clients need no updates. Each step retries until it succeeds, and panics after
-//! [`PATIENCE`]. If a test fails, the cluster keeps the members' logs and prints their paths.
+//! Members are numbered from 0. A replacement member takes over the number, the ports and the log
+//! file of the old member, so clients can keep their addresses. Each step retries until it
+//! succeeds, and panics after [`PATIENCE`]. If a test fails, the cluster keeps the members' logs
+//! and prints their paths.
 
 use std::fmt::Debug;
 use std::time::Instant;
@@ -26,7 +28,7 @@ pub struct Cluster {
     voters: Vec<usize>,
 }
 
-/// Limits a loop that waits for something.
+/// A time limit for a polling loop.
 pub struct Wait {
     what: &'static str,
     started: Instant,
@@ -38,7 +40,8 @@ impl Wait {
         Wait { what, started }
     }
 
-    /// Pauses before the next attempt. Panics with `last` once [`PATIENCE`] has passed.
+    /// Pauses before the next attempt. Once [`PATIENCE`] has passed, panics and prints `last`, the
+    /// result of the last attempt.
     pub async fn again(&self, last: impl Debug) {
         let is_in_time = self.started.elapsed() < PATIENCE;
         assert!(is_in_time, "waited in vain until {}: {last:?}", self.what);
@@ -93,7 +96,7 @@ impl Cluster {
         self.client(number, ROOT).await
     }
 
-    /// A member's entry in the member list that `root` reads, or `None` if it is not listed.
+    /// Looks up a member in the member list, using the client `root`. `None` if it is not listed.
     pub async fn listed(&self, number: usize, root: &Client) -> Option<Member> {
         let list = root.must(MemberListRequest { linearizable: true }).await;
         let url = self.servers[number].peer_url();
@@ -127,8 +130,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a member from the member list, by a request to the voter `through`. The process is
-    /// left alone.
+    /// Removes a member from the member list. `through` is the number of the voter that gets the
+    /// request. Does not stop the removed member's process.
     pub async fn remove(&mut self, number: usize, through: usize) {
         let root = self.root(through).await;
         let wait = Wait::until("the member is removed");
@@ -146,7 +149,8 @@ impl Cluster {
         self.servers.len() - 1
     }
 
-    /// Adds a learner to the member list, by a request to the voter `through`. Does not start it.
+    /// Adds a learner to the member list, but does not start it. `through` is the number of the
+    /// voter that gets the request.
     pub async fn add_learner(&self, number: usize, through: usize) {
         let root = self.root(through).await;
         let wait = Wait::until("the learner is added");
@@ -180,7 +184,8 @@ impl Cluster {
         server.spawn();
     }
 
-    /// Whether a member answers clients. Unlike [`Server::wait_until_ready`], this suits learners.
+    /// Whether a member responds to clients. Unlike [`Server::wait_until_ready`], this works for
+    /// learners too, because it uses a serializable read.
     pub async fn serves(&self, number: usize) -> bool {
         let read = RangeRequest {
             serializable: true,
@@ -208,7 +213,7 @@ impl Cluster {
         self.wait_until_serving(number).await;
     }
 
-    /// Promotes a learner, by a request to the voter `through`.
+    /// Promotes a learner. `through` is the number of the voter that gets the request.
     pub async fn promote(&mut self, number: usize, through: usize) {
         let root = self.root(through).await;
         let wait = Wait::until("the learner is promoted");
@@ -267,8 +272,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Both kinds, in an order that alternates with the seed. Members that take them in turn give the
-/// majority to the first.
+/// Returns etcd and stele, with etcd first if the seed is even. Callers alternate between the two
+/// when they create members, so the first program runs on the majority of the members.
 pub fn programs(seed: u64) -> [Program; 2] {
     match seed % 2 {
         0 => [Program::Etcd, Program::Stele],

@@ -1,10 +1,9 @@
 //! Free TCP ports for child processes.
 //!
 //! The ports are below the kernel's ephemeral range, so outgoing connections never take them. Each
-//! test process reserves a block of ports, and each server keeps its ports while it is down.
-//! Otherwise its clients could end up talking to another test's server. An unrelated process can
-//! still take a port. The child then fails with "address already in use", and the caller retries
-//! with other ports.
+//! test process reserves a block of ports. A stopped server keeps its ports, so that its clients
+//! cannot reach another test's server by mistake. An unrelated process can still take a port. The
+//! child then fails with "address already in use", and the caller retries with other ports.
 
 use std::collections::BTreeSet;
 use std::fmt;

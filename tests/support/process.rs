@@ -36,8 +36,8 @@ pub enum Program {
 }
 
 impl Program {
-    /// The program under test, chosen by the given environment variable. Choosing `etcd` validates
-    /// the test itself.
+    /// The program under test, chosen by the given environment variable. Running a test against
+    /// `etcd` shows whether the test's expectations are right.
     pub fn subject(variable: &str) -> Program {
         match setting(variable, "stele".to_owned()).as_str() {
             "stele" => Program::Stele,
@@ -156,8 +156,8 @@ impl Settings {
         self
     }
 
-    /// The additional flags, as the current program takes them. For stele, `STELE_CACHE_BYTES` and
-    /// `STELE_LARGE_VALUE_BYTES` set the flags of the same names.
+    /// The additional flags, in the spelling that the program's version accepts. For stele, the
+    /// variables `STELE_CACHE_BYTES` and `STELE_LARGE_VALUE_BYTES` add the flags of the same names.
     fn flags(&self) -> Vec<String> {
         let from_variable = |(variable, option)| {
             let value: String = setting(variable, String::new());

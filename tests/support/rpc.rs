@@ -1,7 +1,7 @@
-//! A client that can log in, and that sends any request to the method that its type belongs to.
+//! A client that can log in and send any request. The request's type selects the gRPC method.
 //!
-//! It also separates transient errors, which a healthy cluster returns while its leader or its
-//! members change, from definite answers.
+//! The client can retry after transient errors. Even a healthy cluster returns such errors while
+//! its leader or its membership changes.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The delay between retries.
 pub const PAUSE: Duration = Duration::from_millis(25);
 
-/// The default time limit of a call. etcd waits 7 s for a lost proposal; a retry need not.
+/// The default time limit of a call. It is shorter than the 7 s that etcd waits for a lost
+/// proposal, so that the client can retry sooner.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request, with its method and the type of its response.
@@ -130,7 +131,7 @@ impl Client {
         timely.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
     }
 
-    /// Repeats a request until the answer is definite, or until [`PATIENCE`] has passed.
+    /// Sends a request, and retries it after transient errors until [`PATIENCE`] has passed.
     pub async fn insist<R: Rpc>(&self, request: R) -> Result<R::Response, Status> {
         let started = Instant::now();
         loop {

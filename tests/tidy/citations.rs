@@ -76,8 +76,8 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Every backquoted path in the top-level pages must exist, and so must the functions listed after
-/// it (`tests/sim/oracle.rs`: `read`).
+/// Every path in backticks in the top-level Markdown pages must exist. If function names follow the
+/// path, as in "`tests/sim/oracle.rs`: `read`", the file must define them.
 #[test]
 fn every_named_file_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -22,7 +22,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // Every module may import these (see FOR_ALL), so they must not import any module themselves.
     ("metrics", &[]),
     ("proto", &[]),
-    // The lowest layer handles only bytes (see NO_PROTO).
+    // The lowest layer handles only bytes, so it may not import `proto` (see `NO_PROTO`).
     ("bolt", &[]),
     ("storage", &[]),
     ("wal", &["storage"]),
@@ -95,7 +95,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "storage",
         ],
     ),
-    // `rpc` needs `storage` only for sizes, `Defragment` and the error type.
+    // `rpc` needs `storage` only for `Defragment`, for the error type, and to pass the engine to
+    // the functions that read the auth and lease tables.
     (
         "rpc",
         &[
@@ -131,7 +132,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("logging", &[]),
     // The exporter needs `http` to dial the collector.
     ("traces", &["http"]),
-    // `config` fills in these modules' settings types.
+    // `config` imports these modules because it builds their settings.
     (
         "config",
         &[
@@ -270,7 +271,7 @@ const NO_MODULES: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "misc", "manager", "types",
 ];
 
-/// Names that several types may have. By convention they are used with their module: `bolt::Error`.
+/// Names that several types may have. By convention, callers qualify them, as in `bolt::Error`.
 const REPEATABLE_NAMES: &[&str] = &["Error", "Result"];
 
 /// The maximum length of a file, without its unit tests.

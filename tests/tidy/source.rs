@@ -1,8 +1,8 @@
-//! Prepares source files for the rules. Comments, strings and unit tests are blanked out, which
-//! preserves line numbers.
+//! Prepares source files for the checks in `tests/tidy`. Comments, strings and unit tests are
+//! replaced by spaces, so line numbers stay the same.
 //!
-//! This is not a full Rust parser. It expands `use` trees and separates code from text, and prefers
-//! false positives to false negatives.
+//! This is not a full Rust parser. It only expands `use` trees and separates code from text. When
+//! in doubt, it lets a check report too much rather than too little.
 
 use std::fs;
 use std::path::Path;
@@ -139,8 +139,8 @@ impl Source {
         segments.fold(self.root.to_owned(), |path, name| path + "::" + name)
     }
 
-    /// All imported paths in the form of [`Source::module_path`]. Other crates appear as
-    /// submodules of this file.
+    /// All imports as absolute paths, in the format of [`Source::module_path`]. A path into another
+    /// crate is treated as if that crate were a submodule of this file.
     pub(crate) fn absolute_imports(&self) -> Vec<Import> {
         let trees = words(&self.code, "use").map(|at| at + "use".len());
         let paths = words(&self.code, "crate").chain(words(&self.code, "super"));
@@ -181,8 +181,8 @@ impl Source {
             .collect()
     }
 
-    /// Lines in which the word is a segment of a path (`std::time::Instant`,
-    /// `Instant::now`, a member of a `use` group), not just a variable.
+    /// The lines in which `word` is a segment of a path, as in `std::time::Instant`, `Instant::now`
+    /// or a `use` group. A variable of that name does not count.
     pub(crate) fn lines_with_path_segment(&self, word: &str) -> Vec<usize> {
         words(&self.code, word)
             .filter(|&at| {

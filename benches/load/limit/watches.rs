@@ -11,8 +11,8 @@ use stele::proto::etcdserverpb::{PutRequest, ResponseHeader, WatchRequest, Watch
 use stele::proto::mvccpb::{Event, KeyValue};
 use tokio::sync::mpsc;
 
-/// The capacity of a stream's queue. Overflow would lose an event, but the load has only a few puts
-/// in flight.
+/// The capacity of a stream's queue. A full queue causes a panic. That should not happen, because
+/// the benchmark has only a few puts in flight.
 const STREAM_QUEUE: usize = 1 << 14;
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Watches {
         }
         .encode_to_vec()
         .into();
-        // Remove the watchers of closed streams.
+        // `deliver` returns false if the watcher's stream is closed, which removes the watcher.
         let deliver = |watcher: &Watcher| {
             let response = WatchResponse {
                 header,

@@ -35,7 +35,7 @@ enum Judge {
     P99Of(Kind, f64),
     /// Maximum CPU time per operation, in microseconds.
     Cpu(f64),
-    /// Maximum median and p99 latency, in microseconds.
+    /// Maximum median latency, in microseconds. `P99` does the same for the p99.
     Median(f64),
     P99(f64),
     /// Maximum peak memory, in bytes.
@@ -77,7 +77,7 @@ const BUDGETS: &[Budget] = &[
     Budget { work: "put beside 64 wrong logins, p99", scenario: "put-beside-64-wrong-logins/1", aim: "2 x that alone", judge: Judge::AtMost(P99_CHANGE, 2.0) },
 ];
 
-/// Evaluates every budget whose scenario was measured.
+/// Checks each performance goal whose scenario was measured.
 pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
     let stele = |scenario: &str| {
         let row = rows.iter().find(|row| row.scenario == scenario)?;

@@ -1,4 +1,4 @@
-//! Reports a run: a table and the budgets on stdout, all results as JSON, and a chart.
+//! Reports a run. Prints the results and the performance goals, and writes a JSON file and a chart.
 
 mod budgets;
 mod json;

@@ -29,7 +29,7 @@ const FAINT: &str = "#6b737d";
 /// One row of the chart.
 struct Bar {
     name: String,
-    /// stele's result divided by etcd's, or the inverse if lower is better.
+    /// stele's result divided by etcd's. The ratio is inverted for results where lower is better.
     ratio: f64,
     /// etcd's CPU time per operation divided by stele's. `None` if either is too small to measure.
     cpu: Option<f64>,
@@ -86,8 +86,8 @@ fn bar(row: &Row) -> Option<Bar> {
             "memory, ",
         ),
     };
-    // Show CPU time only for rate scenarios. In other scenarios, the CPU time includes the
-    // background load.
+    // Show CPU time only if the scenario's main result is a rate. In other scenarios, the CPU time
+    // includes the background load.
     let has_cpu = row.headline == Headline::Rate && cpu.is_finite() && cpu > 0.0;
     Some(Bar {
         name: format!("{what}{}", row.scenario),

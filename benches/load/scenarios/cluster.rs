@@ -1,5 +1,5 @@
-//! Cluster scenarios: elections, and the single-server loads with clients spread over the members.
-//! Both etcd and stele use their default timeouts and sync their logs.
+//! Cluster scenarios: elections, and the same workloads as for a single server. The clients are
+//! spread over the members. Both etcd and stele use their default timeouts and sync their logs.
 
 use super::{Suite, Work, deletions, load, load_large, scenario};
 use crate::keys::short;

@@ -9,7 +9,7 @@ use crate::points::Point;
 use crate::restarts::Stop;
 use crate::sizes::Sizes;
 
-/// Lists a few keys as their history grows, then watches and compacts that history.
+/// Lists a small data set while its history grows, then watches and compacts that history.
 pub fn small(sizes: Sizes) -> Suite {
     let keys = short(sizes.small);
     let history = short(sizes.history);
@@ -104,8 +104,8 @@ pub fn large(sizes: Sizes) -> Suite {
     }
 }
 
-/// Measures a data set that does not fit in memory. Full lists are left out, because the client's
-/// memory would limit them.
+/// Measures a data set that does not fit in memory. No scenario lists all keys, because the client
+/// would not have enough memory for the response.
 pub fn scale(sizes: Sizes) -> Suite {
     let keys = short(sizes.large);
     let list = |name, list, clients| scenario(name, Work::List(list), clients);
