@@ -14,10 +14,15 @@
 //! Operations on one lease are O(log n). One tree orders leases by deadline, so finding the expired
 //! ones needs no scan. A second tree orders long leases by their next checkpoint. A million leases
 //! take about 100 MB.
+//!
+//! Moving a lease in the trees is the largest cost of a keep-alive. So a renewal that moves the
+//! deadline only a little leaves the lease at its old, earlier position. A later renewal moves it,
+//! or else the search for due leases does when it reaches that position.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -73,22 +78,26 @@ pub struct Lessor {
 #[derive(Debug, Default)]
 struct Deadlines {
     leases: HashMap<i64, LeaseTimer>,
-    order: BTreeSet<(Instant, i64)>,
+    order: TimeIndex,
     /// Keep-alives that are waiting for an expired lease to be revoked.
     waiting: HashMap<i64, Vec<oneshot::Sender<()>>>,
     /// Holds `(checkpoint_at, id)` of each lease with a scheduled checkpoint.
-    checkpoints: BTreeSet<(Instant, i64)>,
+    checkpoints: TimeIndex,
     /// The last term in which this member was the leader.
     term: u64,
     /// Sequence number of the last checkpoint that this member made.
     sequence: u64,
 }
 
+/// Lease ids, sorted by a time.
+type TimeIndex = BTreeSet<(Instant, i64)>;
+
 #[derive(Debug, Clone, Copy)]
 struct LeaseTimer {
     ttl_seconds: i64,
     end: Instant,
-    /// When to report the lease as expired: at `end` first, then after each retry interval.
+    /// When to report the lease as expired: at `end` first, then after each retry interval. It is
+    /// before `end` if a renewal has left the lease at its old position.
     wake: Instant,
     checkpoint_at: Option<Instant>,
     /// The remaining time in the last applied checkpoint. 0 means the full TTL.
@@ -123,9 +132,16 @@ impl LeaseTimer {
     }
 
     fn start(&mut self, seconds: i64, now: Instant) {
-        self.end = end_after(now, seconds);
+        self.end = now + duration(seconds);
         self.wake = self.end;
         self.plan_checkpoint(now);
+    }
+
+    /// Whether the lease may keep its position if its deadline becomes `end`. The limit makes sure
+    /// that a regularly renewed lease is moved before its old position is due.
+    fn may_stay(&self, end: Instant) -> bool {
+        let max_lag = duration(self.ttl_seconds).min(CHECKPOINT_INTERVAL) / 2;
+        (self.wake..self.wake + max_lag).contains(&end)
     }
 
     fn plan_checkpoint(&mut self, now: Instant) {
@@ -215,14 +231,19 @@ impl Lessor {
     /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader.
     pub fn renew(&self, id: i64, now: Instant) -> Renewal {
         let mut state = self.state.lock();
-        let Some(&(mut lease)) = state.leases.get(&id) else {
+        let Some(stored) = state.leases.get_mut(&id) else {
             return Renewal::NotFound;
         };
-        if lease.end <= now {
+        if stored.end <= now {
             return Renewal::Expired;
         }
+        let mut lease = *stored;
         lease.start(lease.ttl_seconds, now);
-        state.set(id, lease);
+        if stored.may_stay(lease.end) {
+            stored.end = lease.end;
+        } else {
+            state.set(id, lease);
+        }
         metrics::DEBUGGING_LEASE_RENEWED_TOTAL.inc();
         Renewal::Renewed {
             ttl_seconds: lease.ttl_seconds,
@@ -238,25 +259,22 @@ impl Lessor {
     /// Returns up to `max` checkpoints that are due, and schedules the next one for each lease.
     pub fn due_checkpoints(&self, now: Instant, max: usize) -> Checkpoints {
         let mut state = self.state.lock();
-        let ids = due(&state.checkpoints, now, max);
-        if ids.is_empty() {
-            return Checkpoints::default();
-        }
-        let sequence = state.next_sequence();
-        let mut remaining = Vec::with_capacity(ids.len());
-        for id in ids {
-            let mut lease = state.leases[&id];
+        let mut due = Checkpoints::default();
+        while due.remaining.len() < max
+            && let Some((id, mut lease)) = state.first_due(|state| &state.checkpoints, now)
+        {
+            if due.remaining.is_empty() {
+                due.sequence = state.next_sequence();
+            }
             // Round up, so that a checkpoint never shortens a lease.
             let seconds = lease.end.saturating_duration_since(now).as_secs() + 1;
-            remaining.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
-            lease.proposed = sequence;
+            let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
+            due.remaining.push((id, seconds));
+            lease.proposed = due.sequence;
             lease.plan_checkpoint(now);
             state.set(id, lease);
         }
-        Checkpoints {
-            remaining,
-            sequence,
-        }
+        due
     }
 
     /// Waits until an expired lease is revoked (LEA-19). The wait also ends if the leader changes,
@@ -289,17 +307,21 @@ impl Lessor {
 
     /// Returns all lease ids, earliest deadline first (LEA-28).
     pub fn list(&self) -> Vec<i64> {
-        let state = self.state.lock();
-        state.order.iter().map(|&(_, id)| id).collect()
+        let entry = |(&id, lease): (&i64, &LeaseTimer)| (lease.wake.max(lease.end), id);
+        let mut leases: Vec<_> = self.state.lock().leases.iter().map(entry).collect();
+        leases.sort_unstable();
+        leases.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Returns up to `max` expired leases, most overdue first. A lease is reported again every
     /// [`RETRY_INTERVAL`] until it is revoked.
     pub fn expired(&self, now: Instant, max: usize) -> Vec<i64> {
         let mut state = self.state.lock();
-        let ids = due(&state.order, now, max);
-        for &id in &ids {
-            let mut lease = state.leases[&id];
+        let mut ids = Vec::new();
+        while ids.len() < max
+            && let Some((id, mut lease)) = state.first_due(|state| &state.order, now)
+        {
+            ids.push(id);
             lease.wake = now + RETRY_INTERVAL;
             state.set(id, lease);
         }
@@ -339,6 +361,23 @@ impl Deadlines {
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
+    }
+
+    /// The first lease of a tree, if it is due. Renewed leases are moved to their true position.
+    fn first_due(
+        &mut self,
+        index: fn(&Deadlines) -> &TimeIndex,
+        now: Instant,
+    ) -> Option<(i64, LeaseTimer)> {
+        loop {
+            let &(_, id) = index(self).first().filter(|(at, _)| *at <= now)?;
+            let mut lease = self.leases[&id];
+            if lease.wake >= lease.end {
+                return Some((id, lease));
+            }
+            lease.start(lease.ttl_seconds, lease.end - duration(lease.ttl_seconds));
+            self.set(id, lease);
+        }
     }
 
     fn set(&mut self, id: i64, lease: LeaseTimer) {
@@ -387,20 +426,10 @@ impl Deadlines {
     }
 }
 
-/// Returns the ids of up to `max` leases that are due, from an index sorted by time.
-fn due<'a>(
-    index: impl IntoIterator<Item = &'a (Instant, i64)>,
-    now: Instant,
-    max: usize,
-) -> Vec<i64> {
-    let due = index.into_iter().take_while(|(at, _)| *at <= now);
-    due.take(max).map(|&(_, id)| id).collect()
-}
-
-/// A TTL is at most 9e9 seconds, so the sum cannot overflow. A negative TTL, which only a damaged
-/// table can contain, expires at once.
-fn end_after(start: Instant, ttl_seconds: i64) -> Instant {
-    start + Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0))
+/// A TTL is at most 9e9 seconds, so adding it to an instant cannot overflow. A negative TTL, which
+/// only a damaged table can contain, counts as zero.
+fn duration(ttl_seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -589,15 +618,29 @@ mod tests {
     }
 
     #[test]
-    fn finding_expired_leases_reads_only_the_front_of_the_index() {
-        let lessor = lessor((1..=1000).map(|id| (id, id)));
-        assert_eq!(lessor.renew(2, at(1.5)), renewed(2));
-        assert_eq!(lessor.list().len(), 1000);
-        let mut visited = 0;
-        let state = lessor.state.lock();
-        let index = state.order.iter().inspect(|_| visited += 1);
-        assert_eq!(due(index, at(3.0), 500), [1, 3]);
-        assert_eq!(visited, 3);
+    fn leases_that_keep_their_position_are_due_at_their_true_time_and_in_order() {
+        let lessor = lessor([(1, 10), (2, 11), (3, 13), (4, 3600), (5, 3600)]);
+        let positions = || lessor.state.lock().order.clone();
+        let before = positions();
+        for id in [1, 4] {
+            lessor.renew(id, at(2.0));
+        }
+        assert_eq!(positions(), before);
+        assert_eq!(lessor.list(), [2, 1, 3, 5, 4]);
+        assert!(lessor.expired(at(10.5), 9).is_empty());
+        lessor.renew(3, at(1.0));
+        assert_eq!(lessor.expired(at(13.9), 9), [2, 1]);
+        assert_eq!(lessor.expired(at(14.0), 9), [3]);
+        assert_eq!(lessor.due_checkpoints(at(301.5), 9).remaining, [(5, 3299)]);
+        assert_eq!(lessor.due_checkpoints(at(302.5), 9).remaining, [(4, 3300)]);
+    }
+
+    #[test]
+    fn a_renewal_takes_back_the_extra_time_of_an_election() {
+        let lessor = lessor([(1, 10)]);
+        lessor.lead(1, at(0.0));
+        assert_eq!(lessor.renew(1, at(0.0)), renewed(10));
+        assert_eq!(lessor.expired(at(10.0), 9), [1]);
     }
 
     #[test]
