@@ -193,6 +193,12 @@ impl SimpleTokens {
         at.saturating_duration_since(self.began).as_millis() as u64
     }
 
+    /// When a token that is used at `now` expires. Saturates, because the TTL has no upper limit.
+    fn end_millis(&self, now: Instant) -> u64 {
+        let ttl_millis = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
+        self.millis(now).saturating_add(ttl_millis)
+    }
+
     /// Restarts the token's TTL and returns its user, unless the token has expired.
     fn renew(&self, token: &str, now: Instant) -> Option<Arc<str>> {
         let by_token = self.by_token.read();
@@ -200,8 +206,7 @@ impl SimpleTokens {
         if login.ends_at.load(Ordering::Relaxed) <= self.millis(now) {
             return None;
         }
-        let ends_at = self.millis(now + self.ttl);
-        login.ends_at.store(ends_at, Ordering::Relaxed);
+        login.ends_at.store(self.end_millis(now), Ordering::Relaxed);
         Some(login.user.clone())
     }
 
@@ -217,7 +222,7 @@ impl SimpleTokens {
                 }
                 let login = Login {
                     user: user.clone(),
-                    ends_at: AtomicU64::new(self.millis(now + self.ttl)),
+                    ends_at: AtomicU64::new(self.end_millis(now)),
                 };
                 by_token.insert(token.clone(), login);
             }
@@ -271,6 +276,13 @@ mod tests {
         assert!(logins.renew("a.1", start + 18 * second).is_some());
         assert!(logins.renew("a.1", start + 28 * second).is_none());
         assert!(logins.renew("a.1", start + 18 * second).is_some());
+    }
+
+    #[test]
+    fn the_largest_ttl_does_not_overflow() {
+        let logins = SimpleTokens::new(Duration::from_secs(u64::MAX));
+        logins.follow(&issued("a.1", "ann"), logins.began);
+        assert!(logins.renew("a.1", logins.began).is_some());
     }
 
     #[test]
