@@ -19,6 +19,9 @@ const MAX_WAIT: Duration = Duration::from_millis(100);
 /// Limit on the total size of the queued lines.
 const MAX_BYTES: usize = 16 << 20;
 
+/// The line that reports lost lines is shorter than this.
+const MAX_REPORT_BYTES: usize = 1 << 10;
+
 /// Dropping the outbox waits until all queued lines are written.
 pub(super) struct Outbox {
     max_lines: usize,
@@ -89,16 +92,20 @@ impl Outbox {
     /// log line that reports the loss would be dropped too.
     pub(super) fn take_lost(&self) -> u64 {
         let mut lines = self.shared.state.lock();
-        match lines.waiting.len() < self.max_lines {
+        match self.has_room(&lines, MAX_REPORT_BYTES) {
             true => std::mem::take(&mut lines.lost),
             false => 0,
         }
     }
 
+    fn has_room(&self, lines: &QueuedLines, bytes: usize) -> bool {
+        lines.waiting.len() < self.max_lines && lines.waiting_bytes + bytes <= MAX_BYTES
+    }
+
     /// Queues a line and returns its sequence number, or `None` if the queue is full.
     fn enqueue(&self, line: String) -> Option<u64> {
         let mut lines = self.shared.state.lock();
-        if lines.waiting.len() >= self.max_lines || lines.waiting_bytes + line.len() > MAX_BYTES {
+        if !self.has_room(&lines, line.len()) {
             lines.lost += 1;
             return None;
         }
@@ -175,6 +182,15 @@ mod tests {
             go.send(()).unwrap();
             assert_eq!(lines.recv().unwrap(), number.to_string());
         }
+    }
+
+    #[test]
+    fn a_loss_is_not_reported_while_the_queue_has_too_many_bytes() {
+        let (outbox, go, _lines) = outbox();
+        // The writer thread takes the first line, and then waits.
+        while outbox.offer("x".repeat(MAX_BYTES)) || outbox.shared.state.lock().taken < 2 {}
+        assert_eq!(outbox.take_lost(), 0);
+        drop(go);
     }
 
     #[test]
