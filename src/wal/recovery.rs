@@ -93,7 +93,10 @@ fn repair(
         Remainder::TornWrite => {
             let copy = format!("{}.broken", last.id.name());
             let content = last.file.read(0, last.file.size()? as usize)?;
-            dir.create(&copy)?.write(0, &content)?;
+            let saved = dir.create(&copy)?;
+            saved.write(0, &content)?;
+            saved.sync()?;
+            dir.sync()?;
             tracing::warn!(%file, offset, copy, "cut an incomplete write off the end of the raft log");
         }
     }
