@@ -144,8 +144,7 @@ pub fn load(
 /// as large as the snapshot.
 fn is_short_of_room(file: &SnapshotFile, dir: &Path) -> bool {
     fail::fail_point!("restore_short_of_room", |_| true);
-    rustix::fs::statvfs(dir)
-        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) / 4 < file.reader.byte_size())
+    crate::storage::free_bytes(dir).is_ok_and(|bytes| bytes / 4 < file.reader.byte_size())
 }
 
 /// Visits each change with its predecessor. Returns a map from each key to its last change.

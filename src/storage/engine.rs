@@ -1,6 +1,7 @@
 //! The engine writes to the current generation, flushes it, and replaces it when a raft
 //! snapshot is installed.
 
+use super::disk::free_bytes;
 use super::generation::Generation;
 use super::options::Memory;
 use super::sizes::{EngineStats, Sizes};
@@ -223,7 +224,7 @@ impl Engine {
     /// caller's thread, for up to a second.
     pub fn merge_if_listed(&self) -> Result<(), StorageError> {
         match self.compacting.try_lock() {
-            Some(is_closed) if !*is_closed => Ok(self.generation().merge_if_listed()?),
+            Some(is_closed) if !*is_closed => Ok(self.generation().merge_if_listed(free_bytes)?),
             _ => Ok(()),
         }
     }

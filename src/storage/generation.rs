@@ -4,6 +4,7 @@
 //! only to the current one. An older one stays open until its last reader is done.
 //! [`super::state_dirs`] manages their directories.
 
+use super::disk::SPARE_BYTES;
 use super::options::{self, Memory};
 use super::{Batch, Column, StorageError, keys};
 use parking_lot::Mutex;
@@ -11,6 +12,7 @@ use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
     FlushOptions, Options, ReadOptions,
 };
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -196,8 +198,14 @@ impl Generation {
     /// least a quarter of its bytes are on level 0. This speeds up lists, which must read every
     /// file on level 0. RocksDB by itself merges those files only once there are four. The merge
     /// writes at most four times the bytes that were flushed.
-    pub(super) fn merge_if_listed(&self) -> Result<(), rocksdb::Error> {
-        if !self.is_listed.swap(false, Ordering::Relaxed) {
+    ///
+    /// Does nothing on a nearly full disk, because RocksDB refuses all writes after a failed merge.
+    pub(super) fn merge_if_listed(
+        &self,
+        free_bytes: impl FnOnce(&Path) -> io::Result<u64>,
+    ) -> Result<(), rocksdb::Error> {
+        let is_listed = self.is_listed.swap(false, Ordering::Relaxed);
+        if !is_listed || !free_bytes(self.db.path()).is_ok_and(|bytes| bytes >= SPARE_BYTES) {
             return Ok(());
         }
         let mut files = self.db.live_files()?;

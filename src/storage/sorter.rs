@@ -10,6 +10,7 @@
 //! full buffer, but no disk space.
 
 use super::StorageError;
+use super::disk::{SPARE_BYTES, free_bytes};
 use bytes::Buf as _;
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -30,10 +31,6 @@ const PASS_BYTES: usize = 4 * RUN_BYTES;
 /// A merge divides [`RUN_BYTES`] among its read buffers, and clamps each buffer to these limits.
 const MIN_IO_BYTES: usize = if cfg!(test) { 30 } else { 2 << 10 };
 const MAX_IO_BYTES: usize = 128 << 10;
-
-/// Runs are written only while the volume has this much free space, because a full disk would fail
-/// a log write or a flush and stop the member.
-const MIN_FREE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
 
 /// The encoded size of a head: main (8 bytes), sub (4), summary (8) and value length (4).
 const HEAD_LEN: usize = 24;
@@ -154,8 +151,7 @@ impl Sorter {
     /// Moves the buffer to the file. After a failure the buffer and the earlier runs
     /// are intact.
     fn spill(&mut self) -> io::Result<()> {
-        let volume = rustix::fs::statvfs(&self.sorted.dir)?;
-        if volume.f_bavail.saturating_mul(volume.f_frsize) < MIN_FREE_BYTES {
+        if free_bytes(&self.sorted.dir)? < SPARE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if self.sorted.file.is_none() {

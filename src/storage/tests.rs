@@ -434,6 +434,20 @@ fn the_current_keys_are_merged_once_they_are_listed_and_partly_new() {
     assert_eq!(files_after(100_000, false), 2);
     assert_eq!(files_after(100_000, true), 1);
     assert_eq!(files_after(10_000, true), 2);
+
+    assert_eq!(files_after(100_000, false), 3);
+    let generation = engine.generation();
+    drop(
+        generation
+            .snapshot()
+            .rows(Column::Current, Bounds::default()),
+    );
+    generation.merge_if_listed(|_| Ok(0)).unwrap();
+    assert_eq!(
+        files_of(&engine, Column::Current).len(),
+        3,
+        "on a full disk"
+    );
 }
 
 #[test]
