@@ -64,6 +64,10 @@ pub(super) struct HistorySizes {
 }
 
 impl HistorySizes {
+    pub(super) fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
     /// Returns the size of the history in each of the ranges.
     pub(super) fn measure(
         &self,

@@ -90,6 +90,11 @@ impl Store {
         UsageReader::run(&self.shared, |reader| reader.usage(prefix))
     }
 
+    /// Like [`Store::measure`], but returns `None` instead of waiting or working for long.
+    pub fn measure_if_quick(&self, prefix: &[u8]) -> Result<Option<UsageResponse>, StorageError> {
+        UsageReader::run_if_quick(&self.shared, |reader| reader.usage(prefix))
+    }
+
     /// One page of a prefix's children with their exact sizes. The `growth` fields are left unset.
     pub fn children(&self, request: &ChildrenRequest) -> Result<ChildrenResponse, StorageError> {
         UsageReader::run(&self.shared, |reader| reader.children(request))

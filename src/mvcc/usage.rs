@@ -12,6 +12,11 @@ use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::space::{Child, ChildrenRequest, ChildrenResponse, Usage, UsageResponse};
 use crate::storage::{Column, Columns, Rows, StorageError, keys};
 use bytes::Bytes;
+use parking_lot::RwLockReadGuard;
+
+/// A query seeks twice in each segment of the history index. With this many segments, it takes less
+/// than a millisecond. There are more only while merging falls behind.
+const QUICK_SEGMENTS: usize = if cfg!(test) { 2 } else { 32 };
 
 /// Each child needs a seek and reads up to two blocks of keys, so a full page takes about 50 ms.
 const MAX_CHILDREN: i64 = 1000;
@@ -31,26 +36,48 @@ impl UsageReader<'_> {
     /// Calls `read` with a snapshot that contains every row that the indexes refer to.
     pub(super) fn run<T>(
         shared: &Shared,
-        read: impl FnOnce(UsageReader<'_>) -> Result<T, StorageError>,
+        read: impl Fn(UsageReader<'_>) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         loop {
-            let no_sweep = shared.sweep_commit.read();
-            let committed = shared.load();
-            let snapshot = committed.generation.snapshot_with_log();
-            drop(no_sweep);
-            // Retry if a compaction has begun, because the snapshot may lack rows that the indexes
-            // refer to. A compaction publishes its revision before it removes any rows.
-            if shared.load().compacted_revision != committed.compacted_revision {
-                continue;
+            if let Some(result) = Self::attempt(shared, shared.sweep_commit.read(), &read)? {
+                return Ok(result);
             }
-            let revision = current_row::read_revision(snapshot.columns())?;
-            shared.raise_viewed_revision(revision);
-            return read(UsageReader {
-                committed: &committed,
-                columns: snapshot.columns(),
-                revision,
-            });
         }
+    }
+
+    /// Like [`UsageReader::run`], but returns `None` if measuring one prefix could take long.
+    pub(super) fn run_if_quick<T>(
+        shared: &Shared,
+        read: impl Fn(UsageReader<'_>) -> Result<T, StorageError>,
+    ) -> Result<Option<T>, StorageError> {
+        let is_quick = shared.load().history.segment_count() <= QUICK_SEGMENTS;
+        match shared.sweep_commit.try_read() {
+            Some(no_sweep) if is_quick => Self::attempt(shared, no_sweep, read),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns `None` if a compaction has begun meanwhile and may have removed rows.
+    fn attempt<T>(
+        shared: &Shared,
+        no_sweep: RwLockReadGuard<'_, ()>,
+        read: impl Fn(UsageReader<'_>) -> Result<T, StorageError>,
+    ) -> Result<Option<T>, StorageError> {
+        let committed = shared.load();
+        let snapshot = committed.generation.snapshot_with_log();
+        drop(no_sweep);
+        // A compaction publishes its revision before it removes any rows.
+        if shared.load().compacted_revision != committed.compacted_revision {
+            return Ok(None);
+        }
+        let revision = current_row::read_revision(snapshot.columns())?;
+        shared.raise_viewed_revision(revision);
+        let reader = UsageReader {
+            committed: &committed,
+            columns: snapshot.columns(),
+            revision,
+        };
+        read(reader).map(Some)
     }
 
     pub(super) fn usage(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {

@@ -197,8 +197,11 @@ impl Writer {
         let columns = committed.generation.columns();
         self.history
             .merge_step(max_keys, columns, revisions, &write)?;
-        committed.history = self.history.sizes();
-        self.shared.publish(committed.clone());
+        let history = self.history.sizes();
+        if !Arc::ptr_eq(&history, &committed.history) {
+            committed.history = history;
+            self.shared.publish(committed.clone());
+        }
         Ok(())
     }
 

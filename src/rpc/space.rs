@@ -43,8 +43,14 @@ pub(super) struct SpaceService {
 
 impl SpaceService {
     pub(super) async fn usage(&self, call: Call<UsageRequest>) -> Result<UsageResponse> {
-        let prefix = call.message.prefix.clone();
-        let measure = |store: &Store, request: &UsageRequest| store.measure(&request.prefix);
+        let (store, prefix) = (&self.store, call.message.prefix.clone());
+        let measure = async |request: UsageRequest| match store.measure_if_quick(&request.prefix)? {
+            Some(response) => Ok(response),
+            None => {
+                self.in_pool(move |store| store.measure(&request.prefix))
+                    .await
+            }
+        };
         let mut response = self.read(call, measure).await?;
         let usage = response.usage.unwrap_or_default();
         response.growth = self.samples.observe(&prefix, true, usage, Instant::now());
@@ -56,7 +62,8 @@ impl SpaceService {
         if call.message.separator.len() > MAX_SEPARATOR_BYTES {
             return Err(status::SEPARATOR_TOO_LONG.into());
         }
-        let mut response = self.read(call, Store::children).await?;
+        let list = |request| self.in_pool(move |store| store.children(&request));
+        let mut response = self.read(call, list).await?;
         let now = Instant::now();
         for child in &mut response.children {
             let usage = child.usage.unwrap_or_default();
@@ -104,14 +111,19 @@ impl SpaceService {
         Ok(QuotaListResponse { header, quotas })
     }
 
-    /// Runs `query` in the blocking pool, because it may read from disk.
-    async fn read<R: ReadRequest + Send + 'static, T: Send + 'static>(
+    async fn in_pool<T: Send + 'static>(
         &self,
-        Call { caller, message }: Call<R>,
-        query: fn(&Store, &R) -> Result<T, StorageError>,
+        query: impl FnOnce(&Store) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T> {
         let store = self.store.clone();
-        let read = |request| in_turn(&self.turns, move || Ok(query(&store, &request)?));
+        in_turn(&self.turns, move || Ok(query(&store)?)).await
+    }
+
+    async fn read<R: ReadRequest, T, F: Future<Output = Result<T>>>(
+        &self,
+        Call { caller, message }: Call<R>,
+        read: impl FnOnce(R) -> F,
+    ) -> Result<T> {
         let (response, _) =
             guarded_read(&self.consensus, &self.authorizer, &caller, message, read).await?;
         response

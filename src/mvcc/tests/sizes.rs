@@ -10,6 +10,9 @@ pub(super) fn check(store: &Store, model: &Model) {
     let usage = |prefix: &[u8]| model.usage(|key| key.starts_with(prefix));
     for prefix in [&b""[..], b"\0", b"a", b"a\xff", b"bab", b"\xff"] {
         assert_eq!(store.usage(prefix), Ok(usage(prefix)), "{prefix:?}");
+        if let Some(quick) = store.measure_if_quick(prefix).unwrap() {
+            assert_eq!(quick.usage, Some(usage(prefix)), "{prefix:?}");
+        }
     }
     for status in store.quotas() {
         let expected = usage(&status.quota.unwrap().prefix);
@@ -76,4 +79,18 @@ fn sizes_are_exact_during_commits_and_compactions() {
     }
     drop(store);
     writing.join().unwrap();
+}
+
+#[test]
+fn a_query_is_not_quick_until_the_segments_are_merged() {
+    let mut fixture = Fixture::new();
+    for _ in 0..50 {
+        fixture.put("a", "");
+    }
+    assert_eq!(fixture.store.measure_if_quick(b"a"), Ok(None));
+    while fixture.writer.can_merge() {
+        fixture.writer.merge_step(5).unwrap();
+    }
+    let quick = fixture.store.measure_if_quick(b"a").unwrap();
+    assert_eq!(quick.unwrap().usage.unwrap().history_versions, 49);
 }
