@@ -122,6 +122,15 @@ pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(&*all).expect("descriptors are compiled in")
 });
 
+impl etcdserverpb::RequestOp {
+    pub fn as_range(&self) -> Option<&etcdserverpb::RangeRequest> {
+        match &self.request {
+            Some(etcdserverpb::request_op::Request::RequestRange(range)) => Some(range),
+            _ => None,
+        }
+    }
+}
+
 impl etcdserverpb::RangeRequest {
     /// Whether the request filters keys by their create or mod revision.
     pub fn has_filters(&self) -> bool {

@@ -35,10 +35,7 @@ fn check_ranges(
     published: &Published,
 ) -> Result<(), CommandError> {
     let ops = txn.success.iter().chain(&txn.failure);
-    let mut ranges = ops.filter_map(|op| match &op.request {
-        Some(Op::RequestRange(range)) => Some(range),
-        _ => None,
-    });
+    let mut ranges = ops.filter_map(RequestOp::as_range);
     // A compaction may remove the revision before the entry is applied.
     if ranges.clone().any(|range| range.revision != 0) {
         return Err(CommandError::RevisionBesideEtcd);

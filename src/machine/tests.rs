@@ -685,6 +685,7 @@ fn a_predicted_quota_error_is_the_one_that_the_machine_returns() {
             failure,
         };
         let predicted = txn::exceeded_quota(&fixture.store, &request).unwrap();
+        assert!(predicted.is_none() || txn::may_exceed_quota(&fixture.store, &request));
         let refusal = fixture.run(request).err();
         if predicted.is_some() || !has_deletion {
             assert_eq!(predicted.map(CommandError::Quota), refusal);

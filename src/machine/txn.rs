@@ -70,11 +70,11 @@ pub fn has_put(request: &TxnRequest) -> bool {
 /// `Rejected` when a range asks for a compacted or future revision.
 pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse, ApplyError> {
     let Path { succeeded, ops, .. } = Path::choose(view, request)?;
-    for range in ops.iter().filter_map(as_range) {
+    for range in ops.iter().filter_map(RequestOp::as_range) {
         check_range(view, range)?;
     }
     let mut responses = Vec::with_capacity(ops.len());
-    for range in ops.iter().filter_map(as_range) {
+    for range in ops.iter().filter_map(RequestOp::as_range) {
         let response = execute_range(view, range)?;
         responses.push(ResponseOp {
             response: Some(Response::ResponseRange(response)),
@@ -87,6 +87,12 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
     })
 }
 
+/// Whether [`exceeded_quota`] can find anything. Reads no keys.
+pub fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
+    let mut branches = [&request.success, &request.failure].into_iter();
+    store.has_quotas() && branches.any(|ops| store.may_exceed_quota(&plain_puts(ops)))
+}
+
 /// Predicts whether a quota would refuse the transaction in the store's current state, and returns
 /// that error. Makes no prediction (`None`) if the compares could be slow to evaluate, or if the
 /// result depends on more than the sizes of the puts.
@@ -97,34 +103,25 @@ pub fn exceeded_quota(
     let is_quick = |compare: &Compare| {
         compare.range_end.is_empty() && compare.target != CompareTarget::Value as i32
     };
-    let [success, failure] = [&request.success, &request.failure].map(|ops| plain_puts(ops));
-    let may_exceed = store.may_exceed_quota(&success) || store.may_exceed_quota(&failure);
-    if !may_exceed || !request.compare.iter().all(is_quick) {
+    if !request.compare.iter().all(is_quick) {
         return Ok(None);
     }
     let view = store.view()?;
     match holds(&view, &request.compare)? {
-        true => view.exceeded_quota(&success),
-        false => view.exceeded_quota(&failure),
+        true => view.exceeded_quota(&plain_puts(&request.success)),
+        false => view.exceeded_quota(&plain_puts(&request.failure)),
     }
 }
 
 /// The puts of a branch. Empty if the branch contains a delete, a put with `ignore_value` or a
 /// nested transaction.
 fn plain_puts(ops: &[RequestOp]) -> Vec<&PutRequest> {
-    let writes = ops.iter().filter(|op| as_range(op).is_none());
+    let writes = ops.iter().filter(|op| op.as_range().is_none());
     let puts = writes.map(|op| match &op.request {
         Some(Op::RequestPut(put)) if !put.ignore_value => Some(put),
         _ => None,
     });
     puts.collect::<Option<_>>().unwrap_or_default()
-}
-
-fn as_range(op: &RequestOp) -> Option<&RangeRequest> {
-    match &op.request {
-        Some(Op::RequestRange(range)) => Some(range),
-        _ => None,
-    }
 }
 
 fn any_op(request: &TxnRequest, test: &dyn Fn(&Op) -> bool) -> bool {

@@ -86,7 +86,9 @@ async fn remove(consensus: Consensus, txn: TxnRequest) {
     for _ in 0..REMOVALS {
         match consensus.propose(Origin::Member, txn.clone()).await {
             Ok(_) => return,
-            Err(error) => tracing::debug!(%error, "a place in line is still to be given up"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot delete a cancelled waiter's key; retrying");
+            }
         }
         tokio::time::sleep(REMOVAL_RETRY).await;
     }

@@ -69,7 +69,7 @@ impl KvService {
         let Call { caller, message } = call;
         self.limit.admit(quota::put_cost(&message)).await?;
         validate::put(&message)?;
-        if self.reader.store.has_quotas() {
+        if self.reader.store.may_exceed_quota(&[&message]) {
             Box::pin(self.check_prefix_quotas(&caller, as_txn(message.clone()))).await?;
         }
         let proposal = self.authorizer.propose(&caller, RequestKind::Put, message);
@@ -118,7 +118,7 @@ impl KvService {
             return outcome.inspect(|_| timer.succeed());
         }
         self.limit.admit(quota::txn_cost(&message)).await?;
-        if self.reader.store.has_quotas() {
+        if txn::may_exceed_quota(&self.reader.store, &message) {
             Box::pin(self.check_prefix_quotas(&caller, message.clone())).await?;
         }
         let proposal = self.authorizer.propose(&caller, RequestKind::Txn, message);

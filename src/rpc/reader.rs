@@ -24,7 +24,6 @@ use super::status;
 use super::timing::{Timer, read_clock};
 use crate::mvcc::{RangeProgress, RangeResult, ReadError, Store};
 use crate::proto::codec::MAX_MESSAGE_BYTES;
-use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 
 /// Reading this many cached keys takes at most a millisecond.
@@ -255,10 +254,7 @@ fn is_short_txn(request: &TxnRequest) -> bool {
 }
 
 fn ranges(ops: &[RequestOp]) -> impl Iterator<Item = &RangeRequest> {
-    ops.iter().filter_map(|op| match &op.request {
-        Some(Op::RequestRange(range)) => Some(range),
-        _ => None,
-    })
+    ops.iter().filter_map(RequestOp::as_range)
 }
 
 /// Estimates the larger branch's response size by sampling each range at the current revision.
