@@ -59,8 +59,14 @@ pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
             Step::Load {
                 name,
                 times,
+                value_bytes,
                 headline,
-            } => load_all(name, *times, *headline, &mut targets).await,
+            } => {
+                for target in &mut targets {
+                    target.value_bytes = *value_bytes;
+                }
+                load_all(name, *times, *headline, &mut targets).await
+            }
             Step::Measure(scenario) => measure(scenario, &mut targets, options).await,
         };
         rows.push(row);
@@ -146,8 +152,14 @@ async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options)
     let rounds = if scenario.is_once { 1 } else { options.rounds };
     let began = Instant::now();
     let mut measured: Vec<Measured> = Vec::new();
-    for _ in 0..rounds {
-        for target in targets.iter_mut() {
+    for round in 0..rounds {
+        let mut order: Vec<&mut Target> = targets.iter_mut().collect();
+        // Alternate the order, because a target shares the machine with the background work that
+        // the previous target has left.
+        if round % 2 == 1 {
+            order.reverse();
+        }
+        for target in order {
             if !scenario.runs_on(target.kind) {
                 continue;
             }

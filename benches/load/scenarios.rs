@@ -26,7 +26,7 @@ use crate::leases::{self, LeaseWork};
 use crate::lists::{self, List};
 use crate::measure::{Sample, Timing};
 use crate::options::{Mode, Options};
-use crate::points::{self, Point};
+use crate::points::{self, Point, VALUE_BYTES};
 use crate::rejoin;
 use crate::restarts::{self, Stop};
 use crate::saving;
@@ -48,6 +48,7 @@ pub enum Step {
     Load {
         name: String,
         times: usize,
+        value_bytes: usize,
         headline: Headline,
     },
     Measure(Scenario),
@@ -167,6 +168,13 @@ fn points(sizes: Sizes) -> Suite {
             point("put-4KB", put(4096), 1),
             point("put-4KB", put(4096), 64),
             point("put-4KB", put(4096), 1000),
+            // The puts above reach more keys on a faster server. All servers must list the same data.
+            Step::Load {
+                name: format!("load-{}-of-4KB", short(sizes.points)),
+                times: 1,
+                value_bytes: 4096,
+                headline: Headline::None,
+            },
             scenario("list-500-of-4KB/8".to_owned(), Work::List(List::Page), 8),
             scenario("list-all-of-4KB/1".to_owned(), Work::List(List::Whole), 1),
             point("get-4KB", get(false), 64),
@@ -298,6 +306,7 @@ fn load(name: String, times: usize) -> Step {
     Step::Load {
         name,
         times,
+        value_bytes: VALUE_BYTES,
         headline: Headline::None,
     }
 }
@@ -307,6 +316,7 @@ fn load_large(keys: &str) -> Step {
     Step::Load {
         name: format!("load-{keys}"),
         times: 1,
+        value_bytes: VALUE_BYTES,
         headline: Headline::Memory,
     }
 }
