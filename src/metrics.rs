@@ -28,7 +28,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 /// See [`set_extensive`].
 static IS_EXTENSIVE: AtomicBool = AtomicBool::new(false);
 
-/// Defines a static for each row. Also defines `register_all`, so that a scrape shows unused
+/// Defines a static for each metric. Also defines `register_all`, so that a scrape shows unused
 /// metrics as zero.
 macro_rules! metrics {
     ($($name:ident: $kind:ty = $spec:expr;)*) => {

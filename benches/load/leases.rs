@@ -44,7 +44,8 @@ pub const LONG_SECONDS: i64 = 24 * 3600;
 /// Number of grants used to estimate a server's grant rate.
 const PROBE_LEASES: usize = 640;
 
-/// etcd revokes at most 1,000 leases a second, so 50,000 take about a minute.
+/// How long to wait for the next delete event. etcd revokes at most 1,000 leases a second, so
+/// 50,000 take about a minute.
 const EXPIRY_PATIENCE: Duration = Duration::from_secs(300);
 
 const GRANTING_CLIENTS: usize = 64;

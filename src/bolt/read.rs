@@ -94,7 +94,8 @@ impl BoltReader {
     }
 }
 
-/// Returns the newest valid meta page. The offset of the second meta page depends on the page size.
+/// Returns the newest valid meta page. The offset of the second meta page depends on the page size,
+/// so each possible size is tried.
 fn find_meta(file: &File) -> Result<Meta, Error> {
     let read = |offset| -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; meta::SPAN];

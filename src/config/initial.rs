@@ -1,8 +1,8 @@
 //! The options for a member's first start, in which it founds a cluster or joins one.
 //!
 //! They matter only while the data directory is empty (CLU-14), so [`Initial::start`] validates
-//! them only then. `node` asks the peers for their members, and this file checks the responses.
-//! The error texts are etcd's (`config/config.go`, `membership/cluster.go`).
+//! them only then. The `node` module asks the peers for their member lists, and this file checks
+//! the responses. The error texts are etcd's (`config/config.go`, `membership/cluster.go`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -221,8 +221,9 @@ fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-/// The source address for connections to peers. With the gate `SetMemberLocalAddr`, it is the first
-/// advertised IP that is not loopback or unspecified (server/embed/config.go, `InferLocalAddr`).
+/// The source address for connections to peers. With the feature gate `SetMemberLocalAddr`, it is
+/// the first advertised IP that is not loopback or unspecified (server/embed/config.go,
+/// `InferLocalAddr`).
 pub(super) fn local_address(
     features: &[Feature],
     initial: &Initial,

@@ -22,7 +22,7 @@ const UNLIMITED_BYTES: u64 = 1 << 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryShares {
-    /// `None`: neither the option nor a cgroup sets a limit.
+    /// `None`: neither `--stele-memory-bytes` nor a cgroup sets a limit.
     pub total_bytes: Option<usize>,
     /// The budget for RocksDB's block cache and write buffers. The caches of recent keys and events
     /// take up to 60 % on top of this.

@@ -126,7 +126,7 @@ impl FlagKind {
     pub(super) fn read_from_file(self, json: &Json) -> Result<Option<FlagValue>, String> {
         let value = match (self, json) {
             (_, Json::Null) => return Ok(None),
-            // An empty list of URLs leaves the default in place.
+            // An empty string for a list of URLs or a choice leaves the default in place.
             (FlagKind::Urls | FlagKind::Choice(_), Json::String(text)) if text.is_empty() => {
                 return Ok(None);
             }

@@ -24,7 +24,7 @@ pub enum ConsensusStartError {
 /// Why a proposal has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// The command was committed, but the machine refused it. Nothing has changed.
+    /// The command was committed, but the state machine refused it. Nothing has changed.
     #[error(transparent)]
     Rejected(CommandError),
     #[error("request is too large")]

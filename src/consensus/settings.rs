@@ -19,12 +19,12 @@ const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// Limit on unacknowledged messages per follower. When a follower reconnects, raft reads the
 /// entries for this many messages from disk at once. That is 32 MB, and delays heartbeats by some
-/// tens of milliseconds. Under load each message carries the proposals of one sync, so the leader
-/// can still be many syncs ahead.
+/// tens of milliseconds. Under load each message carries the proposals of one disk sync, so even
+/// with this limit the leader can be many syncs ahead of a follower.
 const MAX_INFLIGHT_MESSAGES: usize = 32;
 
-// The messages in flight must fit in a lane. Otherwise the transport would drop some, and raft
-// would read and send them again.
+// The messages in flight must fit in a peer's send queue. Otherwise the transport would drop some,
+// and raft would read and send them again.
 const _: () =
     assert!(MAX_INFLIGHT_MESSAGES as u64 * MAX_MESSAGE_BYTES <= MAX_WAITING_BYTES as u64 / 2);
 

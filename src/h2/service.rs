@@ -22,8 +22,9 @@ pub trait Service {
     /// Runs once for every call, at its end.
     fn close(&mut self, _call: Self::Call, _end: End) {}
 
-    /// Runs at the end of a pass. A pass reads all its input before it polls the first call, so no
-    /// request arrives between its polls.
+    /// Runs at the end of a *pass*: one round in which the connection reads, polls its calls and
+    /// writes. A pass reads all its input before it polls the first call, so no request arrives
+    /// between its polls.
     fn end_pass(&mut self) {}
 }
 

@@ -31,7 +31,7 @@ const WEB_HEADERS: HeaderValue = HeaderValue::from_static(
      hasleader, client-api-version",
 );
 
-/// A failed call has its status in these headers, so scripts must be able to read them.
+/// A failed gRPC-Web call has its status in these headers, so scripts must be able to read them.
 const WEB_EXPOSED: HeaderValue =
     HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
 

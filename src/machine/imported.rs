@@ -1,4 +1,4 @@
-//! The members and versions of a state that is made from etcd's database.
+//! The members and versions of a cluster, as imported from etcd's database.
 
 use prost::Message as _;
 

@@ -87,7 +87,7 @@ pub fn read_only(view: &impl Reads, request: &TxnRequest) -> Result<TxnResponse,
     })
 }
 
-/// Whether [`exceeded_quota`] can find anything. Reads no keys.
+/// Whether [`exceeded_quota`] could find a quota that the transaction exceeds. Reads no keys.
 pub fn may_exceed_quota(store: &Store, request: &TxnRequest) -> bool {
     let mut branches = [&request.success, &request.failure].into_iter();
     store.has_quotas() && branches.any(|ops| store.may_exceed_quota(&plain_puts(ops)))

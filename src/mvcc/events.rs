@@ -1,4 +1,4 @@
-//! Events for watchers, and how they are read from the log.
+//! Events for watchers, and how they are read from the log (the store's `Log` column).
 
 use super::ReadError;
 use super::buffer::Buffer;
@@ -107,7 +107,8 @@ pub struct EventsPage {
 
 /// Reads a page of the log.
 pub(super) fn read(shared: &Shared, request: &EventsRequest<'_>) -> Result<EventsPage, ReadError> {
-    // The whole page comes from one generation, even if another is installed meanwhile.
+    // The whole page comes from one RocksDB instance, even if a raft snapshot replaces it
+    // meanwhile.
     let committed = shared.load();
     let store_revision = committed.revision;
     let from_revision = request.from_revision;

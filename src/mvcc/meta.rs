@@ -1,4 +1,4 @@
-//! The rows of `Meta` that belong to the key space.
+//! The rows of the `Meta` column that belong to the key space.
 
 use crate::storage::{Batch, Column, Lookup, StorageError};
 

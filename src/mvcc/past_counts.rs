@@ -1,4 +1,4 @@
-//! Caches the counts of a few old revisions.
+//! Caches the key counts of a few old revisions.
 //!
 //! Every page of a list reports how many keys are left at the revision of the first page. To get
 //! the counts at that revision, the later changes are undone in a copy of the count index, at about

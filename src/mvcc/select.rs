@@ -1,8 +1,9 @@
 //! Applies the filters, order, limit and `keys_only` of a range request (RNG-12 to RNG-24).
 //!
-//! A plain list copies records without parsing them. A list with a limit stops reading at the
-//! limit, and gets its count from the count index. The records of a result share a few large
-//! buffers.
+//! A list without filters, sorting or `keys_only` copies records without parsing them. A list with
+//! a limit stops reading at the limit, and gets its count from the count index. The records of a
+//! result share a few large buffers. A *stub* is a record without its large value, which is stored
+//! separately.
 
 use super::ReadError;
 use super::buffer::Buffer;
@@ -120,7 +121,7 @@ struct Sort {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
     Whole,
-    /// Everything before the value: `keys_only` (RNG-20).
+    /// For a `keys_only` request: the key, revisions and version, but no lease (RNG-20).
     BeforeValue,
     /// For a `keys_only` request that sorts by value. The value is dropped after the sort, but the
     /// lease stays (RNG-20, RNG-21).

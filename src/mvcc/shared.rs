@@ -1,4 +1,8 @@
 //! The state that the writer shares with readers.
+//!
+//! A *generation* is one open RocksDB instance; installing a raft snapshot opens a new one. A
+//! *view* is a consistent read of the store. A *sweep* is the part of a very large deletion that is
+//! written to RocksDB before the deletion commits.
 
 use super::counted_ranges::CountedRanges;
 use super::counts::Counts;
@@ -13,7 +17,7 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-/// Each store has one instance. [`Committed`] is replaced atomically by each commit, and when a
+/// Each store has one `Shared`. [`Committed`] is replaced atomically by each commit, and when a
 /// raft snapshot is installed.
 pub(super) struct Shared {
     /// Used only for size queries and writes. Reads use the generation in [`Committed`].

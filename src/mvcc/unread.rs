@@ -1,7 +1,7 @@
 //! The records of a result whose large values have not been read yet.
 //!
-//! A stub gives the length of its record, so the server can start sending a long response before it
-//! has read the values.
+//! Each such record is held as a *stub*: the record without its value. The stub gives the length of
+//! the whole record, so the server can start sending a long response before it has read the values.
 
 use super::ReadError;
 use super::record;

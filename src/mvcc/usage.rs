@@ -2,7 +2,8 @@
 //!
 //! Live sizes come from [`counts`](super::counts), and old versions from
 //! [`history_sizes`](super::history_sizes). Both indexes may be a few changes behind the RocksDB
-//! snapshot that a query reads. The missing changes are read from the log.
+//! snapshot that a query reads. The missing changes are read from the log (the store's `Log`
+//! column).
 
 use super::range::{DisjointRanges, KeyRange, prefix_range};
 use super::record::current_row;
@@ -14,8 +15,8 @@ use crate::storage::{Column, Columns, Rows, StorageError, keys};
 use bytes::Bytes;
 use parking_lot::RwLockReadGuard;
 
-/// A query seeks twice in each segment of the history index. With this many segments, it takes less
-/// than a millisecond. There are more only while merging falls behind.
+/// A query seeks twice in each segment of the history index. With this many segments, the query
+/// takes less than a millisecond. There are more segments only while merging falls behind.
 const QUICK_SEGMENTS: usize = if cfg!(test) { 2 } else { 32 };
 
 /// Each child needs a seek and reads up to two blocks of keys, so a full page takes about 50 ms.
@@ -167,8 +168,9 @@ impl UsageReader<'_> {
             let Some(range) = ranges.position(change.key) else {
                 return Ok(());
             };
-            // The sizes of whole blocks come from the index, which may lack this change. Keys
-            // outside those blocks were read from the snapshot, and need no correction.
+            // The count index supplied the sizes of the key blocks that are entirely inside the
+            // range, and it may lack this change. Keys outside those blocks were read from the
+            // snapshot, and need no correction.
             if let (size, Some(blocks)) = &mut live[range]
                 && change.at.main > counts.bytes_revision()
                 && blocks.contains(change.key)

@@ -195,7 +195,7 @@ struct CommitListeners {
 
 impl CommitListeners {
     fn notify(&self, effects: &Effects) {
-        // First cancel watchers that have lost their permission. Otherwise they could read events
+        // First suspend watchers that have lost their permission. Otherwise they could read events
         // from a newly installed snapshot.
         if effects.permissions_changed {
             rpc::end_denied(&self.hub, &self.published.permissions());

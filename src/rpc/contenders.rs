@@ -221,7 +221,7 @@ impl Contenders {
         }
     }
 
-    /// The oldest key under `name`, and the header of the read.
+    /// The oldest key under `name`, and the header of the response.
     pub(super) async fn first(
         &self,
         caller: &Caller,

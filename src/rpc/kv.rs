@@ -1,4 +1,5 @@
-//! The KV service. Reads pass a barrier and go to the store; writes go through the log.
+//! The KV service. Writes go through the raft log. Reads go to the store, after the *read barrier*:
+//! the wait that makes a read linearizable.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ impl KvService {
         let Call { caller, message } = call;
         if let Err(refusal) = validate::txn(&message, self.max_txn_ops) {
             // Quota errors come before validation errors (GEN-24). An invalid transaction may have
-            // a million operations, so another thread computes its cost and drops it.
+            // a million operations, so another thread computes its cost and frees its memory.
             let cost = run_blocking(move || Ok(quota::txn_cost(&message))).await?;
             self.limit.admit(cost).await?;
             return Err(refusal.into());
@@ -128,8 +129,9 @@ impl KvService {
         Ok(self.reader.memory.hold_anyway(response))
     }
 
-    /// Refuses a write that is certain to exceed the quota of a prefix. The machine would refuse it
-    /// too, but only after every member has synced it to disk, which delays other clients.
+    /// Refuses a write that is certain to exceed the quota of a prefix. The state machine would
+    /// refuse it too, but only after every member has synced it to disk, which delays other
+    /// clients.
     async fn check_prefix_quotas(&self, caller: &Caller, write: TxnRequest) -> Result<()> {
         let store = &self.reader.store;
         if txn::exceeded_quota(store, &write)?.is_none() {

@@ -1,4 +1,4 @@
-//! A response's share of the budget in [`super::memory`].
+//! A response's share of the memory budget in [`super::memory`].
 
 use std::sync::Arc;
 

@@ -455,7 +455,7 @@ async fn cancelling_a_second_call_keeps_a_held_lock() {
     }
 }
 
-/// LCK-7 also applies to a key that an earlier call created.
+/// A cancelled waiting call deletes its key (LCK-7), even if an earlier call created that key.
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_a_second_waiting_call_deletes_the_key() {
     let fixture = Fixture::alone();

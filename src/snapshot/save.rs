@@ -89,8 +89,8 @@ fn end_with<F: Write>(mut writer: BoltWriter<F>, buckets: &Buckets) -> io::Resul
     writer.finish()
 }
 
-/// The rows of all buckets except `key`. `version` is the cluster version and the storage version
-/// that the file claims to have.
+/// The rows of all buckets except `key`. The file records `version` as its cluster version and,
+/// from 3.6 on, as its storage version.
 pub(super) fn small_buckets(
     changes: &Changes,
     contents: &Contents,

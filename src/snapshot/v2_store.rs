@@ -2,8 +2,8 @@
 //! of a raft snapshot.
 //!
 //! The store is a tree in JSON. Members are below `/0/members/<id>` and `/0/removed_members`, and
-//! the keys of v2 clients below `/1`. etcd 3.4 and 3.5 take their members from it, and etcd 3.6
-//! stops if it cannot read it.
+//! the keys of v2 clients below `/1`. etcd 3.4 and 3.5 take their members from this store, and etcd
+//! 3.6 stops if the store is unreadable.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -119,7 +119,8 @@ pub(super) struct Sizes {
     garbage: Mutex<Option<GarbageEstimate>>,
 }
 
-/// A cached garbage estimate for one value of `readable_from`.
+/// A cached estimate of the garbage on disk. `Log` rows below the revision `readable_from` count as
+/// garbage, so the estimate is valid only for that revision.
 struct GarbageEstimate {
     bytes: u64,
     readable_from: i64,

@@ -107,7 +107,7 @@ pub(super) fn frame_sizes(bytes: &[u8]) -> Option<(usize, usize)> {
 }
 
 impl Envelope {
-    /// Parses the frame at `offset`, and returns it with its size.
+    /// Parses the frame at `offset`, and returns its record and the frame's size.
     pub(super) fn parse(bytes: &Bytes, offset: usize) -> Option<(Envelope, usize)> {
         let rest = bytes.get(offset..)?;
         let (record, frame) = frame_sizes(rest)?;

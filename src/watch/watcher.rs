@@ -1,4 +1,4 @@
-//! The hub's record of one watcher.
+//! One watcher, as stored in the hub (the registry of all watchers).
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::ranges::WatchRange;
 /// A watcher's delivery state. Every phase except `Synced` counts as behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Gets its events from `publish`.
+    /// Gets each revision's events as soon as the revision is published.
     Synced,
     /// Waits for the catch-up thread.
     Queued,

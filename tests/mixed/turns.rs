@@ -36,7 +36,8 @@ async fn both_kinds_lead_in_turn() {
     load.finish(&mut cluster).await;
 }
 
-/// Makes a member the leader, abandons a lease, and waits until that leader has revoked it.
+/// Makes a member the leader, grants a lease without keeping it alive, and waits until that leader
+/// has revoked the lease.
 pub async fn expire_under(cluster: &Cluster, leader: usize) {
     let root = cluster.root(leader).await;
     let id = cluster.id(leader, &root).await;

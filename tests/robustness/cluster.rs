@@ -23,7 +23,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A member is skipped if its Status call takes longer than this.
+/// Timeout of a Status call to a member.
 const ANSWER: Duration = Duration::from_secs(1);
 
 struct Member {

@@ -1,4 +1,5 @@
-//! The responses of the limit server, which stores nothing.
+//! The responses of the limit server. That server stores nothing, so it shows the best performance
+//! that the transport and the client allow.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -2,9 +2,9 @@
 //!
 //! A command takes permits in proportion to its size, and at least one. This bounds both the number
 //! of commands and their total size. When no permits are left, callers wait in order. Waiting
-//! callers keep their requests in memory, so they are limited too. Their limit is high enough for
-//! any backlog that a member can clear within the request timeout. Above the limit, clients get
-//! "too many requests", as in etcd (LIM-7).
+//! callers keep their requests in memory, so the waiting callers have a limit too. That limit is
+//! high enough for any backlog that a member can clear within the request timeout. Above the limit,
+//! clients get "too many requests", as in etcd (LIM-7).
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Passes raft's slog output to tracing.
 //!
-//! Raft's info lines describe single protocol steps, so they become debug lines. The drive
-//! loop logs leader changes itself.
+//! Raft's info lines describe single protocol steps, so they become debug lines. Leader changes are
+//! logged separately, by the loop that runs raft (`threads/drive.rs`).
 
 use std::fmt::Write as _;
 

@@ -46,7 +46,7 @@ impl Membership {
         metrics::SERVER_IS_LEARNER.set(i64::from(is_learner));
     }
 
-    /// Whether this is the only member in the machine's member list.
+    /// Whether this is the only member in the state machine's member list.
     pub(in crate::consensus) fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
     }

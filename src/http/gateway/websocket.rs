@@ -1,7 +1,7 @@
 //! The gateway over a WebSocket, which lets a browser send while it reads. Each WebSocket message
 //! from the client holds a JSON request, and each response is sent as one WebSocket message.
 //!
-//! Browsers cannot set headers on a WebSocket, so the token may be in the list of
+//! Browsers cannot set headers on a WebSocket, so a client may send its auth token in the list of
 //! sub-protocols, as `Bearer, <token>`.
 
 use std::convert::Infallible;
@@ -130,7 +130,8 @@ async fn send(outgoing: &mut SplitSink<WebSocket, Message>, response: Response) 
         let Ok(text) = Utf8Bytes::try_from(line.slice_ref(line.trim_ascii_end())) else {
             return close_code::ERROR;
         };
-        // The newline of a long line arrives separately, and is skipped.
+        // The newline of a long line arrives as a chunk of its own. Trimming leaves that chunk
+        // empty, so skip it.
         if !text.is_empty() && outgoing.send(Message::Text(text)).await.is_err() {
             return close_code::AWAY;
         }

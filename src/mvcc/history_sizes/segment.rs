@@ -11,9 +11,10 @@
 //! | `history/versions/`, id | for each version in key order: its distance from the last revision (u32), its bytes (u32) |
 //!
 //! Numbers in a page are varints. A size is two numbers: a version count and a byte count. The
-//! `versions` row is read only while the segment is partly compacted. A sweep's segment has no such
-//! row: it covers a single revision, so it is never partly compacted. A merged segment has none
-//! either, because its parts replace it when it is partly compacted.
+//! `versions` row is read only while the segment is partly compacted. The segment of a very large
+//! deletion (a sweep) has no such row: it covers a single revision, so it is never partly
+//! compacted. A merged segment has none either, because its parts replace it when it is partly
+//! compacted.
 
 use super::tail::OldVersion;
 use crate::mvcc::range::DisjointRanges;

@@ -1,9 +1,9 @@
 //! Finds the keys that changed between two revisions, with a limited amount of work per call.
 //!
-//! There are two methods. The first checks each key's last change in `Current` and `Deleted`. It is
-//! cheap if the range is small or many of its keys have changed. The second reads the log, and is
-//! cheap if the two revisions are close. The second method is tried when the first has used up its
-//! budget.
+//! There are two methods. The first checks each key's last change in the columns `Current` and
+//! `Deleted`. It is cheap if the range is small or many of its keys have changed. The second reads
+//! the log (the column `Log`), and is cheap if the two revisions are close. The second method is
+//! tried when the first has used up its budget.
 
 use std::collections::BTreeSet;
 

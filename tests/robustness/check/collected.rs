@@ -1,4 +1,4 @@
-//! Builds the reference history from the events that the collecting watcher received.
+//! Builds the reference history from the events that one watcher, the *collector*, received.
 //!
 //! The collector is an ordinary watcher and could be wrong. To catch that, the other checks compare
 //! the history with every acknowledged write, with the members' contents, and with the collector's

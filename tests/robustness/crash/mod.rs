@@ -31,8 +31,8 @@ use crate::support::read_back;
 use crate::support::settings::{random, setting};
 use crate::trial::Trial;
 
-/// Each trial has a new directory. That keeps the checks fast, and also tests a member's first
-/// start.
+/// Number of crashes in one trial. Each trial has a new directory, which keeps the checks fast, and
+/// also tests a member's first start.
 const ROUNDS_PER_TRIAL: usize = 8;
 /// During startup, a member reaches each failpoint fewer times than this.
 const PASSES_OF_A_START: u32 = 20;

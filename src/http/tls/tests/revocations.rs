@@ -99,8 +99,8 @@ async fn clients_of_a_revoked_intermediate_are_refused() {
     assert_fails(root.admit(&revoking(50), &client).await, "is revoked");
 }
 
-/// etcd reads one list and applies it to all certificates. With several lists, each applies
-/// only to its issuer's certificates.
+/// etcd reads one list and applies it to all certificates. stele accepts several lists, and then
+/// applies each only to its issuer's certificates.
 #[tokio::test]
 async fn each_of_several_lists_applies_to_its_own_authority() {
     let [one, two] = ["1", "2"].map(|name| Authority::named(name, &rcgen::PKCS_ECDSA_P256_SHA256));
