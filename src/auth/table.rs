@@ -1,10 +1,9 @@
-//! The replicated half of auth: users, roles, whether auth is on, and the auth
-//! revision.
+//! The auth state that raft replicates: users, roles, whether auth is on, and the auth revision.
 //!
-//! Owns the `auth/` rows of the meta column, their copy in memory, and the [`Permissions`] derived
-//! from them. It is deterministic: the same commands produce the same rows on every member.
-//! Passwords arrive already hashed, because salts are random. The caller authorizes each command
-//! first (see [`check`](super::check)). Tokens are not stored here.
+//! This module owns the `auth/` rows of the meta column, their copy in memory, and the
+//! [`Permissions`] derived from them. It is deterministic: the same commands produce the same rows
+//! on every member. Passwords arrive already hashed, because salts are random. The caller
+//! authorizes each command first (see [`check`](super::check)). Tokens are not stored here.
 //!
 //! | row | value |
 //! |---|---|

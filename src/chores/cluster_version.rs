@@ -2,8 +2,9 @@
 //!
 //! Members that run etcd expect the leader to set the cluster version, which determines their
 //! storage schema. So a stele leader sets it as an etcd leader would (etcd's
-//! server/etcdserver/version/monitor.go), but considers only the members that run etcd. Otherwise
-//! replacing etcd 3.5 with stele would raise the version, and etcd 3.5 could not rejoin.
+//! server/etcdserver/version/monitor.go), but considers only the members that run etcd. If it
+//! considered all members, replacing etcd 3.5 with stele would raise the version, and etcd 3.5
+//! could not rejoin.
 
 use std::sync::Arc;
 use std::time::Duration;

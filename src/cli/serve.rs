@@ -230,7 +230,7 @@ fn is_about_files(error: &StartError) -> bool {
 async fn report_readiness(node: &Node) {
     match tokio::time::timeout(READY_LIMIT, node.ready()).await {
         Ok(Ok(())) => systemd::notify("READY=1"),
-        // The node stops, and `run_node` logs why.
+        // The node is stopping, and `run_node` logs why.
         Ok(Err(_)) => {}
         Err(_) => {
             warn!("clients are not served yet, since the cluster is not ready");

@@ -8,8 +8,8 @@ use raft::eraftpb::{Snapshot, SnapshotMetadata};
 use crate::machine::Machine;
 use crate::storage::StorageError;
 
-/// Supplies snapshots on the sending side. The drive thread calls it when a peer needs entries that
-/// have been trimmed from the log. It must not block.
+/// Supplies snapshots on the sending side. The thread that drives raft calls it when a peer needs
+/// entries that have been trimmed from the log. The call must not block.
 pub trait SnapshotSource: Send {
     /// Returns a snapshot for the member with id `to`. If none is ready, returns `None`, and raft
     /// asks again at the next heartbeat.

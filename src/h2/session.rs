@@ -1,7 +1,8 @@
-//! The protocol of one connection without I/O: what each frame of the client means.
+//! The HTTP/2 protocol of one connection: handles each of the client's frames, but does no I/O.
 //!
-//! A session takes input bytes and the current time, and produces output bytes. Tests and the
-//! fuzzer drive it directly.
+//! A session takes input bytes and the current time, and produces output bytes. It works in
+//! *passes*: each pass handles frames and then runs calls. Tests and the fuzzer drive a session
+//! directly.
 
 use std::time::Duration;
 
@@ -167,7 +168,7 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Whether the drain is complete and all calls have ended.
+    /// Whether a graceful stop is complete: new calls are refused, and all calls have ended.
     pub fn is_drained(&self) -> bool {
         !self.takes_calls() && self.calls.count() == 0
     }

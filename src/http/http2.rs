@@ -1,8 +1,8 @@
 //! Routes the streams of an HTTP/2 connection. gRPC calls bypass the HTTP routes and middleware.
 //!
-//! As in etcd, every stream of a connection without TLS is a gRPC call, and with TLS the
-//! content type decides. gRPC-Web and CORS preflights are exceptions: proxies forward them
-//! over HTTP/2 without TLS.
+//! As in etcd, every stream of a connection without TLS is a gRPC call. With TLS, the content type
+//! decides. gRPC-Web requests and CORS preflights are not treated as gRPC calls even without TLS,
+//! because proxies forward them over unencrypted HTTP/2.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 //! During an upgrade, members of two releases apply the same entries. If only some of them
 //! supported a command, their data would diverge. Two rules prevent that:
 //!
-//! - The *cluster version* is the lowest version of any member, and it never falls. Each member
-//!   publishes its version at startup (`Publish`). A command that is newer than the cluster version
-//!   is proposed only if every member knows it.
+//! - The *cluster version* is the lowest version of any member, and it falls only during a
+//!   downgrade. Each member publishes its version at startup (`Publish`). A command that is newer
+//!   than the cluster version is proposed only if every member knows it.
 //! - A member stops on an entry that it cannot read, or if the cluster version is higher than its
 //!   own. So a completed upgrade cannot be rolled back (as in etcd's
 //!   server/etcdserver/version/monitor.go and api/membership/cluster.go).
@@ -65,8 +65,8 @@ impl Version {
 
     /// The lowest version that can work with members of this version. Command set 3 adds only
     /// `Downgrade`, which stores nothing that set 2 would misread. Command set 4 adds only quotas,
-    /// and creating a quota raises the cluster version. Until then, a member with command set 2 can
-    /// stay in the cluster.
+    /// and creating a quota raises the cluster version. Until a quota is created, a member with
+    /// command set 2 can stay in the cluster.
     fn required(self) -> Version {
         match self.commands {
             3 | 4 => Version {
@@ -108,7 +108,7 @@ impl Version {
         }
     }
 
-    /// Fails if this cluster version is newer than this release supports.
+    /// Fails if `self`, a cluster version, is newer than this release supports.
     fn check_supported(self) -> Result<(), StorageError> {
         if self.joint(Version::OWN) == Version::OWN {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Turns a row of the metrics table into a registered metric.
+//! Turns a row of the table in `metrics.rs` into a registered metric.
 
 use prometheus::core::Collector;
 use prometheus::{

@@ -127,7 +127,8 @@ impl Check {
 
     fn log(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         let at = Revision::from_log_key(key)?;
-        // Rows above the store's revision are left from an interrupted sweep. Readers ignore them.
+        // Rows above the store's revision are left from a very large deletion that was interrupted
+        // before its commit. Readers ignore them.
         if at.main > self.revision {
             return Ok(());
         }
@@ -205,7 +206,8 @@ impl Check {
         Ok(())
     }
 
-    /// If `stored` is a stub, checks that the record it points to exists.
+    /// If `stored` is a stub (a record without its large value), checks that the whole record
+    /// exists.
     fn whole(&self, stored: &[u8]) -> Result<(), StorageError> {
         Values::of(self.generation.columns()).whole(stored)?;
         Ok(())

@@ -17,8 +17,8 @@
 //! [`counts`](super::counts) would not work: one block's history can grow without limit, and a
 //! compaction would have to read every log row that it drops.
 //!
-//! The index is derived from the log. Startup replays the log written since the last save, or the
-//! whole log if the state has no saved index.
+//! The index is derived from the log (the store's `Log` column). Startup replays the log written
+//! since the last save, or the whole log if the state has no saved index.
 
 mod merge;
 pub(super) mod segment;

@@ -1,8 +1,8 @@
 //! Shortcuts for the walk from a key's last change back to an old revision.
 //!
 //! The walk takes one look-up for each change of the key, but it does not have to start at the last
-//! change: any change after the target revision will do. Two searches in the log look for a
-//! starting point closer to the target:
+//! change: any change after the target revision will do. Two searches in the log (the store's `Log`
+//! column) look for a starting point closer to the target:
 //!
 //! ```text
 //!  target                                              last change
@@ -27,7 +27,8 @@ use std::collections::HashMap;
 /// A walk starts scanning only after this many steps, because most keys have few versions.
 const SCAN_FROM_STEP: usize = if cfg!(test) { 1 } else { 8 };
 
-/// The scan reads this many rows per step of the walk. Together they cost less than one step.
+/// The scan reads this many rows per step of the walk. Reading them costs less than the step
+/// itself.
 const SCAN_ROWS_PER_STEP: usize = 4;
 
 /// A walk starts probing only after this many steps, because a bisection takes about 20 seeks. The

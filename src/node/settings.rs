@@ -77,8 +77,8 @@ pub(super) fn consensus(
 }
 
 /// etcd's defaults for trimming the raft log. They are low because etcd keeps entries in memory,
-/// and in stele they would cause extra flushes. Many manifests spell them out, so we treat these
-/// exact values as unset and use our own defaults.
+/// and in stele they would cause extra flushes. Many deployment manifests set them explicitly, so
+/// we treat these exact values as unset and use our own defaults.
 const ETCD_SNAPSHOT_ENTRIES: u64 = 10_000;
 const ETCD_CATCH_UP_ENTRIES: u64 = 5_000;
 

@@ -111,8 +111,8 @@ async fn a_chore_that_panics_is_noticed() {
     chores.stop().await;
 }
 
-/// A restarted member must not propose `Publish` again. If it caught up through a snapshot, that
-/// proposal would get no reply.
+/// A restarted member must not propose `Publish` again. If the member caught up through a snapshot,
+/// that proposal would get no reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_does_not_publish_itself_again() {
     let dir = tempfile::tempdir().unwrap();

@@ -99,8 +99,9 @@ impl Contenders {
         }))
     }
 
-    /// Sends each value of one leader. Returns when the leader must be read again, because its key
-    /// was deleted, a watch was compacted, or a raft election is in progress.
+    /// Sends each value that the election's current leader proclaims. Returns when the leader must
+    /// be read again, because its key was deleted, a watch was compacted, or a raft election is in
+    /// progress.
     async fn follow_leader(&self, caller: &Caller, name: &Bytes, pipe: &Pipe) -> Result<()> {
         let (mut kv, mut header) = match self.first(caller, name).await {
             Err(error) if error.code() == Code::Unavailable => {

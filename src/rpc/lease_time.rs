@@ -7,12 +7,12 @@
 //! messages, so a thousand keep-alives cost little more than one. A single voter needs no messages.
 //! The barrier has three effects:
 //!
-//! - Any later leader is elected after the confirmation. It restarts the lease's TTL, so the lease
-//!   lasts at least as long as the client was told.
-//! - Any revocation acknowledged before the call is applied here when the barrier ends, and the
-//!   response reports the lease as gone.
-//! - Any grant acknowledged through another member is also applied here when the barrier ends. That
-//!   is why an unknown lease is looked up again after a barrier.
+//! - Any later leader is elected after the confirmation. That leader restarts the lease's TTL, so
+//!   the lease lasts at least as long as the client was told.
+//! - When the barrier ends, this member has applied any revocation that was acknowledged before the
+//!   call. The response then reports the lease as gone.
+//! - This member has also applied any grant that was acknowledged through another member. That is
+//!   why an unknown lease is looked up again after a barrier.
 //!
 //! etcd confirms its leadership only if it has seen no recent heartbeats (`ensureLeadership`).
 //! Otherwise it trusts its clock.

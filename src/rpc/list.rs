@@ -3,7 +3,8 @@
 //! A short response is encoded at once. A long one is split into leading fields, a list of already
 //! encoded records, and trailing fields. The records are copied as the client reads, so the
 //! response is never in memory twice. Large values can stay in the store until they are sent,
-//! because their stubs are enough to compute the message's length.
+//! because the message's length can be computed without reading them. While such values are unread,
+//! the response holds a *view* of the store: a RocksDB snapshot.
 
 use std::any::Any;
 use std::mem::take;
@@ -119,7 +120,8 @@ impl<M: Split> ListResponse<M> {
         visit_records(message.records(), || ListResponse::new(message))
     }
 
-    /// Sends the message, and holds the reservation until the connection has accepted all bytes.
+    /// Sends the message, and keeps its memory reserved until the connection has accepted all
+    /// bytes.
     pub(super) async fn send(self, pipe: &Pipe) -> Result<()> {
         if self.bytes < LARGE_BYTES {
             pipe.write_message(|buffer| grpc::encode(&self.message, self.bytes, buffer))?;

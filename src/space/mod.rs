@@ -38,7 +38,8 @@ const CLEANUP_PERCENT: u64 = 80;
 /// next write from raising the alarm again.
 const CLEAR_PERCENT: u64 = 90;
 
-/// A cleanup that frees less than this percentage is not worth the lost history or the rewrite.
+/// A cleanup that frees less than this percentage of the limit is not worth the lost history or the
+/// rewrite.
 const WORTHWHILE_PERCENT: u64 = 5;
 
 /// `bytes * part / whole`, without overflow.

@@ -194,10 +194,10 @@ impl Generation {
         self.set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)
     }
 
-    /// Merges the files of `Current` if a list has read the column since the last call, and at
-    /// least a quarter of its bytes are on level 0. This speeds up lists, which must read every
-    /// file on level 0. RocksDB by itself merges those files only once there are four. The merge
-    /// writes at most four times the bytes that were flushed.
+    /// Merges the files of `Current` if a list (a range read) has read the column since the last
+    /// call, and at least a quarter of the column's bytes are on level 0. This speeds up lists,
+    /// which must read every file on level 0. RocksDB by itself merges those files only once there
+    /// are four. The merge writes at most four times the bytes that were flushed.
     ///
     /// Does nothing on a nearly full disk, because RocksDB refuses all writes after a failed merge.
     pub(super) fn merge_if_listed(

@@ -7,13 +7,13 @@
 //! thousand watchers that resume at different revisions after a restart need only a few passes over
 //! the history.
 //!
-//! Every second turn serves the watchers that are nearly synced. The other turns cycle through all
-//! waiting watchers, starting with the one furthest behind. So neither kind of watcher starves the
-//! other.
+//! Every second turn serves the watchers that have nearly caught up. The other turns cycle through
+//! all waiting watchers, starting with the one furthest behind. So neither kind of watcher starves
+//! the other.
 //!
-//! A watcher becomes synced under the hub's lock, once it has every published revision. With a busy
-//! writer a watcher might never reach that point, so the last few revisions are read from the ring
-//! under that same lock.
+//! Once a watcher has every published revision, it becomes *synced*: it gets new events directly
+//! from the hub. This switch happens under the hub's lock. With a busy writer a watcher might never
+//! catch up, so the last few revisions are read from the ring under that same lock.
 
 use bytes::Bytes;
 

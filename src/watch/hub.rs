@@ -2,7 +2,8 @@
 //!
 //! [`Hub::publish`] runs on the apply thread. It takes the lock briefly for each revision, visits
 //! only the watchers of the changed keys, and never waits for a client. If a stream's queue is
-//! full, the watcher falls behind and `catch_up.rs` serves it later.
+//! full, the watcher falls behind and `catch_up.rs` serves it later, from the store or from the
+//! *ring*, which holds recent revisions in memory.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -109,8 +110,8 @@ impl Hub {
         }
     }
 
-    /// Advances the timer of each suspended watcher by one tick. Cancels the watchers that have
-    /// been suspended for more than `max_ticks` ticks.
+    /// Advances the timer of each suspended watcher (one whose user has lost read permission) by
+    /// one tick. Cancels the watchers that have been suspended for more than `max_ticks` ticks.
     pub fn tick_suspended(&self, max_ticks: u32) {
         let mut from = Some(0);
         while let Some(slot) = from {

@@ -76,7 +76,8 @@ impl StreamHandle {
     }
 }
 
-/// The responses of one stream, in order. Dropping it closes the stream and cancels its watchers.
+/// The responses of one stream, in order. Dropping this value closes the stream and cancels its
+/// watchers.
 pub struct Responses(StreamHandle);
 
 impl Responses {

@@ -1,10 +1,11 @@
-//! Separates real differences from flaky responses of etcd.
+//! Separates real differences from flaky responses of etcd. Real etcd is the *reference*, and the
+//! server under test is the *subject*.
 //!
 //! On a busy machine we tolerate a flaky response from etcd, but never from the subject. A seed
 //! with a difference runs up to [`RUNS`] times. The difference is dismissed if etcd then returns
 //! the subject's earlier response, or responds to a request that it had left unanswered. If etcd
-//! repeats its response, the test fails, even if the subject's has changed. A seed fixes the order
-//! of comparisons, so a comparison has the same number in every run.
+//! repeats its response, the test fails, even if the subject's response has changed. A seed fixes
+//! the order of comparisons, so a comparison has the same number in every run.
 //!
 //! Each repetition is reported directly on stderr, bypassing the test runner's capture.
 

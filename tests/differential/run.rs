@@ -1,4 +1,5 @@
-//! Runs one seed against two fresh servers and compares every response.
+//! Runs one seed against two fresh servers and compares every response. Real etcd is the
+//! *reference*, and the server under test is the *subject*.
 //!
 //! Each write goes to both servers in parallel, one write at a time. Consecutive reads are sent
 //! concurrently, which keeps a run of a million requests reasonably short.
@@ -289,8 +290,9 @@ impl Run {
     }
 
     /// Compares all events so far. It first puts a key, so that the store's revision is higher than
-    /// it was when any watcher was created. It repeats the put until the highest start revision is
-    /// reached, because a watcher that starts in the future blocks progress responses.
+    /// it was when any watcher was created. It repeats the put until the store reaches the
+    /// watchers' highest start revision, because a watcher that starts in the future blocks
+    /// progress responses.
     async fn sync_watches(&mut self) -> Result<(), Box<Difference>> {
         let furthest = self.watches.furthest_start();
         loop {

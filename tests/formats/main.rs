@@ -1,9 +1,9 @@
 //! stele must open data directories in each of its own formats and in etcd's, in place and without
 //! losing data.
 //!
-//! Each archive holds a directory written by a real release, and that release's responses to
-//! queries about the data. `make.sh` and `make-cluster.sh` create the archives. Each new format
-//! needs new archives.
+//! Each `.tar.gz` archive in this folder holds a directory written by a real release, and that
+//! release's responses to queries about the data. `make.sh` and `make-cluster.sh` create the
+//! archives. Each new format needs new archives.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|

@@ -1,10 +1,10 @@
 //! A user-space network between the members. Each peer port has a TCP proxy, and each direction
 //! between two members has a mode.
 //!
-//! Unlike network namespaces, this needs no privileges. All callers use the same proxy address, so
-//! the proxy identifies the calling process through `/proc`. Bytes from `a` to `b` are subject to
-//! the mode of the link `(a, b)` regardless of which side opened the connection, so a fault can
-//! affect just one direction.
+//! Unlike network namespaces, this needs no privileges. All members reach a given peer through the
+//! same proxy address, so the proxy identifies the connecting process through `/proc`. Bytes from
+//! `a` to `b` are subject to the mode of the link `(a, b)` regardless of which side opened the
+//! connection, so a fault can affect just one direction.
 //!
 //! The proxy cannot lose, repeat or reorder bytes within a connection, but TCP hides such faults
 //! from programs anyway.

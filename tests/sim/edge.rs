@@ -1,4 +1,4 @@
-//! Serves the clients' operations in place of `rpc`.
+//! Serves the simulated clients' operations, in place of the server's `rpc` module.
 //!
 //! It uses the real [`Authorizer`], [`guarded_read`], consensus, store and lessor.
 

@@ -157,7 +157,8 @@ impl Settings {
     }
 
     /// The additional flags, in the spelling that the program's version accepts. For stele, the
-    /// variables `STELE_CACHE_BYTES` and `STELE_LARGE_VALUE_BYTES` add the flags of the same names.
+    /// variables `STELE_CACHE_BYTES` and `STELE_LARGE_VALUE_BYTES` add `--stele-cache-bytes` and
+    /// `--stele-large-value-bytes`.
     fn flags(&self) -> Vec<String> {
         let from_variable = |(variable, option)| {
             let value: String = setting(variable, String::new());

@@ -1,4 +1,5 @@
-//! The gRPC layer of the limit server. It validates nothing.
+//! The gRPC layer of the limit server, which stores nothing and so shows the best performance that
+//! the transport and the client allow. This layer validates nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

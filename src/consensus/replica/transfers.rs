@@ -62,8 +62,8 @@ impl Transfers {
         }
     }
 
-    /// The index after which entries must be kept. `matched` returns a member's matched
-    /// index, or `None` if it was removed.
+    /// The index after which entries must be kept. `matched` returns a member's matched index, or
+    /// `None` if the member was removed.
     pub(super) fn needed(
         &mut self,
         tick: u64,

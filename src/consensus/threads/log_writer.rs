@@ -1,8 +1,8 @@
 //! The thread that writes the raft log.
 //!
-//! It merges everything queued into one write with one sync (group commit), and tells the
-//! drive loop when that is durable. Writes that arrive meanwhile form the next group. The
-//! drive loop of a single member calls [`LogWriter::write`] itself.
+//! It merges everything queued into one write with one sync (group commit), and tells the drive
+//! loop, which runs raft, when that write is durable. Writes that arrive meanwhile form the next
+//! group. In a one-member cluster, the drive loop calls [`LogWriter::write`] itself.
 //!
 //! Failpoints: `raft_before_save`, `raft_after_save` (see [`super`]).
 

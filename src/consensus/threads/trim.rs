@@ -1,8 +1,9 @@
 //! The thread that keeps the log short.
 //!
 //! It flushes the store when the apply thread asks. Entries that were applied before the flush
-//! began are then durable without the log (invariant 9). The drive loop trims these entries unless
-//! a peer needs them, and this thread deletes their segments the next time it wakes.
+//! began are then durable without the log (invariant 9 in ARCHITECTURE.md). The drive loop, which
+//! runs raft, trims these entries unless a peer needs them. This thread deletes their segments the
+//! next time it wakes.
 //!
 //! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 

@@ -86,8 +86,8 @@ pub(super) async fn send(
 }
 
 /// Streams the chunks until an empty chunk marks the end. If the producer stops without that mark,
-/// the stream ends with an error. Otherwise etcd would accept the incomplete file as a whole
-/// database, because the file is sent without a length or checksum.
+/// the stream ends with an error. Without that error, etcd would accept the incomplete file as a
+/// whole database, because the file is sent without a length or checksum.
 fn until_last(
     first: Bytes,
     chunks: mpsc::Receiver<Bytes>,
@@ -161,8 +161,8 @@ impl Write for ChunkWriter<'_> {
     }
 }
 
-/// Stores the database that follows raft's `snapshot`, and converts it. Returns the directory of
-/// the new state, which is durable.
+/// Stores the database file that arrives after raft's `snapshot` message, and converts it. Returns
+/// the directory of the new state, which is durable.
 pub(super) async fn receive(
     parent: &Path,
     snapshot: Snapshot,

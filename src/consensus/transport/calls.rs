@@ -55,8 +55,8 @@ impl Peers {
         }
     }
 
-    /// Asks the leader to promote a learner. Returns the member list after the promotion. etcd
-    /// needs the caller's `token` while auth is on.
+    /// Asks the leader to promote a learner. Returns the member list after the promotion. A leader
+    /// that runs etcd needs the caller's auth `token` while auth is on.
     pub async fn member_promote(
         &self,
         leader: u64,
@@ -130,7 +130,8 @@ impl Peers {
         self.group.local.removed.cancelled().await;
     }
 
-    /// Closes all connections and ends the peers' calls. Open calls would delay shutdown.
+    /// Closes all connections and ends the calls that peers have made to this member. Open calls
+    /// would delay shutdown.
     pub fn close(&self) {
         self.group.local.closing.cancel();
     }

@@ -1,4 +1,4 @@
-//! The files of the page, embedded in the binary.
+//! The files of the web console's page, embedded in the binary.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -25,8 +25,8 @@ files! {
         "search.js" "tree.js" "users.js" "value.js";
 }
 
-/// The JavaScript modules that the first view needs, with dependencies listed first. They
-/// are served as one file, `main.js`, because a request costs the browser more time than
+/// The JavaScript modules that the page needs for its first view, with dependencies listed first.
+/// They are served as one file, `main.js`, because a request costs the browser more time than
 /// running a module does.
 ///
 /// They share one scope, so their top-level names must differ. Each of their imports must be on one

@@ -54,7 +54,8 @@ async fn unary(mut messages: ResponseReader) -> Result<Response> {
     Ok(success(message.into()))
 }
 
-/// Waits for the first message, so that a call that fails without one gets an HTTP error status.
+/// Waits for the first message, so that a call that fails before that message gets an HTTP error
+/// status.
 async fn streaming(mut messages: ResponseReader) -> Result<Response> {
     let Some(first) = messages.next_json().await? else {
         return Ok(Response::default());

@@ -16,7 +16,8 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 /// The ASN.1 string types that are valid UTF-8.
 const TEXTS: [Tag; 3] = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
 
-/// Requires a host name from `hosts` and a common name from `names`. An empty list allows any.
+/// Requires the certificate to have a host name from `hosts` and a common name from `names`. An
+/// empty list allows any name.
 pub(super) fn check(
     der: &CertificateDer<'_>,
     hosts: &[String],

@@ -1,4 +1,7 @@
 //! The apply thread's side of the count index: updates, rebalancing and saving.
+//!
+//! The index counts the keys in blocks. A block's *fence* is its lowest possible key. "The log" is
+//! the store's `Log` column, not the raft log.
 
 use super::saved::SavedCounts;
 use super::{
@@ -99,7 +102,8 @@ impl CountIndex {
         true
     }
 
-    /// Like [`CountIndex::add`], but for all deletions of a sweep.
+    /// Like [`CountIndex::add`], but for all deletions of a sweep (the part of a very large
+    /// deletion that is written before the commit).
     #[must_use]
     pub(in crate::mvcc) fn add_sweep(&mut self, growth: &BlockGrowth, log_bytes: usize) -> bool {
         self.log_bytes_since_save += log_bytes;

@@ -1,7 +1,7 @@
 //! Deletes a range or a set of keys.
 //!
-//! The first [`SWEEP_AFTER`] changes of a command are staged in memory. Further deletions
-//! go to a [sweep](crate::mvcc::sweep).
+//! The first [`SWEEP_AFTER`] changes of a command are staged in memory. Further deletions go to a
+//! [sweep](crate::mvcc::sweep), which writes them to RocksDB before the commit.
 
 use super::{Previous, Staged};
 use crate::mvcc::buffer::Buffer;

@@ -95,7 +95,8 @@ fn only_short_reads_run_on_the_thread_that_serves_the_call() {
         writing.success[0].request = Some(Op::RequestPut(put("c", "")));
         let mut call = Box::pin(kv.txn(writing));
         assert!(call.as_mut().now_or_never().is_none());
-        // Once this put returns, the transaction is applied but its reply is not measured yet.
+        // Once this put returns, the transaction is applied but the size of its reply has not been
+        // computed yet.
         fixture.kv().put(put("c", "")).await.unwrap();
         assert!(!answer_in_place(call).await.1);
     });

@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// A client that checks every response against the script's whole history.
+/// A client that checks every response against the whole history, which `script` holds.
 struct Client {
     handle: StreamHandle,
     responses: Responses,

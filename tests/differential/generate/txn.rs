@@ -249,8 +249,8 @@ pub fn may_crash_etcd(txn: &TxnRequest) -> bool {
 }
 
 /// Whether the txn may delete a key and then put it again. If a compaction at that revision
-/// follows, etcd loses the key and crashes. This function is conservative and ignores nested
-/// branches.
+/// follows, etcd loses the key and crashes. This function is conservative: it assumes that both
+/// branches of a nested txn run.
 pub fn may_remake_key(txn: &TxnRequest) -> bool {
     [&txn.success, &txn.failure].into_iter().any(|branch| {
         let (mut deletes, mut is_remade) = (Vec::new(), false);

@@ -1,7 +1,8 @@
 //! A client that uses all members, much as etcd's own client does.
 //!
-//! It stays with one member for a while, and moves to the next one after a transient error. It
-//! keeps its token when it moves, and logs in again if a member does not know the token.
+//! It stays with one member for a while, and moves to the next one after a transient error. It logs
+//! in to get an auth token, and keeps that token when it moves. It logs in again if a member does
+//! not know the token.
 
 use std::time::Duration;
 
@@ -94,8 +95,8 @@ impl Session {
     }
 }
 
-/// Also checks the text, because watches and locks report an unknown token with another status
-/// code.
+/// Whether the member does not know the token. Checks the message as well as the code, because
+/// watches and locks report an unknown token with another code.
 fn is_unknown_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated || status.message().ends_with("invalid auth token")
 }
