@@ -11,8 +11,8 @@ use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 use crate::wire::put_record;
 
-/// The watcher reads the store's latest changes; `events` is their number. [`crate::load`] must
-/// have written these changes, because the start revision is computed from its batch size.
+/// The watcher reads the latest `events` changes of the store. [`crate::load`] must have written
+/// these changes, because the start revision is computed from its batch size.
 pub async fn run(target: &Target, events: usize, writers: usize) -> Sample {
     let last = target.loaded_revision;
     let revisions = i64::try_from(events / BATCH).expect("a count of revisions");

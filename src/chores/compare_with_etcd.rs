@@ -2,11 +2,11 @@
 //!
 //! In a mixed cluster, etcd and stele apply the same entries, so a bug in either could make their
 //! data diverge. etcd's data counts as correct, because the cluster ran etcd first. A stele member
-//! whose data differs must leave before it votes for more writes or sends its state to others.
+//! whose data differs must stop before it votes for more writes or sends its state to others.
 //!
-//! The member stays, and only logs the difference, if its data matches at least one voter that runs
-//! etcd or a majority of all voters. Without this exception, one damaged etcd member could stop the
-//! whole cluster.
+//! The member keeps running, and only logs the difference, if its data matches at least one voter
+//! that runs etcd or a majority of all voters. Without this exception, one damaged etcd member
+//! could stop the whole cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

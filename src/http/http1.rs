@@ -104,11 +104,12 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    // The socket is closed next, even if this fails.
+    // Ignore errors and the timeout, because the socket is closed next in any case.
     let _ = timeout(LINGER_LIMIT, closing).await;
 }
 
-/// Ties a response's reservation to its chunks, which stay in hyper's queue after the body ends.
+/// Ties a response's memory reservation to its chunks, which stay in hyper's queue after the body
+/// ends.
 fn hold_reservation(mut response: Response, current: &CurrentReservation) -> Response {
     let Some(reservation) = response.extensions_mut().remove().map(Arc::new) else {
         return response;

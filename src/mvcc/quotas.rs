@@ -18,8 +18,8 @@ use thiserror::Error;
 /// Each `Quota` is stored in `Meta` under this prefix plus the key prefix that it limits.
 const ROW_PREFIX: &[u8] = b"quota/";
 
-/// Quotas are limited in number, because each adds four metrics, and 16 bytes that every commit
-/// copies.
+/// Quotas are limited in number, because each quota adds four metrics and makes every commit copy
+/// 16 more bytes.
 const MAX_QUOTAS: usize = if cfg!(test) { 8 } else { 1000 };
 
 /// Why a write or a quota change was refused. Every member gets the same error.

@@ -1,6 +1,7 @@
 //! A source yields the live keys of one state in key order. There are three sources: the current
 //! revision ([`super::current`]), an old revision ([`super::history`]), and the current revision
-//! with staged changes ([`super::staged`]).
+//! with staged changes ([`super::staged`]). A key with a large value comes as a *stub*: its record
+//! without the value.
 
 use super::ReadError;
 use super::counts::WholeBlocks;
@@ -36,8 +37,9 @@ pub(super) trait Source<'a>: Sized {
     }
 }
 
-/// Counts the keys in `range`. The count index covers the whole blocks, and the keys at both edges
-/// are read from `source`. `range` must have the same end as the source's own range.
+/// Counts the keys in `range`. The count index has the counts of the blocks of keys that are
+/// entirely inside the range. The keys at both edges are read from `source`. `range` must have the
+/// same end as the source's own range.
 pub(super) fn count<'a>(
     source: &mut impl Source<'a>,
     range: &KeyRange<'_>,

@@ -1,7 +1,9 @@
 //! One running command: its reads and its changes.
 //!
-//! Each change becomes a log row and an event, and is added to [`Pending`]. Deletions
-//! are in [`delete`], reads of ranges in [`source`].
+//! Each change becomes a log row and an event, and is added to [`Pending`]. Deletions are in
+//! [`delete`], reads of ranges in [`source`]. A *stub* is a record whose large value is stored
+//! separately. A *sweep* is the part of a very large deletion that is written to RocksDB before the
+//! commit.
 
 mod delete;
 mod source;

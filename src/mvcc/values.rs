@@ -1,9 +1,9 @@
 //! Reads large values.
 //!
-//! A record with a large value is stored only in `Values`, under the revision of its put. Other
-//! rows hold its [stub](super::record), so overwrites never copy the value. The record is removed
-//! when a [compaction](super::compaction) reaches the revision in which the value was overwritten
-//! or deleted.
+//! A record with a large value is stored only in the column `Values`, under the revision of its
+//! put. Other rows hold its [stub](super::record), so overwrites never copy the value. The record
+//! is removed when a [compaction](super::compaction) reaches the revision in which the value was
+//! overwritten or deleted.
 
 use super::buffer::Buffer;
 use super::record::{self, Fields};
@@ -17,8 +17,8 @@ const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// Turns stubs into whole records.
 ///
-/// A missing record is reported as corruption. A reader without a snapshot can get that error from
-/// a healthy store, because the value can be replaced and compacted during the read.
+/// A missing record is reported as corruption. A reader without a RocksDB snapshot can get that
+/// error from a healthy store, because the value can be replaced and compacted during the read.
 #[derive(Clone, Copy)]
 pub(super) struct Values<'a> {
     pub(super) columns: Columns<'a>,

@@ -1,7 +1,8 @@
 //! Read-only transactions that stop when they have read too much.
 //!
 //! A request does not reveal how large the values are, so bytes are counted as they are read.
-//! [`super::reader`] sets the limits and picks the thread for a retry.
+//! [`super::reader`] sets the limits and picks the thread on which a stopped transaction is
+//! retried.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;

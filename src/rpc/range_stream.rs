@@ -129,7 +129,8 @@ impl RangeCursor {
         let read = || async {
             let cursor = self.clone();
             match self.sent_keys {
-                // The first chunk uses the normal pool, so short streams skip the long-read queue.
+                // Read the first chunk in the normal blocking pool, so that a short stream does not
+                // wait behind long reads.
                 0 => run_blocking(move || cursor.read()).await,
                 _ => spawn_on(&self.reader.long_reads, move || cursor.read()).await,
             }
@@ -175,7 +176,7 @@ impl RangeCursor {
     /// Reads a chunk. If it is too large, retries with fewer keys. A chunk can be too large when
     /// large values follow thousands of small ones.
     fn read_bounded(&self) -> Result<RangeResult, ReadError> {
-        // The limit must fit the first chunk's ten keys, even with maximum-size values (RST-5).
+        // `max_bytes` must allow the first chunk's ten keys, even with maximum-size values (RST-5).
         let max_bytes = self.target_bytes.saturating_mul(FIRST_CHUNK_KEYS as usize);
         let mut request = self.rest.clone();
         request.revision = self.revision();

@@ -1,7 +1,8 @@
 //! Creates a data directory from a snapshot file.
 //!
-//! The changes are read in revision order. Each row of our log column also contains the key's
-//! previous change. [`LastChanges`] finds that change, using about 30 bytes of memory per key.
+//! The file's changes (puts and deletions) are read in revision order and written to the store's
+//! log column. Each row there also contains the key's previous change. [`LastChanges`] finds that
+//! change, using about 30 bytes of memory per key.
 //!
 //! A restored member starts as if it had applied the first entry of a new cluster. Its raft log
 //! begins after that entry, so members that join later receive a snapshot.

@@ -21,7 +21,8 @@ use tonic::Code;
 use crate::call::{Answer, Failure, PATIENCE};
 use crate::support::web::{Lines, Web};
 
-/// The JSON parser allows 127 levels of nesting, and each txn uses three.
+/// Requests with deeper nesting are not sent as JSON. The JSON parser allows 127 levels of nesting,
+/// and each txn uses three.
 const DEEPEST: usize = 120;
 
 /// etcd's gateway returns this error when it cannot reach its own gRPC server. The request was not

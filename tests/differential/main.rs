@@ -3,9 +3,9 @@
 //!
 //! A seed determines all requests ([`generate`]). Both servers start empty. Every response, error
 //! code and error text is compared ([`compare`]), and watch events are compared at sync points
-//! ([`watches`]). A difference fails the test if etcd repeats its response ([`doubt`]).
-//! [`mixed`] instead sends the requests to one cluster with members of both kinds.
-//! `make differential` runs these tests.
+//! ([`watches`]). After a difference the seed runs again, and the test fails if etcd repeats its
+//! response ([`doubt`]). [`mixed`] does not use two servers: it sends the requests to one cluster
+//! of etcd and stele members. `make differential` runs these tests.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! A client that drives a session directly and records what comes back.
+//! A client that drives the server's HTTP/2 session directly, without a socket, and records what
+//! comes back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

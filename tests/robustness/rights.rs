@@ -92,8 +92,8 @@ async fn an_acknowledged_permission_change_applies_everywhere() {
     assert!(written > 0 && refused > 0, "nothing was tried");
 }
 
-/// Kills or partitions a random member for a while. It does not target the leader, because finding
-/// the leader needs a Status call, which requires a login.
+/// Kills or partitions a random member for a while. It does not single out the leader, because
+/// finding the leader needs a Status call, which requires a login.
 async fn disturb(cluster: &mut Cluster, random: &mut StdRng) {
     let present = cluster.present();
     let member = *present.choose(random).expect("not empty");

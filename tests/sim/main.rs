@@ -162,7 +162,7 @@ fn a_seed_repeats_exactly() {
     }
 }
 
-/// Enough runs to find even the rarest fault several times.
+/// How many seeds `find` tries: enough to find even the rarest fault several times.
 const FAULTY_SEEDS: u64 = 1000;
 
 /// Runs seeds until one of them detects the planted fault. The search starts at `first_seed`, which

@@ -62,7 +62,8 @@ pub struct Counts {
     /// Requests that lacked a permission.
     pub denied: u64,
     pub messages: u64,
-    /// The longest time from the repair until all members served again, in milliseconds.
+    /// The longest time from the repair of all faults until all members served again, in
+    /// milliseconds.
     pub slowest_recovery: u64,
 }
 
@@ -107,7 +108,8 @@ impl Oracle {
         self.violation.get_or_insert(what);
     }
 
-    /// Reads newly applied entries from the log of the first member that applies them.
+    /// Updates the expected members and accounts from newly applied entries. Each entry is read
+    /// from the log of the first member that applies it.
     pub fn applied(&mut self, log: &Wal, applied_index: u64) {
         if applied_index <= self.entry {
             return;

@@ -70,7 +70,7 @@ impl Troubles {
 impl World {
     pub fn trouble(&mut self, trouble: Trouble) {
         match trouble {
-            // No new fault starts after the repair.
+            // No new fault starts after `World::heal`.
             Trouble::Next if self.is_healed() => {}
             Trouble::Next => {
                 self.choose_trouble();

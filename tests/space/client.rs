@@ -20,7 +20,8 @@ pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 /// The total size of the values in one [`Client::write`].
 pub const WRITE_BYTES: usize = 64 << 10;
 
-/// The server stores small values with their keys, and large ones separately.
+/// Two value sizes, because the server stores small values with their keys and large ones
+/// separately.
 pub const SMALL: usize = 512;
 pub const LARGE: usize = WRITE_BYTES;
 

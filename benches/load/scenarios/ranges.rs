@@ -37,7 +37,7 @@ pub fn small(sizes: Sizes) -> Suite {
         versions: sizes.history,
     };
     steps.extend([
-        // The client count is the number of writers that run during the catch-up.
+        // The 4 clients of this scenario are the writers that run during the catch-up.
         scenario(format!("watch-catch-up-{history}/4"), catch_up, 4),
         scenario("put-256B-before-compaction/8".to_owned(), put, 8),
         scenario("put-256B-while-saving/8".to_owned(), Work::Saving, 8)

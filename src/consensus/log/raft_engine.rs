@@ -3,9 +3,9 @@
 //! The new log appears atomically, and the old files are deleted after that. So the next
 //! start repeats or finishes an interrupted conversion.
 //!
-//! `<number>.raftlog` files received all writes. `<number>.rewrite` files received the
-//! live records of old files before those were deleted. After its header, a file is a
-//! sequence of batches:
+//! `<number>.raftlog` files received all writes. `<number>.rewrite` files received the live records
+//! of old files before the old files were deleted. After its header, a file is a sequence of
+//! batches:
 //!
 //! | bytes | content |
 //! |---|---|

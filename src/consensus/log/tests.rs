@@ -165,8 +165,9 @@ fn a_torn_end_of_an_old_log_is_dropped() {
     assert_eq!(open_at(&dir, OLD_BASE).unwrap().last_index(), 334);
 }
 
-/// A founder that runs etcd would panic if a leader replaced one of its founding entries. The
-/// expected bytes are from the log of etcd 3.7.4.
+/// A new etcd log begins with one entry for each founder (initial member). A founder that runs etcd
+/// would panic if a leader replaced one of these entries. The expected bytes are from the log of
+/// etcd 3.7.4.
 #[test]
 fn a_new_log_begins_with_etcds_entry_for_each_founder() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,7 @@
 //! The drive loop's inbox: its events, and the handle that the transport delivers through.
 //!
-//! Delivering never blocks. A message that does not fit is dropped, and raft retries.
+//! The drive loop feeds raft with ticks, messages and proposals. Delivering to it never blocks. A
+//! message that does not fit is dropped, and raft retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,10 +28,10 @@ pub(in crate::consensus) const CAPACITY: usize = MAX_MESSAGES + 256;
 
 /// Everything that the drive loop reacts to, besides the clock.
 pub(in crate::consensus) enum DriveEvent {
-    /// Proposals or readers are queued.
+    /// Proposals or linearizable reads are waiting in their queues.
     Waiting,
     Persisted(Persisted),
-    /// The machine has accepted or refused a membership change.
+    /// The state machine has accepted or refused a membership change.
     ConfApplied {
         index: u64,
         conf: Conf,

@@ -1,7 +1,7 @@
 //! Raft's view of the log: the stored entries, followed by recent ones in memory.
 //!
 //! An entry stays in memory until it is durable and committed. The total size of those entries is
-//! bounded by the proposer's permits and by raft's limit on messages in flight.
+//! bounded by the limit on proposals in flight and by raft's limit on messages in flight.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

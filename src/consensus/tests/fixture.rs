@@ -167,7 +167,7 @@ impl Client {
     }
 }
 
-/// A member with a real machine, store, log and threads. Dropping it stops it.
+/// A member with a real state machine, store, log and threads. Dropping it stops it.
 pub(super) struct Member {
     pub(super) client: Client,
     threads: Option<Threads>,

@@ -1,11 +1,11 @@
-//! Receives a snapshot from another member and installs it in the machine.
+//! Receives a snapshot from another member and installs it in the state machine.
 //!
 //! One snapshot is received at a time. Each chunk is verified before it is written, and each file
 //! is synced when it is complete. Only then does raft get the `MsgSnapshot`.
 //!
-//! The call owns the snapshot's directory until the transfer is complete. Then the `data` field of
-//! raft's message owns it. So the files are removed both when the call fails and when raft discards
-//! the snapshot.
+//! The sender's call owns the snapshot's directory until the transfer is complete. Then the `data`
+//! field of raft's message owns it. So the files are removed both when the call fails and when raft
+//! discards the snapshot.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

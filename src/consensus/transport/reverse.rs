@@ -2,6 +2,7 @@
 //!
 //! For a peer that runs stele this is the fallback route, and the peer handles the messages as if
 //! they came over a connection that we dialed. For a peer that runs etcd it is the usual route.
+//! Each peer has two outgoing queues, called lanes, and each lane has its own stream.
 
 use prometheus::IntCounter;
 use prost::Message as _;
@@ -35,7 +36,7 @@ impl ReverseStreams {
             LaneKind::Fast => self.fast.replace(way),
             LaneKind::Bulk => self.bulk.replace(way),
         };
-        // etcd opens a stream only after it has given up on the previous one.
+        // Close the previous stream: etcd opens a new one only after it has given up on the old.
         if let Some(ReverseStream::Etcd(before)) = before {
             before.close();
         }

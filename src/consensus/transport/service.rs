@@ -108,7 +108,7 @@ impl PeerService {
         Ok(self.admit_caller(handshake::check(&self.group.local.settings, metadata))?)
     }
 
-    /// Takes the result of a handshake in either protocol, and returns the caller's id.
+    /// Takes the result of a handshake in stele's or etcd's protocol, and returns the caller's id.
     ///
     /// An unknown caller is admitted, because it may be a new leader that is missing from our
     /// outdated member list. The handshake contains its URLs, so we can respond.

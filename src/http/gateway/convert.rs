@@ -20,8 +20,8 @@ pub(super) const PREFIX_BYTES: usize = 5;
 const LONG_REQUEST_BYTES: usize = 64 << 10;
 const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Limits the parsing of long requests to one per processor, because even unauthenticated clients
-/// can send them. Long responses are already limited by the services' memory budget.
+/// At most one long request per processor is parsed at a time, because even unauthenticated clients
+/// can send such requests. Long responses are already limited by the services' memory budget.
 static READERS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 

@@ -2,8 +2,9 @@
 //!
 //! `openssl req -x509` makes a self-signed CA certificate, and two parties may simply trust each
 //! other's certificates. rustls rejects a CA certificate as a leaf. Like etcd (Go's crypto/x509),
-//! we accept such a leaf if it is in the CA file, is currently valid and allows the purpose. There
-//! is no chain to verify; the handshake proves that the other side has the key.
+//! we accept such a leaf if it is in the CA file, is currently valid and allows the purpose (client
+//! or server authentication). There is no chain to verify; the handshake proves that the other side
+//! has the key.
 
 use std::path::Path;
 use std::sync::Arc;

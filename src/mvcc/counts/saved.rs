@@ -1,6 +1,8 @@
 //! Stores the count index on disk, so that startup does not have to read every key.
 //!
-//! There is one row for each group. A save writes only the groups that have changed.
+//! The index divides the keys into blocks. A block's *fence* is its lowest possible key, and
+//! adjacent blocks form a *group*. There is one row for each group. A save writes only the groups
+//! that have changed.
 //!
 //! The rows are only a cache. If they are missing or cannot be decoded, the keys are
 //! counted again and the next save replaces them.
@@ -17,8 +19,8 @@ const HEAD_ROW: &[u8] = b"sizes";
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
 /// Earlier releases saved counts without byte sizes under this prefix. This release must use
 /// another prefix, because a member that runs an earlier release may receive these rows in a
-/// snapshot, and would misread them. Instead, that member finds no saved counts, and counts the
-/// keys again.
+/// snapshot, and would misread them. With another prefix, that member finds no saved counts, and
+/// counts the keys again.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.
@@ -80,7 +82,7 @@ impl SavedCounts {
         (!self.groups.is_empty()).then(|| Counts::new(self.revision, self.groups.clone()))
     }
 
-    /// Marks the rows as unusable, which makes a save due.
+    /// Marks the rows as unusable, so that the next commit saves the index.
     pub(super) fn outdated(self) -> SavedCounts {
         SavedCounts {
             revision: NEVER_SAVED,

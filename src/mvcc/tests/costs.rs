@@ -48,7 +48,7 @@ fn a_key_that_was_overwritten_or_read_lately_needs_no_look_up() {
     fixture.put("key", "0");
     fixture.put("key", "1");
     assert_eq!(rows_touched(read), 0);
-    // A sweep empties the cache.
+    // A large deletion (a sweep) empties the cache.
     fill(&mut fixture, "a", 10, 1);
     fixture.delete("a/", "a0");
     assert_eq!([rows_touched(read), rows_touched(read)], [1, 0]);

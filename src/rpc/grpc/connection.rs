@@ -1,7 +1,8 @@
 //! The gRPC calls of one HTTP/2 connection.
 //!
-//! At the end of each pass, the proposals and read barriers of all calls are submitted to consensus
-//! as one batch, and the metrics are updated.
+//! In one pass, the connection reads its input and polls its calls. At the end of each pass, the
+//! proposals and read barriers of all calls are submitted to consensus as one batch, and the
+//! metrics are updated.
 
 use std::sync::Arc;
 use std::task::Context;

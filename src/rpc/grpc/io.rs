@@ -1,4 +1,4 @@
-//! The interface between a call and its transport: an HTTP/2 stream, or the bridge to tower.
+//! The interface between a call and its transport: an HTTP/2 stream, or a tower service.
 
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ pub(super) trait CallIo {
     fn is_writable(&self) -> bool;
     fn send(&mut self, data: Bytes);
     fn finish(&mut self, trailers: &Headers<'_>);
-    /// Aborts the response. Used inside a message, where a client would not read trailers.
+    /// Aborts the response. Used when a message is only partly sent, because the client would not
+    /// read trailers at that point.
     fn abort(&mut self, status: &Status);
 }

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::proto::space::{Growth, Usage};
 
-/// For a client that polls regularly, growth is measured over the last one to two periods.
+/// The shortest time between two stored samples of a prefix. For a client that polls regularly,
+/// growth is measured over the last one to two periods.
 const PERIOD: Duration = Duration::from_secs(30);
 
 /// The table of samples is cleared when it holds this many prefixes (about 2 MB). That is enough

@@ -1,9 +1,9 @@
 //! Watchers whose owners lose the permission to read.
 //!
 //! Replacing a role takes several commands, and between those commands the role's users have no
-//! permission. So a denied watcher is first suspended: it gets nothing, and counts as behind. If
-//! the permission returns, it catches up from where it stopped. Otherwise it is cancelled after
-//! some ticks.
+//! permission. So a denied watcher is first suspended: it gets nothing, and counts as behind
+//! (unsynced). If the permission returns, it catches up from where it stopped. Otherwise it is
+//! cancelled after a grace period, which is counted in timer ticks.
 //!
 //! A watcher has no owner if it was created while authentication was off and clients could not log
 //! in. When authentication is enabled, such a watcher's stream is ended, so that the client
@@ -83,7 +83,7 @@ impl HubState {
             Phase::Synced => watcher.next.max(self.published + 1),
             _ => watcher.next,
         };
-        // A new serial invalidates any claim that the catch-up thread holds.
+        // The catch-up thread may have claimed this watcher. A new serial invalidates that claim.
         watcher.serial = self.next_serial;
         self.next_serial += 1;
         self.set_phase(slot, Phase::Suspended, next);

@@ -174,12 +174,13 @@ fn the_compacted_revision_itself_can_be_watched() {
     assert_eq!(brief(&responses[2]), "1 compacted @0: 8");
 }
 
-/// A watch gets the same events from the ring as from the store, for every start revision, both
-/// before and after compactions.
+/// A watch gets the same events from the in-memory ring of recent revisions as from the store, for
+/// every start revision, both before and after compactions.
 #[test]
 fn a_watch_from_any_revision_gets_all_later_events() {
     check_any_start(storage::Settings::default().large_value_bytes);
-    // Large previous values are fetched separately if no watcher wanted them at write time.
+    // Treat every value as large. Large previous values are fetched separately if no watcher wanted
+    // them at write time.
     check_any_start(0);
 }
 

@@ -195,8 +195,8 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// Finds what ended a lease: an acknowledged revoke, an unanswered revoke that started early
-    /// enough, or expiry.
+    /// Finds what ended a lease: an acknowledged revoke, an unanswered revoke that had started by
+    /// the time the revision `at` was first seen, or expiry.
     fn end(&self, lease: i64, at: i64, seen: Option<Duration>) -> Cause<'a> {
         let requests = self.revokes.get(&lease).map_or(&[][..], Vec::as_slice);
         let told = requests.iter().find(
