@@ -1,9 +1,10 @@
 //! The limit server uses stele's HTTP/2 code, runtime and allocator, but stores nothing. It shows
 //! the best performance that the transport and the client allow.
 //!
-//! The server is this same binary, started with [`ARGUMENT`] and the flags of the other servers. A
-//! list returns fixed records. A get returns a record with the requested key, so that the client's
-//! check passes. A write returns only a header, and a watch gets the events of puts.
+//! The server is this same binary, started with [`ARGUMENT`] and the same flags as the other
+//! benchmarked servers. A list returns fixed records. A get returns a record with the requested
+//! key, so that the client's check passes. A write returns only a header, and a watch gets the
+//! events of puts.
 
 mod calls;
 mod content;

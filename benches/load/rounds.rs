@@ -1,6 +1,6 @@
 //! Runs a suite: starts fresh servers, loads their data, and runs each scenario for several rounds.
-//! The targets take turns in each round, so a slowdown of the machine affects them all. Only one
-//! server is under load at a time.
+//! The servers (*targets*) take turns in each round, so a slowdown of the machine affects them all.
+//! Only one server is under load at a time.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! Reads the command in an entry.
 //!
-//! The result depends on the entry and this member's options, never on the state. Options matter
-//! because etcd uses some of them, such as the minimum TTL, when it applies an entry. If etcd
-//! proposed the entry, the decoder puts this member's values into the command. If stele proposed
-//! it, the entry already carries the proposer's values.
+//! The result depends on the entry and this member's options, never on the stored data. Options
+//! matter because etcd uses some of them, such as the minimum TTL, when it applies an entry. If
+//! etcd proposed the entry, the decoder puts this member's values into the command. If stele
+//! proposed it, the entry already carries the proposer's values.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -74,8 +74,8 @@ impl EntryDecoder {
             }
         }
         if header.is_etcd_format {
-            // An earlier release converted this entry to the first format during an import, but
-            // left its `context` empty.
+            // During an import from etcd, an earlier release converted this entry to stele's own
+            // format (`first_format`), but left the entry's `context` empty.
             return first_format(&entry.data).map(Some);
         }
         let (number, content) = request.ok_or(UnknownCommand::Body)?;

@@ -1,4 +1,4 @@
-//! Makes the entry for a command.
+//! Encodes a command as an entry of the raft log.
 
 use bytes::Bytes;
 use prost::Message;
@@ -105,7 +105,7 @@ pub fn adding_founder(member: &Member) -> Entry {
 /// Makes an entry that earlier releases of stele can read.
 pub fn in_first_format(header: Header, body: Body) -> Entry {
     let context = Bytes::copy_from_slice(&header.id.to_be_bytes());
-    // The numbers are raft-rs's values of `ConfChangeType`. raft-rs has no value for an update, so
+    // 0, 1 and 2 are raft-rs's values of `ConfChangeType`. raft-rs has no value for an update, so
     // an update is written as a normal entry.
     let change = match &body {
         Body::MemberChange(change) => match change.kind() {
@@ -136,9 +136,9 @@ pub fn in_first_format(header: Header, body: Body) -> Entry {
     Entry { context, ..entry }
 }
 
-/// etcd's header cannot mark a command as the member's own. If etcd would check the
-/// permissions for such a command, the header names root as the user, with an auth revision
-/// that is never out of date.
+/// A command that the member proposes on its own behalf needs no permissions, but etcd's header
+/// cannot say so. If etcd would check the permissions for such a command, the header names root as
+/// the user, with an auth revision that is never out of date.
 fn etcd_header(mut header: Header, body: &Body) -> Header {
     let is_checked = is_checked_at_apply(body) || matches!(body, Body::LeaseExpiry(_));
     if std::mem::take(&mut header.is_member) && is_checked {
@@ -179,7 +179,8 @@ fn auth_change(header: &Header, change: &Change) -> Vec<u8> {
     }
 }
 
-/// Appends the extension, if the command needs one. See the table in [`super`].
+/// Appends the extension (a field that only stele reads), if the command needs one. See the table
+/// in [`super`].
 fn extended(
     mut data: Vec<u8>,
     body: Body,

@@ -1,4 +1,4 @@
-//! Runs a tower service, such as tonic's or axum's, as a call of a connection.
+//! Lets a tower service, such as tonic's or axum's, answer a call (one HTTP/2 request).
 
 use std::convert::Infallible;
 use std::io;

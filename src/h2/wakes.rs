@@ -1,4 +1,5 @@
-//! The wakers of calls. Waking any number of calls wakes their connection's task only once.
+//! The wakers of calls (HTTP/2 requests). One task polls all calls of a connection. Waking any
+//! number of them wakes that task only once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ pub(super) struct CallWaker {
 }
 
 impl CallWaker {
-    /// Marks the call as scheduled. Returns whether the caller must queue it.
+    /// Marks the call as scheduled. Returns true if it was not scheduled yet, and so must be
+    /// queued.
     pub(super) fn schedule(&self) -> bool {
         !self.is_scheduled.swap(true, Ordering::AcqRel)
     }

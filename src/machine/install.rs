@@ -33,8 +33,8 @@ pub fn describe(engine: &Engine, dir: &Path) -> Result<Description, StorageError
 
 impl Machine {
     /// Durably replaces the state with the snapshot in `dir`. `applied` is the index and term of
-    /// the snapshot's last entry. There must be no staged changes. The next commit reports the
-    /// replacement in its effects.
+    /// the snapshot's last entry. The machine must have no uncommitted changes. The effects that
+    /// its next commit returns include the replacement.
     ///
     /// # Errors
     /// Nothing changes if the snapshot is unreadable, does not match `applied`, or is not newer

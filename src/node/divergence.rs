@@ -16,7 +16,7 @@ use crate::consensus::Consensus;
 use crate::storage::data_dir::sync_dir;
 
 /// Regularly compares this member's data with etcd's. If they differ, writes the reason to `file`
-/// and cancels `unfit`.
+/// and cancels `unfit`, which stops the member.
 pub(super) async fn watch(
     consensus: Consensus,
     subject: check_hash::Subject,

@@ -145,8 +145,9 @@ impl LeaseService {
             .await
     }
 
-    /// Requires a login. If the user's key permissions must be checked, waits for a read barrier,
-    /// because a key may just have been attached to the lease through another member.
+    /// Requires a login. If the user's key permissions must be checked, first waits as a
+    /// linearizable read does. A key may just have been attached to the lease through another
+    /// member.
     async fn recognise(&self, caller: &Caller) -> Result<Principal> {
         let principal = self.authorizer.recognise(caller).await?;
         principal.require(Right::User)?;

@@ -34,8 +34,8 @@ const MEMBERS: usize = 3;
 /// and deletions could erase a difference before it is seen.
 const BATCH: u64 = 5_000;
 
-/// The limit on lost requests per batch. An election on a busy machine loses one request per
-/// client. Far more losses mean that a member has stopped serving.
+/// The limit per batch on lost requests, which found a member unavailable. An election on a busy
+/// machine loses one request per client. Far more losses mean that a member has stopped serving.
 const MOST_LOST: u64 = 200;
 
 struct Clients {
@@ -115,8 +115,8 @@ impl Clients {
         }
     }
 
-    /// If an alarm request fails, logs in again and repeats it. Otherwise an alarm could stay on
-    /// just because root's token had become invalid.
+    /// Sends a request as root. If an alarm request fails, logs in again and repeats the request.
+    /// Otherwise an alarm could stay on just because root's token had become invalid.
     async fn send_as_root(&self, request: &Request) -> Outcome {
         let token = self.accounts.lock().root().map(|it| it.tokens[0].clone());
         let (mut outcome, _) = self.send(request, token).await;

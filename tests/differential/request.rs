@@ -110,8 +110,8 @@ impl Request {
         }
     }
 
-    /// A keep-alive is special: its result comes from the leader, but its header from the member
-    /// that received it (LEA-22).
+    /// Before it gets a keep-alive, a member must have applied all writes. The result comes from
+    /// the leader, but the header comes from that member (LEA-22).
     pub fn is_keep_alive(&self) -> bool {
         match self {
             Request::LeaseKeepAlive(_) => true,

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-/// The directory of the files that server flags in scripts can refer to.
+/// The directory that `$data` stands for in a script's server flags.
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 
 pub(crate) struct Script {

@@ -14,8 +14,8 @@ use tonic_prost::ProstCodec;
 use crate::support::web::{Lines, Web, fetch};
 use crate::target::Target;
 
-/// The responses to these clients total 1.6 GB. Socket buffers and flow-control windows absorb only
-/// a few megabytes of each response.
+/// The number of slow clients. Their responses total 1.6 GB. Socket buffers and flow-control
+/// windows absorb only a few megabytes of each response.
 const CLIENTS: usize = 100;
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1 << 20;
@@ -128,7 +128,8 @@ fn everything() -> RangeRequest {
     }
 }
 
-/// Makes a streaming call, which returns before the first message has arrived.
+/// Lists all keys with a streaming call, so that it can return before the first message has
+/// arrived.
 fn by_grpc(
     server: &Target,
     path: &'static str,

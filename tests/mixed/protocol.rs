@@ -1,5 +1,5 @@
-//! Tests etcd's peer protocol without real etcd. A failpoint makes members of stele use it with
-//! each other, and send snapshots as etcd's databases.
+//! Tests etcd's peer protocol without real etcd. A failpoint makes stele members use that protocol
+//! with each other, and send their snapshots in etcd's database format.
 
 use crate::accounts::{assert_tokens_are_shared, enable_auth};
 use crate::forwarding::assert_leases_are_forwarded;

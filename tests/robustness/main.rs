@@ -115,7 +115,7 @@ async fn stale_reads_are_found() {
     assert!(reason.contains("had been seen before"), "{reason}");
 }
 
-/// Whether the random faults should finish within a minute.
+/// Whether the test of random faults must be short enough to finish within a minute.
 fn is_short() -> bool {
     setting("STELE_ROBUSTNESS", String::new()) == "short"
 }

@@ -34,12 +34,13 @@ impl World {
         }
     }
 
-    /// Returns a client's final operation after the repair, or `None` once that operation has
-    /// succeeded.
+    /// Returns a client's final operation after the faults are repaired, or `None` once that
+    /// operation has succeeded.
     pub fn last_op(&mut self, number: usize) -> Option<Op> {
         if self.administrator == Some(number) {
-            // If no auth change is needed at the moment, check again later. An earlier, delayed
-            // change may still be applied and alter the permissions.
+            // The administrator changes auth so that the last writes are permitted. If no change is
+            // needed at the moment, check again later. An earlier, delayed change may still be
+            // applied and alter the permissions.
             let change = last_change(self.around.oracle.lock().accounts.latest());
             if change.is_none() {
                 self.plan(200 * MILLISECOND, Event::Client(number));

@@ -66,7 +66,8 @@ fn line(name: &str, row: &Row, kind: Kind, sample: &Sample) -> [String; HEAD.len
     ]
 }
 
-/// Formats the scenario's extra values. In stele's row, adds the ratios to the earlier build.
+/// Formats the scenario's extra values. In stele's row, adds the ratios to an earlier build of
+/// stele, if one was measured.
 fn also(row: &Row, kind: Kind, sample: &Sample) -> String {
     let named = |(name, value): (&&str, &f64)| format!("{name} {}", number(*value));
     let mut named: Vec<String> = sample.extra.iter().map(named).collect();

@@ -98,8 +98,9 @@ async fn check_tls(
     // the listen address.
     match get_tls(url, ClientTls::new(key_pair.or(own), Trust::Anybody)).await {
         Ok(status) => verdict(url, status),
-        // The member may reject its own certificate when we present it as a client. That still
-        // counts as healthy, because a member answers TLS handshakes only once it serves clients.
+        // The member may reject its own certificate when we present it as our client certificate.
+        // Such a rejection counts as healthy, because a member answers TLS handshakes only once it
+        // serves clients.
         Err(
             DialError::Http { .. }
             | DialError::Tls {

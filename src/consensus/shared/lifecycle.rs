@@ -42,7 +42,7 @@ impl Lifecycle {
         }
     }
 
-    /// Resolves when this member has caught up. Use it with a timeout.
+    /// Resolves when `has_caught_up` is true. Use it with a timeout.
     pub(in crate::consensus) async fn caught_up(&self) {
         if self.has_caught_up.load(Ordering::Acquire) {
             return;

@@ -1,4 +1,4 @@
-//! The state that the threads share with each other and with callers.
+//! The state that the consensus threads share with each other and with the callers of `Consensus`.
 //!
 //! | file | contains |
 //! |---|---|
@@ -53,10 +53,10 @@ impl SharedState {
     /// Whether a read may skip the read index: this is the only member, it leads, and it
     /// has applied its whole log.
     ///
-    /// `alone_term` is set once the first entry of that term is applied, and is cleared before raft
-    /// learns of a second member. If this member still leads that term when `leading_term` is read,
-    /// it was both alone and the leader when `alone_term` was read. So no other member can have
-    /// committed anything before this call.
+    /// `alone_term` is a term in which this member is the only one. It is set once the first entry
+    /// of that term is applied, and is cleared before raft learns of a second member. If this
+    /// member still leads that term when `leading_term` is read, it was both alone and the leader
+    /// when `alone_term` was read. So no other member can have committed anything before this call.
     pub(super) fn may_read_alone(&self) -> bool {
         let term = self.membership.alone_term();
         term != 0 && term == self.raft.leading_term()

@@ -16,8 +16,8 @@ use crate::metrics;
 use crate::proto::peer::{SnapshotChunk, SnapshotFile};
 use crate::storage::data_dir::sync_dir;
 
-/// An incomplete snapshot. Everything before `file` and `offset` has been written, and all files
-/// except the open one are synced.
+/// An incomplete snapshot. The next chunk belongs at `offset` in `files[file]`. Everything before
+/// that position has been written, and all files except the open one are synced.
 pub(super) struct PartialSnapshot {
     files: Vec<SnapshotFile>,
     file: usize,
@@ -140,7 +140,7 @@ impl AsRef<[u8]> for ReceivedDir {
 impl Drop for ReceivedDir {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
-        // Remove the files in the background: this may be the drive thread, which must not block.
+        // Remove the files in the background: this may be raft's thread, which must not block.
         self.runtime.spawn_blocking(move || {
             if let Err(error) = remove_dir(&path) {
                 let path = path.display();

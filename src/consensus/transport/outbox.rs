@@ -1,4 +1,4 @@
-//! The interface through which the drive loop sends messages.
+//! The interface through which the drive loop (the loop that runs raft) sends messages to peers.
 //!
 //! As raft requires, a leader sends at once, and other members send only after the entries that a
 //! message refers to are durable.
@@ -34,7 +34,8 @@ pub trait Transport: Send {
     fn send(&mut self, messages: Vec<Message>);
 
     /// Sets the other members and the ids of the removed ones. Called at startup and after each
-    /// membership change. A peer that is in neither list stays connected, because a member that
-    /// replays etcd's log goes through old member lists, which may lack the current leader.
+    /// membership change. A peer that is in neither list stays connected, because it may be the
+    /// current leader: a member that replays etcd's log goes through old member lists, which may
+    /// lack that leader.
     fn set_peers(&mut self, peers: &[Peer], removed: &[u64]);
 }

@@ -1,12 +1,14 @@
-//! The task that connects to one peer and drains its lanes.
+//! The task that connects to one peer and sends the messages in its two *lanes* (queues): the fast
+//! lane for heartbeats and votes, and the bulk lane for appends and proposals.
 //!
-//! Messages normally go over our own connection (`dialing`), with one call per lane. Dialing fails
-//! if we have no working URL for the peer, or if it refuses our source address. Messages then go
-//! back over the calls that the peer has opened (`reverse`). A connection to etcd is run by
-//! `etcd/session`.
+//! Messages normally go over our own connection (`dialing`), with one gRPC call per lane. Dialing
+//! fails if we have no working URL for the peer, or if it refuses our source address. Messages then
+//! go back over the calls that the peer has opened (`reverse`). If the peer runs etcd,
+//! `etcd/session` handles the connection.
 //!
-//! With neither route, messages are dropped: they would go stale, and raft resends the important
-//! ones. Messages in flight on a broken connection are never resent, so none arrives twice.
+//! If neither side has a connection to the other, messages are dropped: they would go stale, and
+//! raft resends the important ones. Messages in flight on a broken connection are never resent, so
+//! none arrives twice.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -26,7 +28,8 @@ use crate::http::Url;
 use crate::proto::peer::RaftFrame;
 use crate::proto::peer::peer_client::PeerClient;
 
-/// Starts the task, which runs until the peer is closed. It does not keep the group alive.
+/// Starts the task, which runs until the peer is closed. The task holds only a weak reference to
+/// `group`.
 pub(super) fn start(group: &Arc<PeerGroup>, id: u64, urls: Vec<Url>) -> Arc<Remote> {
     let local = &group.local;
     let (fast, fast_queue) = lane();

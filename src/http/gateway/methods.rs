@@ -1,6 +1,6 @@
 //! The paths of the gateway, and the method that each of them calls.
 //!
-//! A test compares [`PATHS`] with etcd's API. The message types come from the descriptors.
+//! A test compares [`PATHS`] with etcd's API. The message types come from the protobuf descriptors.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

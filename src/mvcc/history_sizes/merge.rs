@@ -1,4 +1,6 @@
-//! Merges segments, so that a query reads few of them however long the history is.
+//! Merges the segments of the history index, so that a size query reads few of them however long
+//! the history is. A segment holds the sizes of the versions that were overwritten or deleted in
+//! one span of revisions.
 //!
 //! ```text
 //! level 2   [                                 ]
@@ -6,16 +8,16 @@
 //! level 0   [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ] [   ]
 //! ```
 //!
-//! For each span of revisions, a query reads only the segment at the highest level. The parts of a
-//! merged segment stay on disk, and replace it once its first revision is compacted. So a
-//! compaction never rewrites a segment.
+//! For each span of revisions, a query reads only the segment at the highest level. The segments
+//! that were merged (the *parts*) stay on disk. They replace the merged segment once its first
+//! revision is compacted. So a compaction never rewrites a segment.
 
 use super::segment::{self, HistorySegment, PageCursor, SegmentBuilder};
 use crate::mvcc::size::Size;
 use crate::storage::{Batch, Columns, Rows, StorageError};
 
-/// The number of segments that are merged into one. With fewer, a query would read fewer segments,
-/// but each old version would be merged more often.
+/// The number of segments that are merged into one. With a smaller number, a query would read fewer
+/// segments, but each old version would be merged more often.
 const PARTS: usize = if cfg!(test) { 2 } else { 8 };
 
 /// A merge in progress. It runs in short steps on the apply thread.

@@ -82,8 +82,8 @@ async fn a_bad_request_or_a_lost_leader_lets_the_message_finish() {
         is_learner: false,
     };
     fixture.cluster().member_add(absent_voter).await.unwrap();
-    // Reading the first watch to its end waits until the leader is lost. At that moment the second
-    // watch is still in the middle of a message.
+    // Reading the first watch to its end takes until the member has lost its leader. At that moment
+    // the second watch is still in the middle of a message.
     for watch in watches {
         let status = watch.status_after_whole_messages().await;
         assert_eq!(status.message(), status::NO_LEADER.text);

@@ -2,8 +2,8 @@
 //! of the data directory.
 //!
 //! The first step writes the new version to the top-level `FORMAT`, so that earlier releases refuse
-//! the directory. The last step removes that file. The steps in between are renames, which the next
-//! start completes after a crash. Other modules convert the contents: consensus rewrites the log,
+//! the directory. The last step removes that file. The steps in between are renames. After a crash,
+//! the next start completes them. Other modules convert the contents: consensus rewrites the log,
 //! and the store adds the column and the counts that format 1 lacks.
 
 use std::path::Path;

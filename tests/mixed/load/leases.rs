@@ -1,8 +1,8 @@
 //! Holders of short leases. Each keeps a lease alive for a while, abandons it, and waits until it
 //! expires.
 //!
-//! A grant or a renewal promises the TTL from the moment that its request was sent. Until the TTL
-//! has passed, no response may show that the lease or its key is gone.
+//! After a grant or a renewal, the TTL counts from the moment that the request was sent. Until the
+//! TTL has passed, no response may show that the lease or its key is gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ pub struct Lease {
     promised: Instant,
 }
 
-/// Holders with an even number keep one lease for the whole run.
+/// Runs one holder. If `number` is even, the holder keeps one lease for the whole run.
 pub(super) async fn hold(shared: Arc<Shared>, number: usize) -> Result<()> {
     while shared.goes_on_after(1).await {
         let changing = shared.gate.read().await;
@@ -107,8 +107,8 @@ impl Lease {
         }
     }
 
-    /// Waits until the lease's key is gone. The caller limits the wait, because each new leader
-    /// extends the lease.
+    /// Waits until the lease's key is gone. There is no timeout here, because each new leader
+    /// extends the lease. The caller must limit the wait.
     pub async fn expire(mut self) -> Result<()> {
         loop {
             let reply = self.session.insist(get_request(self.key.clone())).await;

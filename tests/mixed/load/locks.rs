@@ -43,7 +43,7 @@ pub async fn contend(shared: Arc<Shared>, number: usize) -> Result<()> {
             unlocked.context("an unlock")?;
         }
         match session.insist(LeaseRevokeRequest { id: lease }).await {
-            // The lease is not found if an earlier attempt has revoked it.
+            // The lease is not found if `insist` repeats a revocation that has taken effect.
             Err(status) if status.code() != Code::NotFound => {
                 return Err(status).context("a revocation for a lock");
             }

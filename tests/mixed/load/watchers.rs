@@ -82,7 +82,8 @@ fn receive(shared: &Shared, number: usize, events: &[Event]) -> Result<()> {
     if revision > history.last() {
         history.push(events.to_vec()).map_err(|why| anyhow!(why))?;
     }
-    // Ignore previous values: the history adds them to its events, but this watch has none.
+    // Ignore previous values: the history adds them to its events, but this watch does not ask for
+    // them.
     let bare = |event: &Event| (event.r#type, event.kv.clone());
     let known = history.events(revision);
     let is_same = known.iter().map(bare).eq(events.iter().map(bare));

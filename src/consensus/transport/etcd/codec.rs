@@ -1,4 +1,5 @@
-//! The encoding of raft's messages in etcd's streams. All numbers are big-endian, 8 bytes.
+//! The encoding of raft's messages in etcd's streams. All numbers are big-endian, 8 bytes. Each of
+//! a peer's two *lanes* (queues of outgoing messages) has its own stream.
 //!
 //! The stream `message` is a sequence of messages, each prefixed with its length. In the stream
 //! `msgapp` each item begins with one byte:
@@ -10,8 +11,8 @@
 //! | 2 | a length and a whole message |
 //!
 //! We read all three kinds of item, but always send a message whole (kind 2). etcd accepts any type
-//! of message in that form. So proposals and `MsgTimeoutNow` can share this stream with the
-//! appends, and the bulk lane keeps its order.
+//! of message in that form. So proposals and `MsgTimeoutNow` can share `msgapp` with the appends,
+//! and arrive in the order in which they were queued.
 
 use bytes::{BufMut as _, Bytes};
 use prost::Message;
@@ -77,7 +78,7 @@ impl StreamDecoder {
         StreamDecoder { body, kind, last }
     }
 
-    /// The next message of raft. The stream's own heartbeats are skipped.
+    /// Returns the next raft message. The stream's own heartbeats are skipped.
     pub(super) async fn next(&mut self) -> Result<RaftMessage, Status> {
         loop {
             let item = match self.kind {
@@ -115,7 +116,7 @@ impl StreamDecoder {
         let (mut entries, mut room_bytes) = (Vec::new(), MAX_MESSAGE_BYTES);
         for _ in 0..self.body.number().await? {
             let (entry, len) = read_sized::<RaftEntry>(&mut self.body, room_bytes).await?;
-            // Empty entries take memory too.
+            // Count the struct's size too, because even an empty entry takes memory.
             room_bytes = room_bytes
                 .checked_sub(len + size_of::<RaftEntry>())
                 .ok_or_else(too_large)?;

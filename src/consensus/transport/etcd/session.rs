@@ -1,10 +1,10 @@
 //! One connection to a peer that runs etcd: reads the peer's two streams, and sends it our
-//! messages.
+//! messages. There is one stream for each *lane* (queue of outgoing messages), fast and bulk.
 //!
 //! The session ends when a stream breaks or stays silent, and the peer is then dialed again.
 //!
-//! etcd opens and serves streams only for the members in its list. While its list is out of date,
-//! both sides send their messages as POSTs.
+//! etcd opens and serves streams only for the members in its member list. While that list lacks
+//! this member, both sides send their messages as POSTs.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -177,7 +177,7 @@ async fn post(link: &EtcdLink, message: &RaftMessage, remote: &Remote) -> Result
     let encoded = message.encode_to_vec();
     remote.metrics.sent_bytes.inc_by(encoded.len() as u64);
     let posting = link.call(link.request(Method::POST, "/raft", full(encoded)));
-    // etcd does not answer a proposal while it has no leader.
+    // Limit the wait, because etcd does not answer a proposal while it has no leader.
     let status = match timeout(SILENCE_LIMIT, posting).await {
         Ok(response) => response?.status(),
         Err(_) => StatusCode::REQUEST_TIMEOUT,

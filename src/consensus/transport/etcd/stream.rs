@@ -68,7 +68,7 @@ impl EtcdStream {
         self.closed.is_cancelled()
     }
 
-    /// Sends a lane's messages until the stream is closed. Cancel safe.
+    /// Sends the messages from `queue` until the stream is closed. Cancel safe.
     pub(in crate::consensus::transport) async fn feed(
         &self,
         queue: &mut LaneReceiver,

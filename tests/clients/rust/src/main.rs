@@ -1,7 +1,7 @@
 //! Tests the `etcd-client` crate against one server.
 //!
-//! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). Panics at the first difference from
-//! etcd.
+//! `STELE_ENDPOINT` names the server (default 127.0.0.1:2379). The program panics at the first
+//! difference from etcd's behaviour.
 
 use std::time::Duration;
 
