@@ -25,8 +25,8 @@ pub enum List {
     Page,
     /// Consecutive pages at a past revision.
     PinnedPages,
-    /// Reads every page once at an old revision. Puts to an unrelated key make that revision old;
-    /// `revisions` is their number.
+    /// Reads every page once at an old revision. To make that revision old, an unrelated key is put
+    /// `revisions` times.
     OldPages {
         revisions: usize,
     },

@@ -1,7 +1,7 @@
 //! A member without threads or a clock, for simulations.
 //!
-//! A test runs the production loops one step at a time. It supplies the network, the log's disk and
-//! the ticks, and it flushes the store itself, because there is no trim thread.
+//! A test runs the production loops one step at a time. The test supplies the network, the log's
+//! disk and the ticks. It also flushes the store, which the trim thread does in production.
 
 use std::ops::Deref;
 

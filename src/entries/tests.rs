@@ -1,5 +1,6 @@
-//! Tests of both entry formats, and of how the machine applies entries when another member may run
-//! etcd. `tests/mixed` covers the same kinds of entries in a cluster with real etcd.
+//! Tests of both entry formats (etcd's, and the *first format* of stele's earlier releases), and of
+//! how the machine applies entries when another member may run etcd. `tests/mixed` covers the same
+//! kinds of entries in a cluster with real etcd.
 
 use std::sync::Arc;
 

@@ -129,7 +129,8 @@ async fn accept_all<G: GrpcServer>(
         loop {
             match socket.accept().await {
                 Ok(stream) => {
-                    // Take the slot after accepting, so that an idle listener does not hold one.
+                    // Slots limit the number of open connections. Take one only after accepting, so
+                    // that an idle listener does not hold one.
                     if let Some(slot) = slots.try_take() {
                         spawn(stream, slot);
                         continue;

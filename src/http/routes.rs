@@ -46,8 +46,8 @@ pub fn metrics_router(state: RouteState) -> Router {
     paths::normalize(probes().fallback(async || not_found()).with_state(state))
 }
 
-/// The paths of the peer port. `members` serves etcd's HTTP protocol between members. Members that
-/// run stele use gRPC on the same port.
+/// The paths of the peer port. The service `members` handles etcd's HTTP protocol between members.
+/// Members that run stele use gRPC on the same port.
 pub fn peer_router(state: RouteState, members: GrpcChannel) -> Router {
     let members = members.map_request(|request: Request| request.map(tonic::body::Body::new));
     let router = Router::new()

@@ -467,7 +467,7 @@ fn the_cluster_works_at_its_oldest_members_version() {
     let mut fixture = pair();
     let published = fixture.machine.published();
     assert_eq!(published.cluster_version(), None);
-    // The other member's version is still unknown.
+    // Member 2's version is still unknown, so the cluster gets the first release's version.
     fixture.run(publish(1, Some(later))).unwrap();
     assert_eq!(published.cluster_version(), Some(Version::FIRST));
     fixture.run(publish(2, None)).unwrap();
@@ -547,7 +547,7 @@ fn only_the_terms_own_leader_ends_a_lease() {
     assert_eq!(effects.leases, [LeaseChange::Revoked { id: 7 }]);
 }
 
-/// The deleted pairs must still be readable after a compaction.
+/// The deleted key-value pairs must still be readable after a compaction.
 #[test]
 fn the_pairs_of_a_large_deletion_are_read_after_it() {
     let mut fixture = Fixture::new();

@@ -118,7 +118,7 @@ impl ChangeKey {
         }
     }
 
-    /// Returns main, sub, and whether the change is a tombstone.
+    /// Returns the main revision, the sub-revision, and whether the change is a tombstone.
     pub fn parse(key: &[u8]) -> Result<(i64, u32, bool), &'static str> {
         const NO_KEY: &str = "a key is not a revision";
         let is_tombstone = match key.get(17..) {

@@ -271,7 +271,7 @@ pub(super) mod current_row {
         let (sub, stored) = value
             .split_first_chunk::<SUB_LEN>()
             .ok_or_else(|| corrupt("the row is too short"))?;
-        // A plain list does not parse its records, so this is its only check for corruption.
+        // A plain list does not parse its records, so this is the list's only check for corruption.
         if key_of(stored) != Some(user_key) {
             return Err(corrupt("the record is of another key"));
         }

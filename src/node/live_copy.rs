@@ -33,9 +33,9 @@ use crate::storage::{DataDir, Engine, HeldFiles};
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 20 << 20;
 
-/// Each further sign of a copy extends the suspension of deletions, up to this multiple of its
-/// normal length. Without a limit, a program that polls the directory would block deletions
-/// forever.
+/// Each further sign of a copy extends the suspension of deletions. A suspension lasts at most this
+/// many times its normal length. Without a limit, a program that polls the directory would block
+/// deletions forever.
 const MAX_LENGTHS: u32 = 4;
 
 /// The minimum time between two suspensions of deletions. Consensus can delete old log segments

@@ -1,9 +1,10 @@
 //! Identifies callers and checks their permissions.
 //!
-//! A token or a certificate identifies a user, and `auth` checks the request against the published
-//! permissions. Commands are not checked here, just tagged with their user. The machine authorizes
-//! a command when applying it, so all members reach the same decision. With authentication off, the
-//! only cost is one atomic load of the published permissions.
+//! A token or a certificate identifies a user, and `auth` checks the request against the
+//! permissions that the state machine has published. Commands (requests that go through the raft
+//! log) are not checked here, just tagged with their user. The machine authorizes a command when
+//! applying it, so all members reach the same decision. With authentication off, the only cost is
+//! one atomic load of the published permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +63,7 @@ impl Authorizer {
     /// Resolves the caller's credentials with the current permissions.
     ///
     /// # Errors
-    /// The token is invalid.
+    /// Fails if the token is invalid.
     pub async fn recognise(&self, caller: &Caller) -> Result<Principal, Refusal> {
         if !self.published.permissions().is_enabled() {
             return Ok(Principal(None));

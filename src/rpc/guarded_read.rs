@@ -1,5 +1,5 @@
-//! The fixed steps of every key read (GEN-25): wait at the read barrier, check the permission,
-//! read, and confirm that the permissions have not changed.
+//! The fixed steps of every key read (GEN-25): wait at the read barrier (which makes the read
+//! linearizable), check the permission, read, and confirm that the permissions have not changed.
 //!
 //! The KV service and the simulator both call [`guarded_read`], so the simulator tests the same
 //! sequence that runs in production. The caller supplies the read itself.

@@ -1,7 +1,7 @@
 //! The gRPC API: one file per service, and the parts that they share.
 //!
-//! A method is an async function from a [`Call`] to a response. It knows the API's
-//! messages, but not HTTP, RocksDB or raft. [`services`] builds all of them.
+//! A method is an async function from a [`Call`] to a response. It knows the API's messages, but
+//! not HTTP, RocksDB or raft. [`services`] builds all services.
 //!
 //! ```text
 //! grpc         the protocol around each call: metadata, framing, deadlines, metrics

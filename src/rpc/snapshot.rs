@@ -49,7 +49,8 @@ impl Snapshots {
         }
     }
 
-    /// Waits for a turn, then starts a snapshot of the current revision.
+    /// Waits until fewer than `TURNS` snapshots run, then starts a snapshot of the current
+    /// revision.
     pub(super) async fn begin(&self) -> Result<mpsc::Receiver<Result<SnapshotResponse>>> {
         let waiting = Arc::clone(&self.turn).acquire_owned();
         let turn = self.shutdown.run_until_cancelled(waiting).await;
@@ -76,7 +77,7 @@ impl Snapshots {
         }
     }
 
-    /// Blocks while the queue is full.
+    /// Sends the snapshot's pieces to `queue`. Blocks while the queue is full.
     fn send(&self, queue: &mpsc::Sender<Result<SnapshotResponse>>, runtime: &Handle) -> Result<()> {
         let timer = metrics::DISK_BACKEND_SNAPSHOT_DURATION_SECONDS.start_timer();
         let (mut throttle, mut timeout) = (CpuThrottle::new(), STALL_LIMIT);
@@ -137,7 +138,8 @@ fn next_timeout(left: Duration, waited: Duration, has_free_turn: bool) -> Durati
 /// time spent working, so they get longer on a busy machine.
 struct CpuThrottle {
     working_since: Instant,
-    /// The total number of reads and writes so far, and the time at which that total last changed.
+    /// The total number of the store's reads and writes so far, and the time at which that total
+    /// last changed.
     activity: (u64, Instant),
 }
 
@@ -145,7 +147,7 @@ impl CpuThrottle {
     /// How long the snapshot works between pauses. This is too short for clients to notice.
     const WORK: Duration = Duration::from_millis(2);
 
-    /// Without a read or write for this long, the snapshot runs at full speed.
+    /// If the store has had no read or write for this long, the snapshot runs at full speed.
     const IDLE: Duration = Duration::from_millis(100);
 
     fn new() -> CpuThrottle {

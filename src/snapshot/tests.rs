@@ -396,7 +396,8 @@ fn truncated_files_are_refused() {
     }
 }
 
-/// The checksum detects every flipped bit. Without it, invalid files are refused without a panic.
+/// The checksum detects every flipped bit. Without a checksum, invalid files are refused without a
+/// panic.
 #[test]
 fn flipped_bits_are_found() {
     let database_len = SAVED.len() - CHECKSUM_LEN;
@@ -405,7 +406,8 @@ fn flipped_bits_are_found() {
         flipped[at] ^= 1 << (at % 8);
         let error = open(&flipped, true).err().unwrap();
         assert!(matches!(error, FileError::Checksum { .. }), "{error}");
-        // If the bit was in a value, the restore succeeds with the changed value.
+        // Restore without the checksum. If the bit was in a value, this succeeds with the changed
+        // value.
         try_restore(&flipped[..database_len], 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Free disk space, for work that needs temporary room and can do without it.
+//! Free disk space, for deciding whether to write optional temporary files.
 
 use std::io;
 use std::path::Path;

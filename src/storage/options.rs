@@ -11,7 +11,8 @@ use std::thread;
 /// The fraction of the blob files, oldest first, that RocksDB's compactions garbage-collect.
 pub(super) const BLOB_GC_AGE_CUTOFF: f64 = 0.25;
 
-/// The columns whose new rows sort last. Their files reach the last level without being rewritten.
+/// The columns whose new rows sort after all existing rows. Their files reach the last level
+/// without being rewritten.
 pub(super) const APPENDED: [Column; 2] = [Column::Log, Column::Values];
 
 /// The engine's resources. The engine uses `block_cache_bytes` of memory, another 50% of that for
@@ -60,8 +61,8 @@ impl Settings {
     }
 }
 
-/// The caches and settings that all generations share, so that installing a snapshot needs no extra
-/// memory.
+/// The caches and settings that all RocksDB instances share, so that installing a raft snapshot
+/// needs no extra memory.
 pub(super) struct Memory {
     pub(super) settings: Settings,
     /// The number of file descriptors that the store may use: a quarter of the process's limit. The
@@ -113,7 +114,8 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     options.set_allow_concurrent_memtable_write(false);
     // Sync files incrementally. Syncing a whole file at once would delay the raft log's syncs.
     options.set_bytes_per_sync(1 << 20);
-    // Each generation gets half of the descriptors, because two are open during an install.
+    // Each RocksDB instance gets half of the descriptors, because two instances are open while a
+    // raft snapshot is installed.
     limit_open_files(&mut options, memory.descriptors / 2);
     options.set_skip_stats_update_on_db_open(true);
     // RocksDB's own text log: warnings only, at most three files of 4 MB.
@@ -137,7 +139,7 @@ pub(super) fn limit_open_files(options: &mut Options, files: u64) {
 pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb::Error> {
     // Overwritten rows stay in the memtable, and can make a list of frequently changed keys twenty
     // times slower. The options below flush the memtable when an iterator skips 256 such rows in
-    // one step, or four per step on average. The crate has no setters for these options.
+    // one step, or four per step on average. The `rocksdb` crate has no setters for these options.
     let mut options = Options::default();
     if memory.settings.is_stepped {
         options.set_disable_auto_compactions(true);
@@ -180,7 +182,7 @@ pub(super) fn column(column: Column, memory: &Memory) -> Result<Options, rocksdb
         Column::Values => {
             table.set_block_size(8 << 10);
             keep_in_blob_files(&mut options);
-            // Compact files with many tombstones, because deleted values take space until then.
+            // Compact files with many tombstones, to free the space of deleted values.
             options.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
         }
         Column::Meta => {

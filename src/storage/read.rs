@@ -1,4 +1,5 @@
-//! Reading rows: point reads, iterators and snapshots, for `mvcc`.
+//! Reading rows: point reads, iterators and snapshots, for `mvcc`. A *generation* is one open
+//! RocksDB instance; installing a raft snapshot opens a new one.
 
 use super::engine::Engine;
 use super::generation::{Generation, LogPin};
@@ -89,7 +90,8 @@ impl Rows<'_> {
     }
 }
 
-/// A consistent view of all columns. It keeps its generation open, even after an install.
+/// A consistent view of all columns. It keeps its generation open, even after a raft snapshot is
+/// installed.
 ///
 /// A snapshot does not protect `Log` rows from [`Generation::drop_files_after_flush`], unless it
 /// was made by [`Generation::snapshot_with_log`].

@@ -1,4 +1,4 @@
-//! Compares the watch streams of both servers.
+//! Compares the watch streams of the two servers, or *sides*: etcd and stele.
 //!
 //! Responses to creates and cancels are compared at once. Events arrive asynchronously, so each
 //! side collects them per watcher and checks that they are ordered, that no revision is split, and
@@ -142,7 +142,8 @@ impl Watches {
         pair.compare(watch_id, &reference[..common], &subject[..common])
     }
 
-    /// The largest start revision that a sync has to wait for.
+    /// The largest start revision of any watcher, except those on `FAR_STREAM`, which a sync does
+    /// not wait for.
     pub fn furthest_start(&self) -> i64 {
         let near = self.streams.iter().filter(|pair| !pair.is_far);
         let starts = near.flat_map(|pair| pair.watchers.values().map(|w| w.start_revision));

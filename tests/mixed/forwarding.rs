@@ -71,7 +71,8 @@ pub async fn assert_leases_are_forwarded(cluster: &Cluster, follower: usize) {
     assert_eq!(root.must(question(UNKNOWN)).await.ttl, -1);
 }
 
-/// Promotes a new learner through member 0, and checks the leader's refusals before and after.
+/// Promotes a new learner through member 0, and checks that the leader refuses a promotion before
+/// the learner has started and after it has become a voter.
 async fn assert_promotion_is_forwarded(cluster: &mut Cluster, program: Program) {
     let learner = cluster.reserve();
     cluster.add_learner(learner, 0).await;

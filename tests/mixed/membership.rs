@@ -72,8 +72,8 @@ async fn stele_replaces_a_member_by_replaying_the_log() {
     root.must(LeaseRevokeRequest { id: 1 }).await;
     let (revision, physical) = (3, true);
     root.must(CompactionRequest { revision, physical }).await;
-    // The joining member reuses this member's URL. It will therefore replay entries that add and
-    // remove another member with its own URL.
+    // The joining member reuses the URL of the member that is removed here. It will therefore
+    // replay entries that add and remove another member with the same URL.
     cluster.remove(2, 1).await;
     cluster.servers[2].kill();
     cluster.join(2, Stele, 1).await;

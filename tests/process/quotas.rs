@@ -150,7 +150,8 @@ async fn sizes_are_shown_to_the_users_who_may_read_the_prefix() {
     for line in ["top /a", "quota set /a/ --keys 9", "quota remove /a/"] {
         assert!(by("a", line).unwrap_err().contains("permission denied"));
     }
-    // The put is of "/b/3". Its error must not reveal the usage of a full prefix.
+    // The put below writes "/b/3", whose prefix is at its quota. The error must not reveal the
+    // usage of that prefix.
     by("root", "quota set /b/ --keys 2").unwrap();
     for (path, body) in [
         ("stele/usage", json!({})),

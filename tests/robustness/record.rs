@@ -1,4 +1,5 @@
-//! The records of a trial: every request with its start and end time, and every watch response.
+//! The records of a trial (one run of a cluster under faults): every request with its start and end
+//! time, and every watch response.
 //!
 //! All times come from one monotonic clock that starts with the trial, so they are comparable
 //! across clients.

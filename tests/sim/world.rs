@@ -1,4 +1,4 @@
-//! One run: a queue of events for the members, the network and the clients.
+//! One run of the simulation: a queue of events for the members, the network and the clients.
 //!
 //! The seed decides when each message arrives, each sync ends and each member applies entries.
 //! Nothing runs in parallel. `troubles` injects the faults.
@@ -35,7 +35,7 @@ pub const WAKING: u64 = 3 * MILLISECOND;
 /// How long faults are injected in a run.
 pub const TROUBLED: u64 = 14 * SECOND;
 
-/// Every member must serve again within this time after the repair.
+/// Every member must serve again within this time after all faults are repaired.
 const RECOVERY: u64 = 12 * SECOND;
 
 pub enum Event {
@@ -85,7 +85,7 @@ pub struct World {
     pub traffic: Traffic,
     /// Which client changes users and roles.
     pub administrator: Option<usize>,
-    /// The entry that [`Fault::SkipPermission`] has emptied.
+    /// The index of the entry that [`Fault::SkipPermission`] has emptied.
     pub skipped: Option<u64>,
     // This field is last, so that the directory is dropped after the stores inside it.
     _dir: tempfile::TempDir,

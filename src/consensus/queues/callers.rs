@@ -1,4 +1,4 @@
-//! Proposals and readers that the drive loop has not taken yet.
+//! Proposals and readers that the drive loop (the loop that runs raft) has not taken yet.
 //!
 //! Only the first item in a queue wakes the loop. While the log is being synced, the proposal queue
 //! is *muted*: new proposals do not wake the loop, because the loop checks the queue after the sync
@@ -27,15 +27,15 @@ impl CallerQueues {
         }
     }
 
-    /// Drops the queued callers, and refuses new ones.
+    /// Drops the queued proposals and readers, and refuses new ones.
     pub(in crate::consensus) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.proposals.close();
         self.readers.close();
     }
 
-    /// Whether the drive loop has ended. Check this after sending an event. If it returns false,
-    /// the loop will still handle or drop the event, so the sender cannot wait forever.
+    /// Whether the drive loop has ended. Check this after sending an event. If the result is false,
+    /// the loop is certain to handle or drop the event, so the sender will not wait forever.
     pub(in crate::consensus) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }

@@ -111,10 +111,10 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Makes a candidate retry after 0.4, 0.6 or 0.8 election timeouts, depending on its rank by
-    /// id. Raft would wait for up to two timeouts. The early retry helps after a split vote. It
-    /// also helps when only one member can win, and the voters ignored its first request because
-    /// they had recently heard from the old leader. Retrying early requires pre-vote: otherwise
-    /// each retry would raise the term and reset the other voters' election timers.
+    /// id. By itself, raft would wait for up to two timeouts. The early retry helps after a split
+    /// vote. It also helps when only one member can win, and the voters ignored its first request
+    /// because they had recently heard from the old leader. Retrying early requires pre-vote:
+    /// otherwise each retry would raise the term and reset the other voters' election timers.
     pub(super) fn hurry_candidate(&mut self) {
         let raft = &mut self.node.raft;
         let is_candidate = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
@@ -151,7 +151,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Becomes a follower. Messages that this member queued while it led are still sent at once.
+    /// Becomes a follower. The messages that this member queued as leader are sent at once. A
+    /// follower's messages would have to wait for pending log writes.
     fn step_down(&mut self) {
         self.urgent.append(&mut self.node.raft.msgs);
         let term = self.node.raft.term;

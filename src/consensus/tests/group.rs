@@ -25,7 +25,8 @@ struct Network {
     ports: Mutex<HashMap<u64, (PeerInbox, Arc<Engine>)>>,
     /// Members that can neither send nor receive.
     cut: Mutex<HashSet<u64>>,
-    /// The checkpoints in transit. Raft's message carries a position in this list.
+    /// The snapshots in transit, as RocksDB checkpoints. The data of a `MsgSnapshot` is the
+    /// position of its checkpoint in this list.
     snapshots: Mutex<Vec<TempDir>>,
     installs: AtomicUsize,
 }
@@ -161,7 +162,8 @@ impl Cluster {
     /// Like kill -9: the peers are not told.
     async fn crash(&mut self, id: u64) -> Arc<TempDir> {
         self.network.cut_off(id);
-        // Let the member become idle, because store and log are copied one after the other.
+        // Let the member become idle, because `Member::crash` copies the store and the log one
+        // after the other.
         sleep(Duration::from_millis(200)).await;
         let dir = self.remove(id, Member::crash);
         self.network.heal();
@@ -446,7 +448,8 @@ async fn a_learner_follows_and_is_promoted() {
     let (mut cluster, first) = Cluster::new(1).await;
     cluster[1].put("k", "v").await;
     cluster.change(1, AddLearner, 2).await.unwrap();
-    // The voter commits without the learner, but its reads need a read index.
+    // The voter commits without the learner. Its reads need a read index, though, because it is not
+    // the only member.
     cluster[1].put("k", "w").await;
     cluster[1].expect("k", "w").await;
     cluster.start(2, bootstrap(2, 2, Start::Joining).into());

@@ -1,9 +1,9 @@
 //! Messages and calls between members.
 //!
-//! Owns the connections to the peers and the service that they call. While a connection lasts, the
-//! messages of a lane arrive in order, though some may be lost. No message arrives twice, from
-//! another cluster or at the wrong member. Sending never blocks: queues are bounded, and raft is
-//! told when messages are dropped.
+//! This module owns the connections to the peers and the service that the peers call. Each peer has
+//! two message queues, called *lanes*. While a connection lasts, the messages of a lane arrive in
+//! order, though some may be lost. No message arrives twice, from another cluster or at the wrong
+//! member. Sending never blocks: queues are bounded, and raft is told when messages are dropped.
 //!
 //! A member speaks gRPC to peers that run stele, and etcd's HTTP protocol to peers that run etcd.
 //! Each new connection detects whether the peer runs stele or etcd.
@@ -24,7 +24,8 @@
 //! | `calls` | calls to peers other than raft's messages |
 //! | `etcd/` | etcd's protocol, in both directions |
 //!
-//! `rpc` implements those other calls, and `transfer` handles the data of snapshots.
+//! `rpc` serves the calls that are not raft's messages, and `transfer` handles the data of
+//! snapshots.
 
 mod calls;
 mod delivery;
@@ -79,7 +80,7 @@ pub struct TransportSettings {
     pub member_id: u64,
     /// This member's advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// Also determines the timeouts for connecting and for pings.
+    /// Raft's election timeout. It also determines the timeouts for connecting and for pings.
     pub election_timeout: Duration,
     /// The TLS settings for dialing `https` URLs.
     pub tls: Option<ClientTls>,
@@ -228,7 +229,8 @@ impl PeerGroup {
         }
     }
 
-    /// Registers a caller that is not in the member list, so that raft can respond to it.
+    /// Registers a peer that has called us but is not in the member list, so that raft can respond
+    /// to it.
     fn add_unlisted(self: &Arc<Self>, id: u64, urls: &[String]) {
         if urls.is_empty() || self.knows(id) {
             return;

@@ -23,7 +23,7 @@ pub(super) use values::ValueSplitter;
 /// services accept (TXN-28).
 const MAX_DEPTH: usize = 200;
 
-/// In `Token` and `Field`, the first string is the error's position, as `line:column`.
+/// In the variants `Token` and `Field`, the first string is the error's position, as `line:column`.
 #[derive(Debug, Error)]
 pub(super) enum JsonError {
     #[error(transparent)]

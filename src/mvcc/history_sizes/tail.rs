@@ -1,13 +1,14 @@
-//! The most recent additions to the history, kept in memory in revision order.
+//! The *tail* of the history index: the versions that were most recently overwritten or deleted,
+//! kept in memory in revision order.
 //!
-//! They are stored in chunks that readers share. Each version is encoded as its revision (i64), its
-//! size in bytes (u32), the length of its key (u32), and the key.
+//! The versions are stored in chunks that readers share. Each version is encoded as its revision
+//! (i64), its size in bytes (u32), the length of its key (u32), and the key.
 
 use crate::mvcc::size::SizeChange;
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-/// The limits of a tail. A longer tail means fewer segments, but every query scans the tail (about
-/// 0.1 ms), and writes wait while it is sorted (about 1.5 ms).
+/// The limits of a tail. A longer tail means fewer segments on disk, but every query scans the tail
+/// (about 0.1 ms), and writes wait while it is sorted (about 1.5 ms).
 const MAX_VERSIONS: usize = if cfg!(test) { 12 } else { 16 << 10 };
 const MAX_BYTES: usize = 4 << 20;
 

@@ -58,7 +58,7 @@ impl<'a> StagedSource<'a> {
         (self.is_on_stored, self.is_on_staged) = (false, false);
     }
 
-    /// Skips committed keys that a staged sweep deletes.
+    /// Skips committed keys that a staged sweep (a very large deletion) deletes.
     fn skip_swept(&mut self) -> Result<(), StorageError> {
         while let Some(row) = self.stored.peek()?
             && let Some(sweep) = self.pending.sweep_of(row.key)

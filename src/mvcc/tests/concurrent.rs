@@ -221,7 +221,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
     };
     write_revision(&mut target, 2);
     target.commit();
-    // This view must show the same state after every snapshot has been installed.
+    // This view must show the same state after all the snapshots are installed.
     let view = target.store.view().unwrap();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -277,7 +277,7 @@ impl Model {
     }
 }
 
-/// Converts a pair to the client's message type.
+/// Converts a `KeyValue` to the client's message type.
 fn plain(kv: &KeyValue) -> crate::proto::client::mvccpb::KeyValue {
     Message::decode(kv.encode_to_vec().as_slice()).unwrap()
 }

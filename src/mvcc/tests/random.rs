@@ -153,7 +153,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// The store and the model side by side.
 struct Pair {
-    /// Whether events come with large previous values.
+    /// Whether the store is told that a watcher wants previous values. Otherwise events may lack
+    /// `prev_kv`.
     is_previous_wanted: bool,
     fixture: Option<Fixture>,
     model: Model,

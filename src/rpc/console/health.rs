@@ -1,5 +1,5 @@
-//! The members and their progress. A browser may not be able to reach the other members, so this
-//! member asks them over the peer connections.
+//! Reports the members and their applied indexes to the web console. A browser may not be able to
+//! reach the other members, so this member asks them over the peer connections.
 
 use std::time::Duration;
 

@@ -31,7 +31,7 @@ async fn writes_wait_for_the_end_of_their_pass() {
     assert_eq!(both.await, (Ok(4), Ok(5)));
 }
 
-/// GEN-12.
+/// Covers GEN-12.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_time_out_by_the_clock_of_their_connection() {
     let fixture = Fixture::new(&[member(1, false), member(2, false)]);

@@ -1,7 +1,7 @@
 //! A data directory that is being filled from a snapshot.
 //!
-//! The member is built in `restoring/` and then renamed to `member/`. Until then servers
-//! refuse the directory, and the next restore starts over.
+//! The member's files are written to `restoring/`, which is then renamed to `member/`. Until then
+//! servers refuse the data directory, and the next restore starts over.
 
 use std::fs::{self, File};
 use std::io;

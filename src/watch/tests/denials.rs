@@ -1,4 +1,4 @@
-//! Tests of watchers whose users lose the permission, briefly or permanently.
+//! Tests of watchers whose users lose their read permission, briefly or permanently.
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Generates random changes to users and roles, logins, and key requests by those users.
 //!
 //! There are few names, so that requests interact. Key requests come from [`Generator`]. The whole
-//! sequence depends only on the seed and the reference's responses. Two cases are left out (see
-//! tests/data/differences.tsv):
+//! sequence depends only on the seed and on the responses of etcd (the *reference*). Two cases are
+//! left out (see tests/data/differences.tsv):
 //! - Inverted ranges: if the user has several permissions, etcd's result depends on the shape of
 //!   its interval tree.
 //! - Two permissions of one role that start at the same key: etcd has a bug there.
@@ -177,8 +177,9 @@ impl Accounts {
         }
     }
 
-    /// Called when a user's tokens become invalid. Only root's tokens are dropped, because the auth
-    /// changes that root sends would all be refused. Other users keep their invalid tokens.
+    /// Called when a user's tokens become invalid. Only root's tokens are dropped, because with an
+    /// invalid token all of root's auth changes would be refused. Other users keep their invalid
+    /// tokens.
     fn forget(&mut self, user: &str) {
         if user == ROOT {
             self.logins.retain(|caller| caller.user != ROOT);
