@@ -21,7 +21,8 @@ impl Files {
         Some(path)
     }
 
-    /// Writes a block of parameters before the key, as OpenSSL does.
+    /// Writes a key as a PEM file. An `EC PARAMETERS` block precedes the key, as in files from
+    /// OpenSSL.
     fn write_pem(&self, name: &str, der: &[u8]) -> Option<PathBuf> {
         let block = |label: &str, der: &[u8]| {
             let text = BASE64_STANDARD.encode(der);

@@ -76,7 +76,7 @@ fn a_permission_follows_its_role_and_its_range() {
     grant(&mut table, &mut rows, Type::Read, "a", "b").unwrap();
     table.grant_role(&mut rows, "ann", "ops").unwrap();
     assert!(may(&table, "ann", Access::Write, "b"));
-    // The old access type is replaced even though another range starts at the same key.
+    // Granting `a..c` again replaces its access type, even though `a..b` starts at the same key.
     grant(&mut table, &mut rows, Type::Read, "a", "c").unwrap();
     assert!(!may(&table, "ann", Access::Write, "b") && may(&table, "ann", Access::Read, "b"));
     assert_eq!(table.roles["ops"].key_permission.len(), 2);

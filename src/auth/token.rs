@@ -1,8 +1,9 @@
 //! Issues tokens and maps them back to their users.
 //!
 //! A *simple* token consists of 16 secret letters and a log index. The index is that of the login's
-//! entry or, in etcd's format, of the previous entry. Each member keeps the token in memory until
-//! it has been unused for its TTL (AUT-24). A signed token (`jwt`) contains its user's name.
+//! entry. If the log's entries are in etcd's format, it is the index of the entry before the
+//! login's. Each member keeps the token in memory until it has been unused for its TTL (AUT-24). A
+//! signed token (`jwt`) contains its user's name.
 //!
 //! A token issued by one member works on the others: if this member has not applied the login's
 //! entry yet, the call waits for it.
@@ -90,8 +91,8 @@ impl Tokens {
                 if let Some(identity) = look() {
                     return Some(identity);
                 }
-                // The token ends in a log index. The login's entry has that index or, in etcd's
-                // format, the next index.
+                // The token ends in a log index. The login's entry has that index, or the next one
+                // if the entries are in etcd's format.
                 let index: u64 = token.split_once('.')?.1.parse().ok()?;
                 self.wait_until_applied(index).await?;
                 if let Some(identity) = look() {
@@ -159,7 +160,7 @@ impl Tokens {
 
 /// Simple tokens and their users.
 ///
-/// Their number is bounded by the rate of password checks and the TTL.
+/// The number of tokens is bounded, because each needs a password check and expires after its TTL.
 pub struct SimpleTokens {
     ttl: Duration,
     /// The instant from which expiry times are measured.

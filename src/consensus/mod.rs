@@ -1,8 +1,9 @@
 //! Orders commands, makes them durable, and applies them.
 //!
 //! All members apply the commands in the same order. A command's reply is sent only after the
-//! change is durable and applied. After a failed write, no further write is accepted. The machine
-//! defines what a command means, and `node` passes its effects on to the other modules.
+//! change is durable and applied. After a failed write, no further write is accepted. The state
+//! machine (`machine`) defines what a command means, and `node` passes the command's effects on to
+//! the other modules.
 //!
 //! | module | job |
 //! |---|---|
@@ -24,9 +25,9 @@
 //!                 └──> threads/apply ──> machine, then the replies
 //! ```
 //!
-//! A single server is a raft group with one voter, and uses the same path. It wins the election as
-//! it starts. Committing the first entry of its new term commits the whole log, and the entries
-//! that the store lacks are applied again.
+//! A single server is a raft group with one voter, and runs the same code as a cluster member. It
+//! wins the election as it starts. Committing the first entry of its new term commits the whole
+//! log, and the entries that the store lacks are applied again.
 //!
 //! The member list is part of the machine's state. A member that has applied nothing is joining,
 //! and waits for the leader's snapshot or log.

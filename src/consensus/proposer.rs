@@ -1,9 +1,12 @@
 //! The handle through which other modules propose commands, wait at read barriers and ask for the
 //! status.
 //!
-//! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied
-//! and visible (invariant 1). A refusal by the machine means that nothing has changed.
-//! After a timeout the command may still take effect (GEN-13).
+//! A proposal gets a typed reply within the request timeout. `Ok` means durable, applied and
+//! visible (invariant 1 in ARCHITECTURE.md). A refusal by the state machine means that nothing has
+//! changed. After a timeout the command may still take effect (GEN-13).
+//!
+//! Proposals and reads are queued for the *drive loop*, which runs raft. *Permits* limit the number
+//! and the total size of the proposals in flight.
 
 mod batch;
 mod permits;
@@ -223,7 +226,8 @@ impl Consensus {
         })
     }
 
-    /// Queues the callers for the drive loop. If a queue is full or closed, they get an error.
+    /// Queues proposals and reads for the drive loop. If a queue is full or closed, the callers
+    /// that it refuses get an error.
     fn enqueue(&self, callers: &mut Callers) {
         let waiting = &self.inner.shared.waiting;
         let for_proposals = add_or_fail(
@@ -365,8 +369,8 @@ impl Consensus {
     }
 }
 
-/// Queues the callers, or calls `fail` on each if the queue refuses them. Returns whether the drive
-/// loop must be woken.
+/// Adds `callers` (proposals or reads) to the queue. If the queue refuses them, calls `fail` on
+/// each. Returns whether the drive loop must be woken.
 fn add_or_fail<T>(
     queue: &CallerQueue<T>,
     callers: &mut Vec<T>,

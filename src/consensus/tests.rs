@@ -195,7 +195,7 @@ async fn replies_are_typed_and_refusals_change_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_drive_loop_applies_only_the_writes_of_a_single_client() {
     let member = new_member().await;
-    // Wait for the background work that follows the first entry.
+    // These puts give the background work that follows the first entry time to finish.
     member.put_many("first/", 10, 1).await;
     let from = member.commits.lock().len();
     member.put_many("k/", 10, 1).await;

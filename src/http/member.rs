@@ -6,7 +6,8 @@ pub use futures_util::future::BoxFuture;
 
 use crate::proto::etcdserverpb::{AlarmType, Member};
 
-/// The node implements this, so that `http` needs neither the store nor the machine.
+/// Queries about this member. `node` implements this trait, so that `http` depends on neither the
+/// store nor the state machine.
 pub trait MemberProbe: Send + Sync + 'static {
     fn status(&self) -> MemberStatus;
 

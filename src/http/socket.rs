@@ -151,7 +151,8 @@ impl Listener {
         Ok(listeners)
     }
 
-    /// Makes this listener use `slots` instead of the client ports' slots.
+    /// Limits this listener's open connections with `slots` instead of the limit that the client
+    /// ports share.
     pub fn with_slots(self, slots: Slots) -> Listener {
         Listener { slots, ..self }
     }

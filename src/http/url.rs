@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(url.host_and_port(), None);
     }
 
-    /// The texts match the output of Go's `url.Parse`.
+    /// Each parsed URL must print as it does after Go's `url.Parse`.
     #[test]
     fn user_and_query_stay_in_the_text() {
         for (text, kept) in [

@@ -9,7 +9,8 @@
 //! The two share memory. Adjacent blocks are stored in groups, and a commit copies only the list of
 //! groups and the groups that it changes. Fences are not copied. Readers need no lock.
 //!
-//! The index is saved in `Meta` periodically. At startup, it is loaded and updated from the log.
+//! The index is saved in the column `Meta` periodically. At startup, it is loaded and updated with
+//! the later changes in the column `Log`.
 
 mod index;
 mod saved;
@@ -23,10 +24,10 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A block above the maximum is split. A block below the minimum is merged with a neighbour if the
-/// merged block is within the target size. Smaller blocks make the edges of a range cheaper to
-/// read, but enlarge the index. With 64 keys per block, the index takes 1.5 MB per million keys,
-/// and reading an edge takes about 10 us.
+/// A block with more than `MAX_BLOCK_KEYS` is split. A block with fewer than `MIN_BLOCK_KEYS` is
+/// merged with a neighbour if the merged block is within the target size. Smaller blocks make the
+/// edges of a range cheaper to read, but enlarge the index. With 64 keys per block, the index takes
+/// 1.5 MB per million keys, and reading an edge takes about 10 us.
 const TARGET_BLOCK_KEYS: i64 = if cfg!(test) { 4 } else { 64 };
 const MAX_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS * 3 / 2;
 const MIN_BLOCK_KEYS: i64 = TARGET_BLOCK_KEYS / 4;

@@ -65,8 +65,8 @@ pub(super) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, ReadErro
     })
 }
 
-/// Extends `hash` with the puts that [`Changes::read_survivors`] visits. Returns whether any key is
-/// live at `revision`.
+/// Extends `hash` with the puts that have survived compaction and are still current at `revision`
+/// (see [`Changes::read_survivors`]). Returns whether any key is live at `revision`.
 fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<bool, ReadError> {
     let fill = |sorter: &mut Sorter| -> Result<bool, ReadError> {
         changes.read_survivors(revision, &|| Ok(()), |at, stored| push(sorter, at, stored))
@@ -88,7 +88,8 @@ fn append_survivors(hash: &mut u32, changes: &Changes, revision: i64) -> Result<
     Ok(is_any_live)
 }
 
-/// Adds a put to the sorter. A stub is added as is; a record is reduced to its length and CRC.
+/// Adds a put to the sorter. A stub (a record whose large value is stored separately) is added as
+/// is. A whole record is reduced to its length and CRC.
 fn push(sorter: &mut Sorter, Revision { main, sub }: Revision, stored: &[u8]) {
     let head = |summary| RowHead { main, sub, summary };
     // Read large values only after the sort. They are stored in revision order, so the reads are

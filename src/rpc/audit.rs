@@ -204,7 +204,7 @@ impl Line {
     }
 }
 
-/// A `match` on the type of a `&dyn Any`. Every arm for that type runs.
+/// A `match` on the type of a `&dyn Any`. If several arms name the same type, they all run.
 macro_rules! match_type {
     ($message:ident; $($package:ident::$type:ident($name:ident) => $action:expr;)*) => {$(
         if let Some($name) = $message.downcast_ref::<$package::$type>() {

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 1, if the request names few keys | the serving thread | [`IN_PLACE`] |
 //! | 2 | the blocking pool | [`IN_POOL`] |
-//! | 3, once it has its memory | the low-priority pool for long reads | the largest message |
+//! | 3, once its memory is reserved | the low-priority pool for long reads | the largest message |
 //!
 //! An attempt that gives up passes its estimate of the response size to the next attempt.
 
@@ -37,7 +37,7 @@ const SHORT_HISTORY_REVISIONS: i64 = 200;
 const SAMPLE_RECORDS: usize = 64;
 
 struct ReadLimits {
-    /// An attempt may read this much before it must estimate its size and reserve memory.
+    /// An attempt may read this much before it must estimate the response size and reserve memory.
     free_bytes: usize,
     bytes: usize,
 }
@@ -145,7 +145,8 @@ impl KvReader {
         self.memory.hold(expected_bytes, reading).await
     }
 
-    /// Reads a range, deferring large values. Stops at `max_bytes`, or when the caller gives up.
+    /// Reads a range, but leaves its large values to be read later. Stops at `max_bytes`, or when
+    /// the caller gives up.
     async fn long_range(
         &self,
         request: RangeRequest,

@@ -1,6 +1,7 @@
-//! The loop that measures the store and the disk, sets the limit, starts cleanups, and raises and
-//! clears the alarm. Every member runs it, because replication fills a follower's disk even if no
-//! client talks to that follower.
+//! The loop that measures the store and the disk, sets the store's size limit, starts cleanups, and
+//! raises and clears the NOSPACE alarm. A *cleanup* compacts history and rewrites the store's
+//! files. Every member runs the loop, because replication fills a follower's disk even if no client
+//! talks to that follower.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -193,8 +194,8 @@ impl SpaceKeeper {
             return;
         }
         self.last_cleanup.used_bytes = self.last_cleanup.used_bytes.min(fill.used_bytes);
-        // Let the store exceed its limit by half of the space that would be free without any
-        // history. The store and its rewritten copy then still fit into twice the limit.
+        // Let the store exceed its limit by half of the space that would be free if the store had
+        // no history. The store and its rewritten copy then still fit into twice the limit.
         self.overdraft_bytes = match permission {
             Some(_) if !self.is_oversized => fill.room_without_history() / 2,
             _ => 0,
@@ -280,7 +281,7 @@ impl SpaceKeeper {
         metrics::STELE_SPACE_LIMIT_BYTES.set(fill.limit_bytes as f64);
 
         // This loop raises the alarm when the disk is full, but not when the quota is exceeded. As
-        // in etcd, the quota raises the alarm when a client tries to write (MNT-13).
+        // in etcd, an exceeded quota causes the alarm only when a client tries to write (MNT-13).
         if disk.is_low || (fill.used_bytes >= disk.limit_bytes && !self.limit.fits(0)) {
             self.limit.raise(0).await;
         } else if fill.has_own_alarm && self.has_room(fill, CLEAR_PERCENT) {

@@ -152,7 +152,7 @@ impl Replay {
                 Some(index) if entry.0 > index.last_index() + 1 => return Err(ENTRY_GAP),
                 Some(index) if entry.0 > index.base().0 => index.insert(entry, location),
                 // The scan began in the middle of the log, so the lowest entry found becomes the
-                // base.
+                // base: the entry just before the first indexed one.
                 _ => self.index = Some(Index::after(entry)),
             }
         }

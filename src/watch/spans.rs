@@ -1,4 +1,5 @@
-//! An interval tree that finds all intervals containing a key.
+//! An interval tree that finds all intervals containing a key. Each interval holds the *slots* of
+//! its watchers: the numbers that identify them.
 //!
 //! It is a treap ordered by start and end. Each node knows the greatest end in its subtree, so a
 //! search skips subtrees that end before the key. Equal intervals share a node. An insertion or

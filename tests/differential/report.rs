@@ -25,8 +25,8 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// Reports that the seed runs again. Writes directly to stderr, so that the test runner does
-    /// not capture the message.
+    /// Reports that this seed is being run again, because etcd's response may be flaky. Writes
+    /// directly to stderr, so that the test runner does not capture the message.
     pub fn announce_repetition(&self) {
         // A failed write to stderr does not affect the test's result.
         let _ = writeln!(

@@ -38,7 +38,7 @@ pub struct Trial {
     watchers: JoinSet<Vec<Watch>>,
     /// Each dump, with the number of the member that it came from.
     dumps: Vec<(usize, Dump)>,
-    /// The time from each loss of the leader until its repair.
+    /// Each fault that took out the leader, with the time from its injection until its repair.
     losses: Vec<(Fault, RangeInclusive<Duration>)>,
 }
 
@@ -84,8 +84,9 @@ impl Trial {
         }
     }
 
-    /// Adds a watcher that is pinned to `member` and starts at a future revision. `ahead` is the
-    /// distance from the latest collected revision.
+    /// Adds a watcher that is pinned to `member` and starts at a future revision. That revision is
+    /// `ahead` revisions after the latest one in the reference history, which the watcher
+    /// `COLLECTOR` collects.
     pub fn watch_ahead(&mut self, member: usize, ahead: i64) {
         let mut watcher = Watcher::new(self.watchers.len(), self.shared.clone());
         let newest = self.shared.collected.load(Ordering::Relaxed);

@@ -42,7 +42,7 @@ impl MemberList {
         }
     }
 
-    /// Applies a change, unless the machine refuses it.
+    /// Applies a change, unless the state machine would refuse it.
     pub fn change(&mut self, change: &MemberChange) {
         let id = change.member.as_ref().expect("always given").id;
         let learners = self

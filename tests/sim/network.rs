@@ -1,7 +1,7 @@
 //! A simulated network that drops, delays and reorders messages, and can be partitioned.
 //!
 //! As in the real transport, no message is duplicated. Messages can be reordered, because the real
-//! transport has two lanes and may reconnect.
+//! transport has two queues for each peer and may reconnect.
 
 use std::collections::BTreeSet;
 

@@ -465,7 +465,7 @@ fn names_are_meaningful() {
     wrong.assert_none();
 }
 
-/// Types that are private to one file may have any name.
+/// This rule does not apply to types that are private to one file.
 #[test]
 fn no_two_shared_types_have_the_same_name() {
     let mut wrong = Findings::default();

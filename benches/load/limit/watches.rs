@@ -1,5 +1,6 @@
-//! The watches of the limit server, without history. An event is encoded once and sent to every
-//! stream that has a watcher for it.
+//! Serves watches in the limit server, which stores nothing and so shows the best performance that
+//! the transport and the client allow. Watches have no history. An event is encoded once and sent
+//! to every stream that has a watcher for it.
 
 use std::collections::HashMap;
 

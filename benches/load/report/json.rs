@@ -83,7 +83,7 @@ impl Machine {
     }
 }
 
-/// The value of the file's first `label: value` line.
+/// Finds the file's first line that starts with `label`, and returns the text after its colon.
 fn line_of(path: &str, label: &str) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(label));

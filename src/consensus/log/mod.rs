@@ -41,8 +41,9 @@ pub(super) fn open(
         restart_after(&log, applied)?;
     }
     old_files.remove()?;
-    // A joining member needs a snapshot, because the initial state may contain data that is not in
-    // the log, for example after a restore. Trimming the first entry forces the leader to send one.
+    // A member that joins later needs a snapshot, because the cluster's initial state may contain
+    // data that is not in the log, for example after a restore. Every member trims its first entry,
+    // so any leader has to send a snapshot.
     log.trim(FIRST_APPLIED.0.min(applied.0));
     Ok(log)
 }

@@ -9,7 +9,8 @@ use crate::machine::Reply;
 /// How a proposal ends.
 pub(in crate::consensus) type Outcome = Result<Reply, ProposeError>;
 
-/// The caller of a proposal. It holds its permit until it gets the reply.
+/// The caller of a proposal. Until it gets the reply, it holds a permit that counts against the
+/// limit on commands in flight.
 pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) reply: oneshot::Sender<Outcome>,
     /// See [`changes_data_only`](crate::machine::command::Body::changes_data_only).
@@ -30,7 +31,7 @@ pub(in crate::consensus) struct Reader(
 );
 
 impl Reader {
-    /// Does nothing if the caller has given up.
+    /// Lets the read proceed. Does nothing if the caller has given up.
     pub(in crate::consensus) fn answer(self) {
         let _ = self.0.send(Ok(()));
     }

@@ -58,7 +58,8 @@ struct Member {
     /// If true, the machine accepts membership changes at once.
     is_conf_decided: bool,
     undecided: VecDeque<(u64, MemberChange)>,
-    /// The callers whose proposals were bound to another term.
+    /// The callers whose proposals were refused because this member was not the leader in the term
+    /// that the proposal required.
     deposed: Vec<Name>,
 }
 
@@ -608,7 +609,7 @@ fn a_leader_that_is_removed_hands_over() {
     assert_eq!(group.at(1).answered(), [7]);
 }
 
-/// The removed leader stops, so the other member cannot rely on its vote.
+/// The removed leader stops, so the other member must become the leader without its vote.
 #[test]
 fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     let mut group = Group::led(2);
@@ -655,7 +656,8 @@ fn a_candidate_that_is_not_elected_tries_again_soon() {
     }
     assert!(!group.at(2).replica.is_leader());
     group.at(3).replica.node.raft.election_elapsed = ELECTION_TICKS;
-    // The second of three voters retries after 0.6 election timeouts.
+    // The retry delay depends on a voter's rank by id. Member 2 is the second of three, so it
+    // retries after 0.6 election timeouts.
     for _ in 0..ELECTION_TICKS * 6 / 10 {
         assert!(!group.at(2).replica.is_leader(), "it retried too early");
         group.tick(2);
@@ -859,7 +861,7 @@ fn the_log_is_kept_for_a_snapshot_in_transit() {
         group.tick(1);
         group.at(1).replica.trim(applied)
     };
-    // After this long, member 3 counts as down.
+    // Tick for so long that member 3 counts as down.
     for _ in 0..4 * ELECTION_TICKS {
         write_and_trim(&mut group);
     }

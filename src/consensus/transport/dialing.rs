@@ -3,9 +3,10 @@
 //! The peer's URLs are dialed in turn, with exponential backoff. A connection is established once
 //! the peer has answered a ping, which shows that it accepts our handshake.
 //!
-//! Dialing first tries the protocol that the peer spoke last, or stele's protocol after startup. If
-//! the peer accepts the connection but not that protocol, the other protocol is tried. So a member
-//! can switch between etcd and stele and keep its address.
+//! A peer speaks either stele's protocol or etcd's. Dialing first tries the one that the peer spoke
+//! last. After startup it tries stele's first. If the peer accepts the connection but not that
+//! protocol, the other protocol is tried. So a member can switch between etcd and stele and keep
+//! its address.
 //!
 //! Some log lines use etcd's exact words, because scripts wait for them (for example
 //! `is_membership_intact` in Bitnami's image).
@@ -87,7 +88,7 @@ impl Dialing {
         loop {
             tokio::select! {
                             () = tokio::time::sleep(self.delay) => {}
-                // The senders outlive the task, so waiting does not fail.
+                // `self.remote` owns the senders of both channels, so `changed` cannot fail.
                 _ = self.urls.changed() => {}
                 // The peer has called us, so it is up.
                 _ = self.calls.changed() => {}
@@ -198,7 +199,7 @@ impl Dialing {
     pub(super) async fn watch(&self, url: &Url, link: &OwnLink) -> Disconnect {
         let mut urls = self.urls.clone();
         tokio::select! {
-            // The sender outlives the task, so waiting does not fail.
+            // `self.remote` owns the channel's sender, so `wait_for` cannot fail.
             _ = urls.wait_for(|urls| !urls.contains(url)) => Disconnect::Moved,
             status = self.keep_pinging(link) => status.into(),
         }

@@ -20,7 +20,7 @@ use crate::http::dial::Link;
 use crate::metrics;
 use crate::proto::peer::peer_client::PeerClient;
 
-/// Sends requests to a peer; each carries the handshake.
+/// Sends requests to a peer. Each request carries the handshake headers, which identify both sides.
 pub type PeerLink = Link<Body>;
 
 /// Minimum time between two reports to raft that a peer is unreachable. More would be useless:

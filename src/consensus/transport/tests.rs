@@ -1,4 +1,7 @@
 //! Tests of the transport over loopback, Unix sockets, TLS and a proxy that can stall.
+//!
+//! Each peer has two outgoing queues, or *lanes*. Appends and proposals use the bulk lane, and
+//! time-critical messages such as heartbeats use the fast lane.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -360,7 +363,7 @@ async fn a_restarted_member_is_dialed_again() {
 
     let two = Endpoint::start(settings(2), &old.url, None);
     one.connected(2).await;
-    // The dropped message reaches neither the old endpoint nor the restarted one.
+    // The message sent while member 2 was down reaches neither its old endpoint nor its new one.
     one.assert_reaches(&two).await;
     let mut events = old.events.receiver.try_iter();
     assert!(events.all(|event| !matches!(event, DriveEvent::Received(_))));
@@ -542,7 +545,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory() {
         tokio::task::yield_now().await;
     }
     let taken = 200 - failures.get();
-    // The lane holds 64 MB. Any further data is in socket buffers and in frames being sent.
+    // The bulk lane holds 64 MB. Any further data is in socket buffers and in frames being sent.
     assert!((60..=80).contains(&taken), "{taken} MB were taken");
     one.told_unreachable(9).await;
     // The fast lane still accepts messages.
@@ -580,8 +583,8 @@ async fn a_silent_partition_fails_calls_and_is_reported_but_not_too_early() {
         assert_eq!(broken.code(), Code::Unavailable, "{broken}");
     }
     until("a disconnect", || !one.has_connection(2)).await;
-    // The disconnect must take longer than an election timeout, because a ping can take that long
-    // on a slow link.
+    // The connection must survive more than an election timeout of silence, because a ping can take
+    // that long on a slow link.
     assert!(began.elapsed() > Duration::from_secs(2));
     one.told_unreachable(2).await;
     proxy.is_stalled.store(false, Ordering::Relaxed);

@@ -39,7 +39,7 @@ pub enum ConsoleMode {
     Write,
 }
 
-/// Cheap to clone.
+/// The state of the console's routes. Cheap to clone.
 #[derive(Clone)]
 pub struct Console {
     pub mode: ConsoleMode,

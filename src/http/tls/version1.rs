@@ -5,8 +5,8 @@
 //! (Go's crypto/x509), a client may present such a certificate if a configured authority has signed
 //! it directly. An intermediate must be version 3, because it needs CA:TRUE.
 //!
-//! This file checks the validity period, the issuer and its right to sign for clients. webpki
-//! verifies the signature with the authority's raw public key.
+//! This file checks the validity period, the issuer, and the issuer's right to sign client
+//! certificates. webpki verifies the signature with the authority's raw public key.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{

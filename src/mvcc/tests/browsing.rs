@@ -1,4 +1,5 @@
-//! Pages of versions and of changed keys, compared with a list of all changes.
+//! Reads a key's versions and the changed keys page by page, and compares the results with a list
+//! of all changes.
 
 use std::collections::BTreeSet;
 

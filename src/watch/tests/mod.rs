@@ -1,5 +1,6 @@
-//! Tests of single behaviours of the hub, against a scripted history. The submodules cover lost
-//! permissions, random schedules and a real store.
+//! Tests of single behaviours of the hub, which delivers events to watchers. They use a scripted
+//! history instead of a store. The submodules cover lost permissions, random schedules and a real
+//! store.
 
 mod denials;
 mod schedules;
@@ -28,7 +29,8 @@ struct Script {
     compacted: i64,
     /// The number of revisions in `log` that are published.
     published: usize,
-    /// Runs during the next read of history, to simulate activity in the middle of a turn.
+    /// Runs during the next read of history, to simulate activity in the middle of a turn of the
+    /// catch-up thread.
     interrupt: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -132,7 +134,8 @@ impl History for Scripted {
     }
 }
 
-/// A queue and a ring so small that watchers fall behind all the time.
+/// Makes each stream's queue and the ring of recent revisions so small that watchers fall behind
+/// all the time.
 fn tiny() -> HubSettings {
     HubSettings {
         queue_responses: 4,
@@ -584,7 +587,7 @@ fn an_old_watch_is_served_while_recent_ones_keep_falling_behind() {
     let script = Scripted::default();
     let hub = hub(&script, HubSettings::default());
     let first = script.put(&hub, "old");
-    // Commit more revisions than one turn can read.
+    // Commit more revisions than the catch-up thread can read in one turn.
     for _ in 0..17_000 {
         script.commit(&[]);
     }

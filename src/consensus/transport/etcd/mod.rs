@@ -12,7 +12,8 @@
 //!  session   ── POST /raft, while there is no stream ─>
 //! ```
 //!
-//! The stream `message` carries the fast lane, and `msgapp` the bulk lane.
+//! The stream `message` carries the fast lane (heartbeats, votes, responses and reads), and
+//! `msgapp` carries the bulk lane (appends and proposals).
 //!
 //! | file | owns |
 //! |---|---|
