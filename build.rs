@@ -118,7 +118,8 @@ fn generate(set: FileDescriptorSet, dir: &Path, side: Side) -> Result<(), Box<dy
                 builder.extern_path(format!(".{package}"), format!("crate::proto::{package}"));
         }
     }
-    // The codec finds a message's descriptor by type name when a field has the wrong wire type.
+    // The codec needs type names: when a field has the wrong wire type, it looks up the message's
+    // descriptor by name.
     let mut config = prost_build::Config::new();
     config.enable_type_names();
     builder.compile_fds_with_config(set, config)?;

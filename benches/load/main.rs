@@ -62,7 +62,8 @@ use rounds::Row;
 use target::Kind;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The limit server uses stele's allocator, so that the comparison is fair.
+/// This binary also runs as the `limit` server. It uses stele's allocator, so that the comparison
+/// is fair.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

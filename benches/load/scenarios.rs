@@ -1,6 +1,6 @@
 //! The list of all scenarios, with their data and their number of clients. A suite starts fresh
-//! servers and runs its steps in order. Each scenario has several rounds, in which the targets take
-//! turns.
+//! servers and runs its steps in order. Each scenario has several rounds, in which the targets (the
+//! servers being compared) take turns.
 //!
 //! A scenario's name usually ends with a slash and the number of clients.
 //! [`crate::target::connections`] decides how many connections those clients share.
@@ -168,7 +168,8 @@ fn points(sizes: Sizes) -> Suite {
             point("put-4KB", put(4096), 1),
             point("put-4KB", put(4096), 64),
             point("put-4KB", put(4096), 1000),
-            // The puts above reach more keys on a faster server. All servers must list the same data.
+            // The puts above reach more keys on a faster server. Put every key, so that all servers
+            // list the same data below.
             Step::Load {
                 name: format!("load-{}-of-4KB", short(sizes.points)),
                 times: 1,

@@ -193,7 +193,8 @@ impl Jwt {
         }
         let identity = AuthInfo {
             user: claims.username.into(),
-            // The cast truncates, as in Go. A negative number becomes 0, an outdated revision.
+            // The cast truncates, as in Go. A negative number becomes 0, which counts as an
+            // outdated auth revision.
             auth_revision: claims.revision as u64,
         };
         let checked = (identity, claims.exp);

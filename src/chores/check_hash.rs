@@ -128,7 +128,7 @@ async fn corrupt_members(consensus: &Consensus, subject: &Subject) -> Result<Vec
     let (at, own) = own.map_err(|error| error.to_string())?;
     let answers = ask_others(subject, at).await;
     // The read barrier brings this member up to date with all healthy peers. So a peer that has
-    // reported a revision above our new revision must be corrupt.
+    // reported a higher revision than the one read below must be corrupt.
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = Answer {

@@ -16,7 +16,7 @@ pub fn check_beside_etcd(
     published: &Published,
 ) -> Result<(), CommandError> {
     // etcd panics if a put with `ignore_value` or `ignore_lease` finds its key deleted by the same
-    // transaction. stele returns this error when it applies such a put.
+    // transaction. Return the same error that stele returns when it applies such a put.
     if keeps_deleted_key(txn, &mut Vec::new()) {
         return Err(CommandError::KeyNotFound);
     }

@@ -364,7 +364,7 @@ mod tests {
             (counts, remaining)
         };
         assert_eq!(checkpoint(300, 2, 7), (true, 300));
-        // A renewal clears the checkpoint. An older one that arrives later is ignored.
+        // A renewal clears the checkpoint. An older checkpoint that arrives later is ignored.
         assert_eq!(checkpoint(0, 2, 9), (true, 0));
         assert_eq!(checkpoint(250, 2, 8), (false, 0));
         // A later term wins regardless of the sequence number.

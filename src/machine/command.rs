@@ -100,7 +100,8 @@ pub enum CommandError {
     NoSpace,
     #[error("corrupt cluster")]
     Corrupt,
-    /// Also returned for a removed member, whose id is never reused.
+    /// No member has this id. Adding a removed member's id also fails with this error, because ids
+    /// are never reused.
     #[error("member not found")]
     MemberNotFound,
     #[error("member ID already exist")]

@@ -50,8 +50,8 @@ impl Published {
     }
 
     /// The cluster version to report. `None` until a member has published its version. The version
-    /// is undecided while a founder has not started, because that founder might run etcd. During
-    /// that time, this member reports its own version.
+    /// is undecided while one of the cluster's initial members has not started, because that member
+    /// might run etcd. During that time, this member reports its own version.
     pub fn cluster_version(&self) -> Option<Version> {
         self.versions.load().cluster.map(Version::or_own)
     }

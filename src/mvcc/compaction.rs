@@ -52,8 +52,8 @@ impl Compaction {
                 problem,
             ));
         }
-        // Drop the last compaction's log files again, in case the process stopped before they were
-        // deleted.
+        // Repeat the last compaction's drop of `Log` files, in case the process stopped before they
+        // were deleted.
         drop_files(generation, finished_revision);
         Ok(Compaction {
             scheduled_revision,

@@ -17,8 +17,9 @@ use super::source::{self, LiveKey, Source};
 use super::values::Values;
 use crate::storage::{Column, Rows, Snapshot, StorageError, keys};
 
-/// If counting a range reads more keys than this, the count is cached for the list's next page.
-/// Counting with the index reads only two blocks, which stays below this threshold.
+/// If counting a range reads more keys than this, the count is cached for the list's next page. A
+/// count that uses the count index reads only two blocks of about 64 keys, so it stays below this
+/// threshold.
 const EXPENSIVE_COUNT_KEYS: usize = if cfg!(test) { 4 } else { 512 };
 
 /// Reads an old revision from a RocksDB snapshot. The revision must not be below the snapshot's
@@ -76,7 +77,8 @@ impl<'a> HistorySource<'a> {
         let sub = match (live, deleted) {
             (None, None) => return Ok(None),
             (Some((live, _)), Some((deleted, _))) if live == deleted => {
-                // An uncommitted sweep wrote this deletion, so the key is still live.
+                // This row belongs to a large deletion that is not committed, so the key is still
+                // live.
                 self.deleted.step();
                 return self.advance();
             }

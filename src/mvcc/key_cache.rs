@@ -43,7 +43,7 @@ struct Shard {
     epoch: u64,
 }
 
-/// The key is stored only inside the record.
+/// A cached put. It has no field for the key, because `stored` contains the key.
 struct Entry {
     hash: u64,
     at: Revision,
@@ -110,7 +110,7 @@ impl KeyCache {
         // A fixed seed keeps simulations repeatable. A client could craft colliding keys, but a
         // look-up would then scan at most one shard: a few thousand entries by default.
         let hash = foldhash::quality::FixedState::default().hash_one(key);
-        // The table uses the lowest and the highest bits of the hash.
+        // The middle bits select the shard, because `HashTable` uses the lowest and highest bits.
         (self.shards[(hash >> 32) as usize % SHARDS].lock(), hash)
     }
 }

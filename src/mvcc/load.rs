@@ -119,7 +119,8 @@ impl<'e> Loader<'e> {
         })
     }
 
-    /// Records the last change of a key. Keys may come in any order.
+    /// Records the last change of a key. Keys may come in any order, unless the loader was created
+    /// with `for_sorted_keys`.
     pub fn last(&mut self, found: &FoundChange<'_>) -> Result<(), StorageError> {
         let (change, key) = (found.change, found.user_key);
         if !change.is_tombstone {

@@ -1,7 +1,8 @@
-//! Everything that was staged since the last commit.
+//! Everything that was staged since the last commit. This includes *sweeps*: the parts of very
+//! large deletions whose rows are written to RocksDB ahead of the commit.
 //!
-//! Changes reach RocksDB only at the commit. Until then, later commands look up changed keys here.
-//! If several commands in one batch change the same key, only its final state is written to
+//! Other changes reach RocksDB only at the commit. Until then, later commands look up changed keys
+//! here. If several commands in one batch change the same key, only its final state is written to
 //! `Current`.
 
 use super::counts::CountIndex;

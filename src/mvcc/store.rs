@@ -1,4 +1,5 @@
-//! The entry point for readers of the key space.
+//! The entry point for readers of the key space. A *view* is a consistent read that is backed by a
+//! RocksDB snapshot.
 
 use super::changes::Changes;
 use super::record::current_row;
@@ -85,7 +86,8 @@ impl Store {
         Ok(self.measure(prefix)?.usage.unwrap_or_default())
     }
 
-    /// Like [`Store::usage`], but also returns the revisions at which the prefix was measured.
+    /// Like [`Store::usage`], but also returns the store's revision and compacted revision at the
+    /// time of the measurement.
     pub fn measure(&self, prefix: &[u8]) -> Result<UsageResponse, StorageError> {
         UsageReader::run(&self.shared, |reader| reader.usage(prefix))
     }

@@ -3,8 +3,8 @@
 //! A command is committed as one batch, and several copies of that batch are in memory at once. To
 //! limit memory use, a command's deletions after the first [`SWEEP_AFTER`] changes form a *sweep*.
 //! The sweep's `Log` and `Deleted` rows are written in slices before the commit. The commit then
-//! deletes the rows of `Current`, with one range deletion if possible. Watchers read the revision
-//! from the log.
+//! deletes the rows of `Current`, with one range deletion if possible. Watchers read the
+//! command's events from `Log`.
 //!
 //! Rows above the store's revision are uncommitted and ignored. A key in both `Current` and
 //! `Deleted` is live. Uncommitted rows are erased if the command fails, or at the next start after

@@ -8,7 +8,7 @@ use tonic::{Result, Status};
 
 use super::status;
 
-/// Each kind of long work uses at most half of the processors.
+/// How many long tasks of one kind may run at once: half the processors, but at least one.
 pub fn max_readers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     (processors / 2).max(1)

@@ -1,6 +1,6 @@
 //! Serves calls from other members: requests that only the leader can handle, and this member's
-//! hash, version and member list. The transport exposes them on the peer port. The chore that
-//! promotes learners uses this service too.
+//! hash, version and member list. The transport exposes them on the peer port. The background task
+//! that promotes learners uses this service too.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub struct LocalPeerCalls {
 
 impl LocalPeerCalls {
     /// Promotes a learner if it has caught up and the quorum is safe. Returns whether it was
-    /// promoted. Called by a chore on the leader.
+    /// promoted. Called by a background task on the leader.
     pub async fn promote_learner(&self, id: u64) -> bool {
         let promoted = self.cluster.promote_unasked(id).await;
         if let Err(reason) = &promoted {

@@ -11,7 +11,8 @@ const PUT_OVERHEAD_BYTES: u64 = 256;
 
 pub(super) const LEASE_BYTES: u64 = 64;
 
-/// The quota as reported by Status and the metric. As in the flag, negative means unlimited.
+/// The quota as reported by Status and by the metric `etcd_server_quota_backend_bytes`. As in
+/// `--quota-backend-bytes`, a negative value means unlimited.
 pub(super) fn shown(limit_bytes: Option<u64>) -> i64 {
     limit_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }

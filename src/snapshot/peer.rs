@@ -83,7 +83,7 @@ impl PeerSnapshot {
 }
 
 /// Converts the database that a peer has sent into a durable state in the new directory `dir`.
-/// `announced` and `store` come from raft's message.
+/// `announced` is the metadata in raft's snapshot message, and `store` is the v2 store in it.
 pub fn load_from_peer(
     database: &Path,
     announced: &Description,

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::{CLEANUP_PERCENT, CLEAR_PERCENT, WORTHWHILE_PERCENT, percent, share};
 
-/// A deletion of keys up to this long before the alarm still counts as an attempt to make room.
-/// Such a deletion may itself have raised the alarm, because it writes to the store.
+/// A deletion of keys up to this long before a NOSPACE alarm still counts as an attempt to make
+/// room. Such a deletion may itself have raised the alarm, because it writes to the store.
 const DELETION_WINDOW: Duration = Duration::from_secs(10);
 
 /// `--stele-compact-when-full`.
@@ -29,8 +29,8 @@ pub(super) struct Fill {
     pub(super) used_bytes: u64,
     /// The uncompressed size of the current keys and values.
     pub(super) live_bytes: u64,
-    /// The value of `live_bytes` when the alarm was raised. It is 0 if no alarm has been raised
-    /// since the last measurement.
+    /// The value of `live_bytes` when the NOSPACE alarm was raised. It is 0 if no alarm has been
+    /// raised since the last measurement.
     pub(super) live_bytes_at_alarm: u64,
     /// The uncompressed size of the deleted and overwritten versions.
     pub(super) history_bytes: u64,
@@ -71,8 +71,8 @@ pub(super) struct HistoryPolicy {
     peak_live_bytes: u64,
     peak_at: Instant,
     /// False if the store has been nearly full ever since startup, as can happen after an upgrade
-    /// or an import. In that case the member does not compact for lack of disk space, which gives
-    /// the operator time to enlarge the disk.
+    /// or an import. In that case, a disk that is smaller than the quota is no reason to compact.
+    /// This gives the operator time to enlarge the disk.
     has_had_room: bool,
 }
 

@@ -51,8 +51,8 @@ const PLACEHOLDER: &str = "This member belongs to stele, and etcd cannot open it
 /// A non-empty bbolt file has at least four pages of 1 KiB.
 const MIN_BOLT_BYTES: u64 = 4096;
 
-/// A directory that contains one of these names is refused for a new member. Each name is paired
-/// with its error message.
+/// A new member refuses a directory that contains one of these names. Each name is paired with its
+/// error message.
 const FOREIGN: &[(&str, &str)] = &[
     (
         restoring::RESTORING,

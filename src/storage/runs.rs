@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use super::StorageError;
 
-/// The read buffer of one run. Merging 2 GB takes about a hundred runs and 6 MB.
+/// The read buffer of one run. Merging 2 GB takes about a hundred runs and 6 MB of buffers.
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) fn write<'r>(

@@ -1,4 +1,4 @@
-//! The hub's interface to the store.
+//! The interface through which the hub, the registry of all watchers, reads the store.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

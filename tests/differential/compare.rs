@@ -1,4 +1,5 @@
-//! Decides whether two outcomes of a request are equivalent.
+//! Decides whether a request has equivalent outcomes on the *reference* (real etcd) and on the
+//! *subject* (the server under test).
 //!
 //! Besides the fields that [`Outcome`] masks, three differences are allowed:
 //! - Keys that tie under a range's sort target may come in any order (RNG-16). If a limit cuts

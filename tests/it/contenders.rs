@@ -1,4 +1,5 @@
-//! Script commands for the Lock and Election services, whose calls can block.
+//! The commands that the scripts in `tests/scripts` use for the Lock and Election services, whose
+//! calls can block.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

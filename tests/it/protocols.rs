@@ -119,7 +119,7 @@ async fn a_deadline_inside_a_watch_response_resets_the_stream() {
     panic!("the stream was never cancelled");
 }
 
-/// LIM-8.
+/// A client that pings too often gets a GOAWAY (LIM-8).
 #[tokio::test(flavor = "multi_thread")]
 async fn flags_limit_streams_and_pings() {
     for (min_time, is_limited) in [("1h", true), ("0s", false)] {

@@ -1,5 +1,6 @@
-//! The server that a script talks to. It is a single member, the leader of a three-member cluster,
-//! or a follower in such a cluster. The responses must be the same in all three cases.
+//! The server that a script in `tests/scripts` talks to. It is a single member, the leader of a
+//! three-member cluster, or a follower in such a cluster. The responses must be the same in all
+//! three cases.
 //!
 //! In a cluster the script always talks to the first member. After every start, the harness moves
 //! the leadership if that member does not have the requested role.

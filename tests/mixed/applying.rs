@@ -115,8 +115,8 @@ async fn a_ttl_of_one_second_is_raised_by_both() {
 }
 
 /// Granting a range again should replace its permission. If two ranges of a role start at the same
-/// key, etcd does so only for the first range. The second range also keeps its old permission,
-/// which in this test still allows puts (AUT-19).
+/// key, etcd does so only for the first range. The second range gets the new permission but also
+/// keeps the old one, which in this test still allows puts (AUT-19).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn a_range_that_is_granted_again_gives_the_same_rights() {

@@ -14,9 +14,10 @@ const MEMBERS: usize = 3;
 /// [`with_short_log`], so that the first member to join needs a snapshot.
 const WRITES_BEFORE: usize = 200;
 
-/// A joining member replays the log if the leader still has all of it. etcd 3.5 keeps it, but later
-/// releases drop the first entry after a hundred more. The flags keep the entries of only a few
-/// rounds, because replaying an ever longer log would make each round slower than the last.
+/// A joining member replays the log if the leader still has all of it. etcd 3.5 keeps the whole
+/// log, but later releases drop the first entry once a hundred more follow it. This test's flags
+/// keep the entries of only a few rounds of replacements, because replaying an ever longer log
+/// would make each round slower than the last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs real etcd: make mixed"]
 async fn members_are_replaced_with_a_long_log() {

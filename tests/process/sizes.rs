@@ -1,6 +1,6 @@
-//! Applies random commands to a state machine with its real limits, and compares the sizes of
-//! random prefixes with a full scan. Between the rounds the state is compacted, reopened, or
-//! transferred to another member.
+//! Applies random commands to a state machine with the production limits, not the small ones of
+//! unit tests. Compares the sizes of random prefixes with a full scan. Between rounds of commands,
+//! the state is compacted, reopened, or transferred to another member.
 //!
 //! `STELE_SIZES_KEYS=10000000` runs the test at full size. The test prints how long the queries
 //! take.

@@ -1,4 +1,5 @@
-//! The parameters of a trial, and the state that its clients and watchers share.
+//! The parameters of a trial (one run of a cluster under faults), and the state that its clients
+//! and watchers share. The *collector* is the watcher whose events become the reference history.
 
 use std::sync::atomic::AtomicI64;
 use std::time::{Duration, Instant};

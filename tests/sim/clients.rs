@@ -1,7 +1,7 @@
 //! Simulated clients. Each runs one operation at a time through one of the members.
 //!
-//! This file chooses the operations and checks their results; `edge` serves them. An operation that
-//! times out may or may not have taken effect.
+//! This file chooses the operations and checks their results; the module `edge` serves the
+//! operations. An operation that times out may or may not have taken effect.
 
 use std::pin::Pin;
 
@@ -78,7 +78,7 @@ pub enum Answer {
     ReadRefused,
     /// An auth change succeeded.
     Changed,
-    /// Contains the token.
+    /// A login succeeded. Contains the auth token.
     LoggedIn(String),
     /// The login was refused because auth is disabled.
     NoLogin,
@@ -97,8 +97,8 @@ pub struct InFlight {
     /// The highest revision that any client had seen when the operation began.
     pub floor: i64,
     pub user: &'static str,
-    /// The number of auth states when the operation began. `states_floor` is the index of the
-    /// latest state that had been acknowledged by then.
+    /// The number of auth states when the operation began; each auth change adds a state.
+    /// `states_floor` is the index of the latest state that had been acknowledged by then.
     pub states: usize,
     pub states_floor: usize,
     pub asking: Asking,

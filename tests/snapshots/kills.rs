@@ -132,7 +132,8 @@ async fn an_interrupted_save_leaves_no_partial_file() {
         kill_within(&mut saving, took);
         check_whole_if_there(&file);
 
-        // Save again, and this time kill the server. The first save may have left a partial file.
+        // Remove the file in case the first save completed. Save again, and this time kill the
+        // server.
         let _ = std::fs::remove_file(&file);
         let mut saving = spawn(Tool::Stele, &arguments, &[]);
         std::thread::sleep(took.mul_f64(rand::random()));

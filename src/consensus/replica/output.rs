@@ -15,7 +15,7 @@ pub struct ReadyOutput<W, R> {
     pub apply: ApplyWork<W, R>,
     /// Readers that must fail because the leader changed while they waited for a read index.
     pub failed_reads: Vec<R>,
-    /// Callers whose proposals were bound to a term that this member does not lead.
+    /// Callers whose proposals require this member to lead a specific term, which it does not.
     pub deposed: Vec<W>,
     /// The new leader, role and term, if any of them has changed.
     pub role: Option<Role>,
@@ -138,8 +138,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             hard_state: None,
             messages: ready.take_persisted_messages(),
         };
-        // Raft lets a leader send at once, assuming that its vote is durable. A sole voter can lead
-        // before its vote is durable, and its messages must then wait for the log write.
+        // Raft lets a leader send messages at once, assuming that the leader's vote is durable. A
+        // sole voter can lead before its vote is durable, and its messages must then wait for the
+        // log write.
         match self.writes.is_vote_persisted() {
             true => output.messages.append(&mut ready.take_messages()),
             false => write.messages.append(&mut ready.take_messages()),
@@ -156,8 +157,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         if must_sync {
             write.hard_state = self.unwritten_hard_state.take();
         }
-        // The messages must also wait for earlier writes. If any are pending, issue an empty write
-        // to carry the messages.
+        // `write.messages` must also wait for earlier writes. If such a write is pending, issue an
+        // empty write to carry the messages.
         if must_sync || (!write.messages.is_empty() && !self.is_persisted()) {
             self.waiting_since.get_or_insert(self.tick);
             self.writes.issued = write.number;

@@ -1,13 +1,13 @@
 //! Applies committed entries to the machine.
 //!
 //! All entries committed so far, up to half a megabyte of changes, become one write to the store.
-//! Then watchers and the lessor are told, and then the replies are sent. So a client that has its
+//! Next, watchers and the lessor are notified. The replies are sent last. So a client that has its
 //! reply finds the change reflected in reads, watches and leases (invariants 1 and 2). Readers are
 //! released once their index is applied. Between batches, the machine does its background work in
 //! short steps. `apply_queue` decides which thread runs this code.
 //!
-//! The machine accepts or refuses membership changes, and the drive loop is told after the
-//! commit. A member applies nothing after its own removal.
+//! The machine accepts or refuses membership changes, and the drive loop (which runs raft) learns
+//! the result after the commit. A member applies nothing after its own removal.
 //!
 //! Failpoints: `apply_before_commit`, `apply_after_commit`, `before_reply` (see [`super`]).
 
@@ -36,9 +36,9 @@ use crate::machine::{ApplyFault, Conf, Effects, Machine};
 use crate::metrics;
 use crate::storage::StorageError;
 
-/// Staged changes are written to the store when they reach this size. Larger writes gain nothing,
-/// and make the first reply of the batch wait longer. Clients then send their next writes later, so
-/// the apply thread idles.
+/// Staged changes are written to the store when they reach this size. A larger batch gains nothing,
+/// and its first reply waits longer. Clients then send their next requests later, so the apply
+/// thread idles.
 const MAX_STAGED_BYTES: usize = 512 << 10;
 
 /// The store is flushed after this many bytes of entries. After a crash, up to this many bytes are
@@ -258,7 +258,8 @@ impl Applier {
             None => self.machine.skip(index, term),
         }
         if entry.entry_type != EntryType::EntryNormal {
-            // The machine may have refused the change. Raft is given its member list either way.
+            // The machine may have refused the change. Either way, raft gets the machine's member
+            // list.
             let id = self.shared.membership.member_id();
             self.is_removed = self.machine.published().is_removed(id);
             self.confs.push((index, self.machine.conf()));

@@ -7,10 +7,10 @@
 //! | `stele-apply` | `apply_queue`, `apply` | applies all committed entries with one write |
 //! | `stele-trim` | `trim` | flushes the store, and deletes old segments of the log |
 //!
-//! `assembly` connects them.
+//! The module `assembly` connects these threads.
 //!
-//! At each failpoint (feature `failpoints`), `return` aborts the process, `panic` fails the
-//! thread, and `sleep` and `pause` delay it.
+//! At each failpoint (feature `failpoints`), the action `return` aborts the process, `panic` fails
+//! the thread, and `sleep` and `pause` delay it.
 
 mod apply;
 pub(super) mod apply_queue;
@@ -59,8 +59,8 @@ pub(super) type Thread<T> = JoinHandle<Option<T>>;
 /// Opens the log and starts the threads. It returns before the existing log is applied;
 /// proposals and read barriers wait for that.
 ///
-/// The applying thread calls `on_effects` after each commit and before the replies. The callback
-/// must not block.
+/// The applying thread calls `on_effects` after each commit, before it sends the replies. The
+/// callback must not block.
 pub fn start(
     settings: ConsensusSettings,
     machine: Machine,
@@ -81,8 +81,9 @@ pub fn start(
         events,
         links,
         on_effects,
-        // The first id is random. An id based on the clock or the member id could collide, because
-        // clocks can go back and member ids can be close together.
+        // The ids of proposals and read requests start at a random value. An id based on the clock
+        // or the member id could collide, because clocks can go back and member ids can be close
+        // together.
         first_id: rand::random(),
     };
     let assembled = assemble(&settings, config, parts)?;

@@ -192,7 +192,8 @@ async fn bytes(stream: &mut TcpStream, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Some clients parse each chunk as a document. The watch continues after the request ends.
+/// Some clients parse each HTTP chunk as one JSON document. This test also checks that the watch
+/// continues after the request ends.
 #[tokio::test]
 async fn each_document_is_one_chunk() {
     let (address, _) = serve(STALL_LIMIT);

@@ -1,8 +1,8 @@
 //! Compares auth with real etcd: the same random requests by the same users must get equal
 //! responses.
 //!
-//! Requests are sent one at a time, to each server with its own token. Nothing depends on timing:
-//! tokens outlast the run, and changes are never concurrent.
+//! Requests are sent one at a time. Each server gets the auth token that it issued. Nothing depends
+//! on timing: tokens outlast the run, and changes are never concurrent.
 
 mod generate;
 mod request;

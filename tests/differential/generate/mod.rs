@@ -1,7 +1,7 @@
 //! Generates the sequence of random requests.
 //!
 //! The sequence depends only on the seed and on the reference's responses ([`Model`]), never on
-//! timing. So a seed can be replayed.
+//! timing. So a seed can be replayed. The *reference* is the real etcd.
 //!
 //! These cases are left out, because etcd crashes or is not deterministic:
 //! - Txns for which [`may_crash_etcd`](txn::may_crash_etcd) is true.

@@ -1,4 +1,5 @@
-//! Plants faults in watches. Each breaks one of the nine rules, and the error must name that rule.
+//! Plants faults in watches. Each fault breaks one of the nine rules in the module `watches`, and
+//! the error must name that rule.
 
 use super::planted::{assert_found, events_of, history, response, sent, watch};
 use super::watches::{self, Allowances};
@@ -147,7 +148,8 @@ fn previous_values() {
     events_of(&mut compacted.responses[3])[0].prev_kv = None;
     let checked = watches::check(&history(), &[compacted.clone()], after_compaction(4));
     assert!(checked.is_ok());
-    // The previous value is missing in the third response with events.
+    // The previous value is missing in the third response with events. The check passes only if
+    // `bare_responses` covers that response.
     for (bare_responses, is_right) in [(2, false), (3, true)] {
         let allowances = Allowances {
             bare_responses,

@@ -1,5 +1,5 @@
-//! Serves the requests that members running etcd send to the peer port. `http` serves `/members`
-//! and `/version` itself, because tools request them too.
+//! Serves the requests that members running etcd send to the peer port. The module `http` serves
+//! `/members` and `/version`, because tools request those paths too.
 //!
 //! etcd recognizes a refusal by its status and text, so both must match etcd's own. Two statuses
 //! need care: an etcd that gets 403 or 410 stops for good. These two are sent only after this
@@ -66,7 +66,7 @@ enum PeerPath<'a> {
 }
 
 impl PeerPath<'_> {
-    /// Returns the path and its method.
+    /// Parses `path`. Also returns the HTTP method that the path requires.
     fn parse(path: &str) -> Option<(PeerPath<'_>, Method)> {
         let segments: Vec<&str> = path.split('/').skip(1).collect();
         Some(match segments[..] {
@@ -129,7 +129,8 @@ async fn respond(peers: &PeerService, request: Request<Body>) -> Response<Body> 
     response
 }
 
-/// Checks the caller's headers and returns its id. `if_removed` is the status for a removed member.
+/// Checks the caller's headers and returns its member id. If the caller has been removed from the
+/// cluster, it is refused with the status `if_removed`.
 fn admit(
     peers: &PeerService,
     headers: &HeaderMap,
