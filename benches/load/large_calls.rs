@@ -1,4 +1,4 @@
-//! One client puts and renews a short lease while four others repeat a large call.
+//! One client sends puts and keeps a short lease alive, while four others repeat a large call.
 //!
 //! The results are the slowest put and whether the lease survived. The rate of the large calls is
 //! reported too, so that a server cannot get a good result by starving them.

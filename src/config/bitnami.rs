@@ -9,7 +9,7 @@
 //! stele ignores them as etcd does, because they may be meant for another program, such as a backup
 //! script.
 //!
-//! The names, defaults and error texts are from that image's `libetcd.sh` and `etcd-env.sh`.
+//! The names, defaults and error texts are from `libetcd.sh` and `etcd-env.sh` in Bitnami's image.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use super::source::{Variables, value_of};
 use super::value::FlagKind;
 use super::{ConfigError, Password, invalid};
 
-/// The image sets this to `yes` with `ENV`, so it applies even if the entry point is overridden.
+/// stele's image sets this to `yes` with `ENV`, so it is set even if the entry point is overridden.
 const SWITCH: &str = "STELE_BITNAMI_VARIABLES";
 
 /// Variables that only Bitnami's image has. Setting any of them enables Bitnami's defaults and

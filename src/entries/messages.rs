@@ -8,7 +8,8 @@ use crate::proto::JsonMember;
 
 /// The field numbers of `etcdserverpb.InternalRaftRequest`.
 pub(super) mod field {
-    /// The method of a [`V2Request`](super::V2Request).
+    /// The `Method` field of a [`V2Request`](super::V2Request). It identifies an entry as a v2
+    /// request.
     pub(in crate::entries) const V2_METHOD: u32 = 2;
     pub(in crate::entries) const PUT: u32 = 4;
     pub(in crate::entries) const DELETE_RANGE: u32 = 5;
@@ -105,7 +106,8 @@ pub(super) struct ConfChange {
     pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
     pub(super) member_id: u64,
-    /// A [`ChangeContext`] in JSON, or nothing for a removal. In the first format, a command.
+    /// A [`ChangeContext`] in JSON, or nothing for a removal. In the entry format of stele's
+    /// earlier releases, it is a `stele.Command`.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) context: Bytes,
 }

@@ -81,7 +81,7 @@ pub async fn serve<S: Service>(
         match tokio::task::unconstrained(slice).await {
             Ok(SliceEnd::OutOfTime) => tokio::task::yield_now().await,
             Ok(SliceEnd::Closed) => break Ok(()),
-            // An idle client may close as soon as it sees the first GOAWAY.
+            // At shutdown, an idle client may close as soon as it sees the first GOAWAY.
             Err(ConnectionError::Io(_))
                 if task.stopped.is_some() && task.session.calls.count() == 0 =>
             {
@@ -135,7 +135,8 @@ enum SliceEnd {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
-    /// Runs passes until there is nothing to do or the time slice is over.
+    /// Runs passes (read, poll the calls, write) until there is nothing to do or the time slice is
+    /// over.
     fn poll_slice(&mut self, cx: &mut Context<'_>) -> Poll<Result<SliceEnd, ConnectionError>> {
         let mut now = Instant::now();
         let until = now + TIME_SLICE;

@@ -139,7 +139,7 @@ async fn examine(
             AlarmType::None => "UNKNOWN",
             known => known.as_str_name(),
         };
-        // Unknown alarms cannot be excluded.
+        // The query's `exclude` parameter does not apply to unknown alarms.
         if alarm == AlarmType::None || !is_excluded(query, name) {
             return Err(format!("ALARM {name}"));
         }

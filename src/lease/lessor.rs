@@ -16,8 +16,8 @@
 //! take about 100 MB.
 //!
 //! Moving a lease in the trees is the largest cost of a keep-alive. So a renewal that moves the
-//! deadline only a little leaves the lease at its old, earlier position. A later renewal moves it,
-//! or else the search for due leases does when it reaches that position.
+//! deadline only a little leaves the lease at its old, earlier position. The lease is moved by a
+//! later renewal, or when the search for due leases reaches that position.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -66,8 +66,8 @@ pub struct Remaining {
     pub granted_ttl_seconds: i64,
 }
 
-/// The deadlines of all leases. Shared by `rpc`, the apply thread and the chores. A call on a
-/// single lease holds the lock only for a few tree operations.
+/// The deadlines of all leases. Shared by `rpc`, the apply thread and the background tasks. A call
+/// on a single lease holds the lock only for a few tree operations.
 #[derive(Debug)]
 pub struct Lessor {
     election_timeout: Duration,
@@ -96,8 +96,9 @@ type TimeIndex = BTreeSet<(Instant, i64)>;
 struct LeaseTimer {
     ttl_seconds: i64,
     end: Instant,
-    /// When to report the lease as expired: at `end` first, then after each retry interval. It is
-    /// before `end` if a renewal has left the lease at its old position.
+    /// When to report the lease as expired: at `end` first, then after each retry interval. This
+    /// time is the lease's position in `order`. It is before `end` if a renewal has not moved the
+    /// lease.
     wake: Instant,
     checkpoint_at: Option<Instant>,
     /// The remaining time in the last applied checkpoint. 0 means the full TTL.
@@ -137,8 +138,8 @@ impl LeaseTimer {
         self.plan_checkpoint(now);
     }
 
-    /// Whether the lease may keep its position if its deadline becomes `end`. The limit makes sure
-    /// that a regularly renewed lease is moved before its old position is due.
+    /// Whether the lease may keep its position in the trees if its deadline becomes `end`.
+    /// `max_lag` makes sure that a regularly renewed lease is moved before its old position is due.
     fn may_stay(&self, end: Instant) -> bool {
         let max_lag = duration(self.ttl_seconds).min(CHECKPOINT_INTERVAL) / 2;
         (self.wake..self.wake + max_lag).contains(&end)
@@ -212,7 +213,7 @@ impl Lessor {
                 state.remove(id);
                 metrics::DEBUGGING_LEASE_REVOKED_TOTAL.inc();
             }
-            // The checkpoint may come from another leader.
+            // If another leader proposed the checkpoint, `sequence` is from that leader's counter.
             LeaseChange::Checkpointed {
                 id,
                 remaining_seconds,
@@ -363,7 +364,8 @@ impl Deadlines {
         self.sequence
     }
 
-    /// The first lease of a tree, if it is due. Renewed leases are moved to their true position.
+    /// The first lease of a tree, if it is due. A lease that a renewal left at its old position is
+    /// first moved to the position of its new deadline.
     fn first_due(
         &mut self,
         index: fn(&Deadlines) -> &TimeIndex,
@@ -599,7 +601,7 @@ mod tests {
     #[test]
     fn deadlines_are_spread_after_a_start() {
         let total = 10_000;
-        // These two leases expire long before and after the others, so they are not postponed.
+        // Lease -1 expires long before the rest, and lease -2 long after, so neither is postponed.
         let alone = [(-1, 5), (-2, 500)];
         let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone));
         assert_eq!(lessor.expired(at(59.9), 10), [-1]);

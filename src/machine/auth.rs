@@ -54,8 +54,9 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the token: the secret plus an index (AUT-24). If the auth revision has changed since
-    /// the password was verified, the login fails and the proposer verifies the password again.
+    /// Returns the login's token: `request.secret` followed by a raft index (AUT-24). If the auth
+    /// revision has changed since the password was verified, the login fails and the proposer
+    /// verifies the password again.
     pub(super) fn login(
         &mut self,
         index: u64,

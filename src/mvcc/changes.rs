@@ -150,7 +150,8 @@ impl Changes {
     }
 
     /// Visits the survivors that have not been overwritten or deleted by `revision`, in arbitrary
-    /// order. Each is passed as a record or stub. Returns whether any key is live at `revision`.
+    /// order. Each is passed as a record, or as a stub that lacks its large value. Returns whether
+    /// any key is live at `revision`.
     pub(super) fn read_survivors<E: From<StorageError>>(
         &self,
         revision: i64,
@@ -194,7 +195,8 @@ impl Changes {
         })
     }
 
-    /// Visits one change, and reads its value first if `stored` is a stub.
+    /// Visits one change. If `stored` is a stub (a record without its large value), reads the value
+    /// first.
     pub(super) fn visit_stored<E: From<StorageError>>(
         &self,
         at: Revision,
@@ -230,7 +232,8 @@ impl Changes {
     }
 }
 
-/// The record or stub of a log row. A tombstone is cut down to its key, as etcd stores it.
+/// The record of a log row, or its stub if the value is large. A tombstone is cut down to its key,
+/// as etcd stores it.
 fn etcd_record<'a>(row: &LogRow<'a>) -> &'a [u8] {
     if row.is_tombstone {
         &row.stored[..row.fields.after_key]

@@ -116,7 +116,8 @@ impl View {
         Ok(self.committed.quotas.check_puts(puts, size_of)?)
     }
 
-    /// Answers a range request. The result may contain stubs in place of large records.
+    /// Answers a range request. A record with a large value may be returned as a stub, which lacks
+    /// the value.
     fn range_stored(
         &self,
         request: &RangeRequest,

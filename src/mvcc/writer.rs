@@ -1,4 +1,5 @@
-//! Commits the changes of many commands as one batch and publishes them to readers.
+//! Commits the changes of many commands as one batch and publishes them to readers. Until that
+//! commit, the changes are *staged*: later commands see them, but readers do not.
 
 use super::compaction::Compaction;
 use super::counts::CountIndex;
@@ -33,8 +34,9 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Loads the key space, and uses `write` to erase uncommitted sweeps and update the history
-    /// index. If `write` is `None`, both repairs are skipped, and the store must not be written to.
+    /// Loads the key space, and uses `write` to erase the uncommitted rows of a very large deletion
+    /// (see `sweep`) and to update the history index. If `write` is `None`, both repairs are
+    /// skipped, and the store must not be written to.
     pub(super) fn open(
         generation: Arc<Generation>,
         engine: Arc<Engine>,
@@ -189,7 +191,8 @@ impl Writer {
         self.history.can_merge(self.committed.compacted_revision)
     }
 
-    /// Merges about `max_keys` keys in the history index, which makes size queries faster.
+    /// Merges segments of the history index, about `max_keys` keys in one call. Fewer segments make
+    /// size queries faster.
     pub fn merge_step(&mut self, max_keys: usize) -> Result<(), StorageError> {
         let committed = &mut self.committed;
         let revisions = (committed.revision, committed.compacted_revision);

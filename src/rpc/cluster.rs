@@ -2,7 +2,7 @@
 //!
 //! With `--strict-reconfig-check`, this member refuses to propose a change that appears to endanger
 //! the quorum (CLU-7 to CLU-10; see `mayAddMember` in etcd's server/etcdserver/server.go). The
-//! machine validates the change against the membership when it applies the command.
+//! state machine validates the change against the membership when it applies the command.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -110,7 +110,7 @@ impl ClusterService {
         let Call { caller, message } = call;
         let mut member = with_id(message.id);
         member.peer_ur_ls = checked_urls(&message.peer_ur_ls)?;
-        // Send the current flag, because members that run etcd overwrite it along with the URLs.
+        // Send the current `is_learner`, because etcd members overwrite it along with the URLs.
         member.is_learner = self.is_learner(message.id);
         let origin = self.authorizer.origin(&caller).await?;
         let members = self.change(origin, Change::Update, member).await?;

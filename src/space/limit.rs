@@ -41,7 +41,7 @@ pub struct StoreLimit {
     /// The cost of the write that raised the alarm. The alarm stays until that write would fit.
     pub(super) refused_bytes: AtomicU64,
     /// The live bytes when the alarm was raised. They are recorded here because a client may delete
-    /// keys before the keeper's next measurement.
+    /// keys before the `SpaceKeeper`'s next measurement.
     pub(super) live_bytes_at_alarm: AtomicU64,
     /// When we last saw a sign that this member or a peer might compact history to free space.
     pub(super) compacting_at: Mutex<Option<Instant>>,

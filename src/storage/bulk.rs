@@ -1,10 +1,11 @@
-//! Bulk-loads an empty state. It writes SST files and ingests them, bypassing the memtables.
+//! Bulk-loads rows into an empty state. The load writes SST files and ingests them, bypassing the
+//! memtables.
 //!
 //! A column's files do not overlap, so they go directly to the last level and need no compaction.
 //! Sorted input is written at once. Other rows are sorted into temporary *runs* and merged at the
 //! end.
 //!
-//! Background threads sort, compress and sync while the caller supplies more rows.
+//! Background threads, the *builders*, sort, compress and sync while the caller supplies more rows.
 
 use super::runs;
 use super::{Column, Engine, StorageError, options};

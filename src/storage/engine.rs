@@ -1,5 +1,5 @@
-//! The engine writes to the current generation, flushes it, and replaces it when a raft
-//! snapshot is installed.
+//! The engine writes to the current generation, flushes it, and replaces it when a raft snapshot is
+//! installed. A *generation* is one open RocksDB instance.
 
 use super::disk::free_bytes;
 use super::generation::Generation;
@@ -220,8 +220,9 @@ impl Engine {
         self.sizes.forget();
     }
 
-    /// Speeds up lists by merging the files of the `Current` column, if that is cheap. Runs on the
-    /// caller's thread, for up to a second.
+    /// Merges the files of the `Current` column to speed up lists. Does so only if a list has read
+    /// the column since the last call, and the merge is cheap. Runs on the caller's thread, for up
+    /// to a second.
     pub fn merge_if_listed(&self) -> Result<(), StorageError> {
         match self.compacting.try_lock() {
             Some(is_closed) if !*is_closed => Ok(self.generation().merge_if_listed(free_bytes)?),

@@ -1,4 +1,4 @@
-//! The hub's requests and responses.
+//! The requests and responses of the *hub*, which delivers events to all watchers.
 //!
 //! The types mirror the Watch API without depending on its encoding. `rpc::watch` adds headers,
 //! error texts and fragments.
@@ -49,7 +49,7 @@ pub struct CreateRequest {
     pub owner: Option<Arc<str>>,
 }
 
-/// Why a watcher was not created. The texts are etcd's.
+/// Why a watcher was not created. The error messages match etcd's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CreateError {
     #[error("mvcc: watcher range is empty")]

@@ -1,4 +1,5 @@
-//! The hub's lock, shared by the hub, its streams and the catch-up thread.
+//! The hub's lock, shared by the hub, its streams and the catch-up thread. The *hub* delivers
+//! events to all watchers, and the catch-up thread serves those that are behind.
 //!
 //! The lock is never held during I/O. Lock order: first the hub, then a stream's queue.
 
@@ -10,7 +11,7 @@ use super::history::History;
 use super::ring::Ring;
 use super::state::HubState;
 
-/// Bulk operations release the hub's lock after this many watchers, or about 0.1 ms.
+/// Bulk operations release the hub's lock after this many watchers, which take about 0.1 ms.
 pub(super) const WATCHERS_PER_LOCK: usize = 512;
 
 pub(super) struct HubShared {

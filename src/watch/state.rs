@@ -1,4 +1,4 @@
-//! The hub's state, which the hub's lock protects.
+//! The state of the *hub*, which delivers events to all watchers. The hub's lock protects it.
 //!
 //! # A watcher's life
 //!
@@ -391,7 +391,7 @@ impl HubState {
             }
         }
         self.published = revision - 1;
-        // The ring must end at the published revision or be empty.
+        // The ring of recent revisions must end at the published revision or be empty.
         self.ring.clear();
     }
 
@@ -408,7 +408,8 @@ impl HubState {
         above.or_else(|| self.queued.first()).map(|(next, _)| *next)
     }
 
-    /// Claims up to `max_watchers` queued watchers whose `next` is in `from..=to`, lowest first.
+    /// Claims up to `max_watchers` queued watchers for the catch-up thread. Takes those whose
+    /// `next` is in `from..=to`, lowest first.
     pub(super) fn claim(&mut self, from: i64, to: i64, max_watchers: usize) -> Vec<Claim> {
         let mut claims = Vec::new();
         while claims.len() < max_watchers

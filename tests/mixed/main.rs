@@ -31,7 +31,7 @@ mod turns;
 
 use self::support::process::{Program, Settings};
 
-/// The settings of a member of either kind, with cheap password hashes.
+/// The settings of a stele or etcd member, with cheap password hashes.
 fn settings() -> Settings {
     let settings = Settings::new(Program::Etcd).log_level("info");
     settings.argument("--bcrypt-cost=4")

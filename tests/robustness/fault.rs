@@ -85,8 +85,9 @@ impl Fault {
                 faults.push(StallDisk);
             }
         }
-        // Clock jumps need several members that all run stele. etcd's Go runtime bypasses the
-        // preload library. A jump is confirmed by a logged clock difference, which needs a peer.
+        // Clock jumps need several members that all run stele. They do not work on etcd, whose Go
+        // runtime bypasses the preloaded clock library. They need a peer, because the test confirms
+        // a jump by the clock difference that the member logs.
         if !plan.has_etcd() && members > 1 && cfg!(target_os = "linux") {
             faults.push(JumpClock);
         }
@@ -104,7 +105,8 @@ impl Fault {
     }
 
     /// Whether the fault takes more than a few seconds. Adding a member must wait for a healthy
-    /// cluster. A clock jump must wait until the members compare their clocks, every few seconds.
+    /// cluster. A clock jump must wait until the members compare their clocks, which they do every
+    /// few seconds.
     pub fn is_slow(self) -> bool {
         use Fault::*;
         matches!(

@@ -269,7 +269,8 @@ async fn a_member_with_different_data_is_detected() {
     let odd = 0;
     let dir = cluster.server(odd).data_dir();
     let saved = dir.with_extension("saved");
-    // The first cluster gets fewer puts, so a member with its data looks like a lagging follower.
+    // Build two clusters, one after the other. The first gets fewer puts, so a member with its data
+    // looks like a lagging follower in the second.
     for puts in [5, 50] {
         // Both clusters must be in the same term, or raft would notice that their logs differ.
         while cluster.status(odd).await.map(|status| status.raft_term) != Some(2) {

@@ -20,7 +20,8 @@ const SEEDS: u64 = 4;
 const PATIENCE: u64 = 10 * SECOND;
 
 /// etcd issue 22652: the leader of a two-member cluster removes itself, which leaves a single
-/// voter. With a single voter, raft confirms a read without contacting any peer.
+/// voter. With a single voter, raft confirms a read without contacting any peer. The removed leader
+/// could therefore serve a stale read.
 #[test]
 fn a_leader_that_removed_itself_answers_no_stale_read() {
     let runtime = idle_runtime();

@@ -1,7 +1,7 @@
 //! Clients that watch all keys on one member and resume on another.
 //!
-//! Each revision must arrive once, complete, in order, and with the same events on every member.
-//! Progress must follow all events up to its revision.
+//! Each revision must arrive once, complete, in order, and with the same events on every member. A
+//! progress response must arrive after all events up to its revision.
 
 use std::task::{Context, Poll, Waker};
 

@@ -207,7 +207,8 @@ async fn while_connected<T>(
     (link, connection): (Link, dial::LinkDriver),
     work: impl AsyncFnOnce(Link) -> Result<T, String>,
 ) -> Result<T, String> {
-    // The connection closes with its last link, so keep one until `work` is done.
+    // The connection closes when the last clone of `link` is dropped, so keep one until `work` is
+    // done.
     tokio::select! {
         done = work(link.clone()) => done,
         ended = connection => Err(match ended {

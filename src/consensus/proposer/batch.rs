@@ -1,5 +1,8 @@
 //! Batches the proposals and read barriers of one task, and hands them to consensus together.
 //!
+//! A *read barrier* is the wait that makes a read linearizable. A *caller* is one proposal or read
+//! barrier that waits for its reply. The *drive loop* is the loop that runs raft.
+//!
 //! A connection polls its calls inside [`ProposalBatch::collect`]. Their proposals and read
 //! barriers are buffered until [`ProposalBatch::flush`] queues them all and wakes the drive loop
 //! once. The barriers share one read index round, which begins after all of their requests have

@@ -7,22 +7,24 @@
 //! The group's safety depends on these rules for the caller:
 //!
 //! - The `messages` of a [`ReadyOutput`] may be sent at once. Those in a [`LogWrite`] may be sent
-//!   only when it is durable.
+//!   only when that write is durable.
 //! - Writes become durable in order, and are reported with [`Replica::persisted`].
-//! - `apply` goes to the machine in order. [`Replica::tick`] reports the applied index, and
-//!   [`Replica::conf_applied`] the result of a membership change.
+//! - Each output's `apply` goes to the state machine, in order. The caller reports the applied
+//!   index with [`Replica::tick`], and the result of a membership change with
+//!   [`Replica::conf_applied`].
 //! - `ReplicaStart::run` must have a new value after each restart.
 //!
 //! This module adds the following to raft 0.7:
 //!
 //! - A membership change takes effect only when a commit index that covers it is durable.
 //!   Otherwise a member could restart with the old voters, and commit without the new ones.
-//! - Messages that raft would drop only because of their timing are held for a while:
-//!   proposals during a leadership transfer, reads before the leader's first commit, and a
-//!   second membership change.
-//! - A proposal can be bound to one term, and fails unless this member leads that term. Raft would
-//!   forward the proposal to the next leader instead.
-//! - A failed candidate retries within one election timeout. Voters use different delays.
+//! - Messages that raft would drop only because of their timing are held for a while: proposals
+//!   during a leadership transfer, reads before the leader's first commit, and a membership change
+//!   while another is pending.
+//! - A proposal can be bound to one term, and then fails unless this member leads that term. Raft
+//!   by itself would forward the proposal to the next leader instead.
+//! - A failed candidate retries within one election timeout. The delay depends on its rank among
+//!   the voters' ids.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
 //!   the same term again after a crash, and replace entries that the learners already have.
@@ -122,8 +124,9 @@ pub struct Replica<L: StoredLog, W, R> {
     /// Membership changes not yet given to raft. The leader accepts only one at a time.
     queued_confs: VecDeque<Entry>,
     /// Maps a proposal's id to the term in which it was proposed, and to its caller. On a leader, a
-    /// caller that has given up stays here and holds its permit until the command is applied or the
-    /// leadership ends.
+    /// caller that has given up stays here until the command is applied or the leadership ends.
+    /// Until then it holds its permit, so the command counts toward the limit on commands in
+    /// flight.
     waiters: FxHashMap<u64, (u64, W)>,
     /// Commands that only the leader of the given term may append.
     queued_as_leader: Vec<(u64, Entry)>,
@@ -228,7 +231,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.waiters.insert(proposal.id, (term, proposal.waiter));
     }
 
-    /// Queues linearizable reads for the next round.
+    /// Queues linearizable reads for the next read index request.
     pub fn read(&mut self, readers: Vec<R>) {
         self.reads.add(readers);
     }
@@ -246,8 +249,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             let view = self.node.mut_store();
             view.set_applied(index);
             // If this member joined by replaying etcd's log, it still has the log's first entry.
-            // Hide that entry, so that as a leader it always sends joining members a snapshot. etcd
-            // cannot replay stele's log, because it would apply writes that a quota has refused.
+            // Hide that entry, so that this member, as a leader, always sends joining members a
+            // snapshot. A joining etcd cannot replay stele's log, because etcd would apply writes
+            // that a quota has refused.
             if view.truncated_index() == 0
                 && let Ok(term) = raft::Storage::term(view, FIRST_APPLIED.0)
             {
@@ -354,8 +358,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// Whether a leader has recently heard from a majority, or a follower from its leader.
-    /// True while there is no leader.
+    /// Whether this member has recently heard from a majority (as a leader) or from its leader (as
+    /// a follower). True while there is no leader.
     pub fn is_in_contact(&self, within_ticks: u64) -> bool {
         let raft = &self.node.raft;
         if raft.leader_id == 0 {

@@ -1,5 +1,5 @@
-//! Raft's input: messages of peers, proposals and read index requests. Input that raft would
-//! drop at the moment is held until raft accepts it.
+//! Raft's input: proposals, read index requests and messages from peers. If raft would drop an
+//! input only because of its timing, the input is held until raft can accept it.
 
 use raft::SnapshotStatus;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -7,7 +7,8 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::entries::{EntryDecoder, EntryError, proposal_id};
 
-/// Size limit for the commands forwarded to the leader in one message. Appends use the same value.
+/// Size limit for the commands forwarded to the leader in one message. Raft's append messages have
+/// the same limit.
 const MAX_FORWARD_BYTES: usize = 1 << 20;
 
 /// Limits on held messages: a few full batches per peer. Further messages are dropped.

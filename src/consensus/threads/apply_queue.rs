@@ -2,8 +2,8 @@
 //!
 //! Usually the apply thread applies them, while the next group of entries is being synced. If no
 //! proposal waits, there is no next group, and waking a thread would only add work. Waking a thread
-//! also gains nothing on a host with few processors. In both cases the drive loop applies a small
-//! group itself, provided that the apply thread is idle.
+//! also gains nothing on a host with few processors. In both cases the drive loop, which runs raft,
+//! applies a small group itself, provided that the apply thread is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,8 +19,8 @@ use crate::machine::Machine;
 const CAPACITY: usize = 256;
 
 /// Limit on the total size of the queued entries. It is needed because a follower can receive
-/// faster than it applies. A member's own clients can have 64 MB in flight. The limit is higher so
-/// that they cannot fill the queue, because a full queue delays heartbeats.
+/// faster than it applies. A member's own clients can have 64 MB in flight. The limit is higher
+/// than that, so that these clients cannot fill the queue. A full queue would delay heartbeats.
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
 
 /// Creates the queue that feeds `applier`, and returns its two ends.

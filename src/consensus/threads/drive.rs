@@ -18,7 +18,7 @@
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
 //! While one of their queues is full, the loop takes no output from raft. Proposals then accumulate
-//! until the permits run out.
+//! up to the limit on commands in flight (`proposer::permits`).
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -38,7 +38,8 @@ use crate::machine::{CommandError, Published};
 use crate::metrics;
 use crate::wal::Wal;
 
-/// Limit on the events handled before raft's output is taken. It exceeds the inbox's capacity.
+/// Limit on the events handled before raft's output is taken. The limit is higher than the inbox's
+/// capacity.
 const EVENTS_PER_ROUND: usize = 8192;
 
 /// Size limit on a group of entries that the drive thread applies itself. Larger groups go to the
@@ -59,7 +60,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A peer that is silent for this many heartbeats counts as unreachable.
 const CONTACT_TICKS: u64 = 5;
 
-/// The loop's end of its queues. Dropping it wakes all callers that are still queued.
+/// The loop's end of its queues. Dropping it wakes the callers whose requests are still queued.
 pub(super) struct Inbox {
     pub(super) events: Receiver<DriveEvent>,
     pub(super) shared: Arc<SharedState>,

@@ -1,7 +1,8 @@
-//! Checks the page's calls (`POST /console/api/Service.Method`) and passes them to the gateway.
+//! Checks the web console's calls (`POST /console/api/Service.Method`) and passes them to the
+//! gateway.
 //!
-//! A client certificate authenticates these calls, unlike calls to `/v3/`. A browser presents its
-//! certificate on behalf of any site, so calls from other origins are refused, regardless of
+//! A client certificate can authenticate these calls, but not calls to `/v3/`. A browser presents
+//! its certificate on behalf of any site, so calls from other origins are refused, regardless of
 //! `--cors`.
 
 use std::collections::HashMap;

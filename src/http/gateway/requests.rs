@@ -90,7 +90,8 @@ impl RequestReader {
         }
     }
 
-    /// Reads a chunk of the body. The stall limit does not apply between the messages of a stream.
+    /// Reads a chunk of the body. Fails if the client pauses for longer than `stall_limit`, except
+    /// between the messages of a stream.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
         let chunk = if self.method.is_client_streaming && self.values.len() == 0 {
             // Frees the buffer of earlier messages.

@@ -1,4 +1,5 @@
-//! Lists the versions of one key by following its predecessors through the log.
+//! Lists the versions of one key by following each change in the log to its predecessor, the key's
+//! previous change.
 
 use super::View;
 use crate::mvcc::history::HistorySource;

@@ -94,8 +94,9 @@ impl Drop for CallRecord {
     }
 }
 
-/// Collects the counter increments of one pass. All threads share the counters, so updating them
-/// once per pass instead of once per call reduces contention.
+/// Collects the counter increments of one pass, in which a connection polls all of its ready calls.
+/// All threads share the counters, so updating them once per pass instead of once per call reduces
+/// contention.
 #[derive(Default)]
 pub(super) struct Tally {
     counts: Vec<(&'static IntCounter, u64)>,

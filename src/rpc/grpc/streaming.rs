@@ -2,7 +2,8 @@
 //!
 //! Such a response is an async block that writes to a [`Pipe`] and may read requests from it. The
 //! call polls the block and moves bytes between the pipe and the transport. The call and the block
-//! run in the same task, so the pipe has no waker. It must therefore not move to another task.
+//! run in the same task, so the pipe has no waker. The pipe must therefore not move to another
+//! task.
 
 use std::future::poll_fn;
 use std::mem::take;

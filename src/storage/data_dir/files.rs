@@ -12,8 +12,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::storage::OpenError;
 
-/// How long to wait for a lock. The previous process may still be exiting, or its forked
-/// child may not have called exec yet.
+/// How long to wait for a lock. The previous process may still be exiting. A child that it forked
+/// also holds the lock until the child calls exec.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const IN_USE: &str = "in use by another process";
 
@@ -96,8 +96,8 @@ pub(super) fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     rename_durably(&new, path)
 }
 
-/// Every step of a restore, an import or an upgrade ends with a rename, so tests crash
-/// the process before and after each one.
+/// Every step of a restore, an import or an upgrade ends with a rename. The failpoints let tests
+/// crash the process before and after each rename.
 pub(super) fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fail_point!("data_dir_step", |_| std::process::abort());
     fs::rename(from, to)?;

@@ -145,8 +145,8 @@ impl Generator {
     }
 
     /// A put near the size limits (LIM-1, LIM-2), followed by a delete to keep later requests fast.
-    /// Sizes just below a limit are avoided. The server measures a request together with ids that
-    /// it adds, and their length differs between servers.
+    /// Sizes just below a limit are avoided, because the server adds ids to a request before it
+    /// measures the size. The length of those ids differs between servers.
     pub(super) fn giant(&mut self) -> Vec<Step> {
         const SIZES: [usize; 7] = [
             1_000_000, 1_572_700, 1_572_864, 1_600_000, 2_097_000, 2_097_152, 2_400_000,

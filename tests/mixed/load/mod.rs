@@ -62,7 +62,7 @@ struct Shared {
     acknowledged: Mutex<Vec<Acknowledged>>,
     outage: Mutex<Outage>,
     is_locked: AtomicBool,
-    /// How often each thing has happened.
+    /// Counts of what the clients have done, by name: writes, compactions, locks and so on.
     counts: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -87,7 +87,7 @@ impl Shared {
         *self.counts.lock().entry(what).or_default() += 1;
     }
 
-    /// Sleeps for `pauses` times [`Shared::pause`]. Returns false if the load is over.
+    /// Sleeps for [`Shared::pause`] multiplied by `pauses`. Returns false if the load is over.
     async fn goes_on_after(&self, pauses: u32) -> bool {
         tokio::time::sleep(self.pause * pauses).await;
         !self.is_over.load(Ordering::Relaxed)
