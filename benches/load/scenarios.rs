@@ -5,6 +5,7 @@
 //! A scenario's name usually ends with a slash and the number of clients.
 //! [`crate::target::connections`] decides how many connections those clients share.
 
+mod basic;
 mod cluster;
 mod costs;
 mod ranges;
@@ -15,12 +16,11 @@ use crate::accounts;
 use crate::catch_up;
 use crate::compaction;
 use crate::crowd;
-use crate::deletion::{self, By, Deletion};
+use crate::deletion::{self, Deletion};
 use crate::elections;
 use crate::fairness::{self, Neighbour};
 use crate::floods::{self, Flood};
 use crate::history::{self, Scan};
-use crate::keys::short;
 use crate::large_calls::{self, LargeCall};
 use crate::leases::{self, LeaseWork};
 use crate::lists::{self, List};
@@ -126,12 +126,12 @@ pub fn suites(options: &Options) -> Vec<Suite> {
     }
     match options.mode {
         Mode::Full | Mode::Quick => vec![
-            points(sizes),
-            large_values(sizes),
+            basic::points(sizes),
+            basic::large_values(sizes),
             ranges::small(sizes),
-            watches(sizes),
-            leases(sizes),
-            accounts(sizes),
+            basic::watches(sizes),
+            basic::leases(sizes),
+            basic::accounts(sizes),
             ranges::large(sizes),
             costs::large_calls(sizes),
             costs::floods(sizes),
@@ -140,166 +140,6 @@ pub fn suites(options: &Options) -> Vec<Suite> {
             costs::scans(2 * sizes.large),
         ],
         Mode::Scale => vec![ranges::scale(sizes)],
-    }
-}
-
-fn points(sizes: Sizes) -> Suite {
-    let get = |is_serializable| Point::Get { is_serializable };
-    let put = |value_bytes| Point::Put { value_bytes };
-    let point = |name: &str, point, clients| {
-        scenario(format!("{name}/{clients}"), Work::Point(point), clients).with_limit()
-    };
-    Suite {
-        name: "single keys",
-        members: 1,
-        keys: sizes.points,
-        steps: vec![
-            load(format!("load-single-{}", short(sizes.points)), 1),
-            point("get", get(false), 1),
-            point("get", get(false), 64),
-            point("get", get(false), 1000),
-            point("get-serializable", get(true), 64),
-            point("put-256B", put(256), 1),
-            point("put-256B", put(256), 64),
-            point("put-256B", put(256), 1000),
-            point("txn", Point::Txn, 64),
-            point("get-then-txn", Point::Update, 64),
-            point("mix-80-20", Point::Mix, 64),
-            point("put-4KB", put(4096), 1),
-            point("put-4KB", put(4096), 64),
-            point("put-4KB", put(4096), 1000),
-            // The puts above reach more keys on a faster server. Put every key, so that all servers
-            // list the same data below.
-            Step::Load {
-                name: format!("load-{}-of-4KB", short(sizes.points)),
-                times: 1,
-                value_bytes: 4096,
-                headline: Headline::None,
-            },
-            scenario("list-500-of-4KB/8".to_owned(), Work::List(List::Page), 8),
-            scenario("list-all-of-4KB/1".to_owned(), Work::List(List::Whole), 1),
-            point("get-4KB", get(false), 64),
-            scenario(
-                "put-beside-4-lists-of-4KB/1".to_owned(),
-                Work::BesideCrowd { listing: 4 },
-                1,
-            )
-            .by_p99(),
-        ],
-    }
-}
-
-/// Scenarios with large values. Their cost depends on how often each byte is written and copied.
-fn large_values(sizes: Sizes) -> Suite {
-    let put = |name: &str, value_bytes, clients| {
-        let put = Work::Point(Point::Put { value_bytes });
-        scenario(format!("{name}/{clients}"), put, clients)
-    };
-    let mut steps = vec![
-        load(format!("load-{}", short(sizes.large_values)), 1),
-        put("put-16KB", 16 << 10, 64),
-        put("put-100KB", 100 << 10, 64),
-        put("put-1MB", 1 << 20, 8),
-    ];
-    steps.extend(deletions("", sizes));
-    Suite {
-        name: "large values and deletions",
-        members: 1,
-        keys: sizes.large_values,
-        steps,
-    }
-}
-
-fn deletions(prefix: &str, sizes: Sizes) -> Vec<Step> {
-    let deletion = |name: &str, keys, value_bytes, by| {
-        let deletion = Deletion {
-            keys,
-            value_bytes,
-            by,
-        };
-        let name = format!("{prefix}{}", name.replace('#', &short(keys)));
-        scenario(name, Work::Deletion(deletion), 1).once()
-    };
-    let (many, most) = (sizes.deleted, 10 * sizes.deleted);
-    vec![
-        deletion("delete-#-of-100B", many, 100, By::Prefix),
-        deletion("delete-#-of-2KB", many, 2 << 10, By::Prefix),
-        deletion(
-            "delete-#-of-2KB-with-prev-kv",
-            many,
-            2 << 10,
-            By::PrefixWithPrevious,
-        ),
-        deletion("delete-#-of-100B", most, 100, By::Prefix),
-        deletion("revoke-lease-of-#", many, 100, By::Lease),
-    ]
-}
-
-fn watches(sizes: Sizes) -> Suite {
-    // In watch scenarios, the client count is the number of writers.
-    let watch = |name: String, fan| scenario(name, Work::Watch(fan), 16).with_limit();
-    let mut steps = Vec::new();
-    for &watchers in sizes.watchers {
-        steps.push(watch(
-            format!("watch-fan-out-{}", short(watchers)),
-            Fan::OnePrefix { watchers },
-        ));
-    }
-    steps.push(watch(
-        format!("watch-each-of-{}", short(sizes.watched_keys)),
-        Fan::EachKey,
-    ));
-    Suite {
-        name: "watches",
-        members: 1,
-        keys: sizes.watched_keys,
-        steps,
-    }
-}
-
-fn leases(sizes: Sizes) -> Suite {
-    let lease = |name: String, work| scenario(name, Work::Lease(work), 64);
-    let keep_alive = LeaseWork::KeepAlive {
-        leases: sizes.leases,
-    };
-    let expiry = LeaseWork::Expiry {
-        leases: sizes.expiring,
-    };
-    Suite {
-        name: "leases",
-        members: 1,
-        keys: sizes.expiring,
-        steps: vec![
-            lease(
-                format!("lease-keep-alive-of-{}/64", short(sizes.leases)),
-                keep_alive,
-            )
-            .with_limit(),
-            lease("lease-grant/64".to_owned(), LeaseWork::Grant).with_limit(),
-            lease(format!("lease-expiry-{}", short(sizes.expiring)), expiry).once(),
-        ],
-    }
-}
-
-fn accounts(sizes: Sizes) -> Suite {
-    let point = |name: &str, point| {
-        let work = Work::Authorised(point);
-        scenario(format!("{name}-with-auth/64"), work, 64)
-    };
-    let get = Point::Get {
-        is_serializable: false,
-    };
-    let logins = Work::BesideWrongLogins { logins: 64 };
-    Suite {
-        name: "users and roles",
-        members: 1,
-        keys: sizes.watched_keys,
-        steps: vec![
-            load(format!("load-with-auth-{}", short(sizes.watched_keys)), 1),
-            point("get", get),
-            point("put-256B", Point::Put { value_bytes: 256 }),
-            scenario("put-beside-64-wrong-logins/1".to_owned(), logins, 1).by_p99(),
-        ],
     }
 }
 

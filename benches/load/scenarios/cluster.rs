@@ -1,7 +1,8 @@
 //! Cluster scenarios: elections, and the same workloads as for a single server. The clients are
 //! spread over the members. Both etcd and stele use their default timeouts and sync their logs.
 
-use super::{Suite, Work, deletions, load, load_large, scenario};
+use super::basic::deletions;
+use super::{Suite, Work, load, load_large, scenario};
 use crate::keys::short;
 use crate::points::Point;
 use crate::sizes::Sizes;
