@@ -201,9 +201,9 @@ impl SweepBuilder {
     }
 }
 
-/// Removes the rows above `revision`. A sweep leaves such rows behind if its command fails, or if
-/// the state is copied or the process dies before the commit. `write` applies a batch to
-/// `generation`.
+/// Removes the rows above `revision`, which belong to a sweep that was not committed. They exist
+/// after a failed command, after a crash during a sweep, and in a raft snapshot that was taken
+/// during one. `write` applies a batch to `generation`.
 pub(super) fn erase_after(
     generation: &Generation,
     revision: i64,

@@ -1,5 +1,5 @@
-//! Decodes messages as leniently as Go does, and adapts prost to tonic for the calls
-//! between members. `build.rs` passes this codec to the code generator.
+//! Decodes protobuf messages, skipping fields with the wrong wire type as Go does. This file also
+//! has tonic's codec for the calls between members, which `build.rs` passes to the code generator.
 //!
 //! tonic's own codec starts each call with 8 KiB per direction and grows by doubling.
 //! That wastes memory on small messages and copies large ones twice.

@@ -118,8 +118,8 @@ impl ClusterService {
         Ok(MemberUpdateResponse { header, members })
     }
 
-    /// The leader proposes the promotion without the caller's identity. This member has already
-    /// checked that the caller is root.
+    /// The table in `api.rs` has already checked that the caller is root, so a stele leader does not
+    /// check again.
     pub(super) async fn member_promote(
         &self,
         call: Call<MemberPromoteRequest>,

@@ -1,4 +1,5 @@
-//! Admits writes, and raises and clears this member's NOSPACE alarm (MNT-12 to MNT-16).
+//! Admits writes, and proposes the changes of this member's NOSPACE alarm (MNT-12 to MNT-16).
+//! `keeper.rs` decides when the alarm is cleared.
 //!
 //! A member clears only an alarm that it has raised itself. The replicated state does not record
 //! who raised an alarm, so the member keeps an empty marker file that survives restarts.

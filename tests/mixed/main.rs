@@ -31,7 +31,7 @@ mod turns;
 
 use self::support::process::{Program, Settings};
 
-/// The settings of a stele or etcd member, with cheap password hashes.
+/// The settings of an etcd member with cheap password hashes. They also work for stele.
 fn settings() -> Settings {
     let settings = Settings::new(Program::Etcd).log_level("info");
     settings.argument("--bcrypt-cost=4")

@@ -89,8 +89,8 @@ struct OutgoingState {
 
 impl OutgoingState {
     /// Returns a new key to identify a transfer. It is based on the time, so that no key is reused
-    /// after a restart. A receiver that runs an earlier release would take a reused key for an old
-    /// transfer, and try to resume it.
+    /// after a restart. A receiver that runs an earlier release would see a reused key, and try to
+    /// resume the old transfer.
     fn next_key(&mut self, from: u64) -> TransferKey {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let millis = since_epoch.map_or(0, |time| time.as_millis() as u64);

@@ -87,7 +87,7 @@ impl Dialing {
     pub(super) async fn connect(&mut self) -> Dialed {
         loop {
             tokio::select! {
-                            () = tokio::time::sleep(self.delay) => {}
+                () = tokio::time::sleep(self.delay) => {}
                 // `self.remote` owns the senders of both channels, so `changed` cannot fail.
                 _ = self.urls.changed() => {}
                 // The peer has called us, so it is up.
@@ -145,8 +145,8 @@ impl Dialing {
         };
         match pinged {
             Ok(()) => Ok(PeerConnection::Stele(link, connection)),
-            // Neither error suggests that the peer runs etcd. Only stele refuses a handshake, and
-            // etcd would fail the call at once instead of letting it time out.
+            // A refused handshake or a timeout is no reason to try etcd's protocol. Only stele
+            // refuses handshakes, and etcd would fail the call at once.
             Err(status)
                 if matches!(
                     status.code(),

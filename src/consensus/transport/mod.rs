@@ -24,8 +24,8 @@
 //! | `calls` | calls to peers other than raft's messages |
 //! | `etcd/` | etcd's protocol, in both directions |
 //!
-//! `rpc` serves the calls that are not raft's messages, and `transfer` handles the data of
-//! snapshots.
+//! Two jobs are done outside this module. The module `rpc` answers the requests that a peer's
+//! `calls` sends, and `consensus::transfer` moves the data of snapshots.
 
 mod calls;
 mod delivery;

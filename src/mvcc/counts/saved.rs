@@ -17,10 +17,9 @@ use std::sync::Arc;
 const HEAD_ROW: &[u8] = b"sizes";
 /// The key of a group's row is this prefix and the group's first fence.
 const GROUP_ROW_PREFIX: &[u8] = b"sizes/";
-/// Earlier releases saved counts without byte sizes under this prefix. This release must use
-/// another prefix, because a member that runs an earlier release may receive these rows in a
-/// snapshot, and would misread them. With another prefix, that member finds no saved counts, and
-/// counts the keys again.
+/// Earlier releases saved counts without byte sizes under this prefix. It must not be reused: such
+/// a release may receive our state in a snapshot, and would misread the current format. It finds no
+/// rows here instead, and counts the keys again.
 const EARLIER_ROW_PREFIX: &[u8] = b"counts";
 
 /// Older than any revision.

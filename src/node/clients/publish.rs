@@ -135,7 +135,7 @@ mod tests {
         let own = node.published.members()[0].clone();
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let other = add_learner(&node, &format!("http://{}", port.local_addr().unwrap())).await;
-        // Publish a wrong name. When the right name returns, the member has published itself again.
+        // Publish a wrong name. Once the list shows the right name, the member has published again.
         let renamed = Member {
             name: "wrong".to_owned(),
             ..own.clone()
