@@ -226,8 +226,8 @@ impl Stream<WatchRequest, WatchResponse> {
         Ok(Vec::new())
     }
 
-    /// Repeats a progress request until a response arrives, and prints that response whatever its
-    /// kind. One request is not enough, because a server ignores it while watchers are behind.
+    /// Repeats a progress request until a response of any kind arrives, and prints that response.
+    /// One request is not enough, because a server ignores it while watchers are behind.
     async fn ask_for_progress(&mut self, names: &mut Names) -> Result<Vec<String>> {
         for _ in 0..100 {
             let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));

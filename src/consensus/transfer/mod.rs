@@ -21,7 +21,7 @@
 //!
 //! - The `MsgSnapshot` describes exactly the data that was sent. It reaches the receiver's raft
 //!   only after that data is complete, verified and durable.
-//! - A transfer uses a few megabytes of memory, whatever the snapshot's size. It slows down while
+//! - A transfer uses a few megabytes of memory, even for a large snapshot. It slows down while
 //!   clients write.
 //! - If a call fails, raft asks again and the transfer starts over, as in etcd.
 //! - Raft is always told the outcome of its latest `MsgSnapshot` to a member.
