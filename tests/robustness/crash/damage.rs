@@ -112,6 +112,10 @@ async fn start_damaged(program: Program, damage: Damage) -> (Server, Outcome) {
     // has finished before the log is removed.
     if matches!(damage, Damage::RemoveOnlySegment) {
         server.terminate().await;
+        // Without a log, etcd needs 7 s to start for each entry that its database holds. This flag
+        // keeps the puts out of the database.
+        let no_commits = "--backend-batch-interval=1h".to_owned();
+        server.settings_mut().arguments.push(no_commits);
         server.restart().await;
     }
     let mut clients = server.clients();
