@@ -84,6 +84,15 @@ impl KeyCache {
         shard.set(hash, key, put, self.max_shard_bytes);
     }
 
+    /// Records that the commit of `revision` will create `key`. The key is cached only if there is
+    /// free room, so that a bulk load does not evict keys that are in use.
+    pub(super) fn create(&self, key: &[u8], revision: i64, put: (Revision, &[u8])) {
+        let (mut shard, hash) = self.shard(key);
+        shard.changed_revision = revision;
+        let has_room = shard.bytes + entry_bytes(put.1) <= self.max_shard_bytes;
+        shard.set(hash, key, has_room.then_some(put), self.max_shard_bytes);
+    }
+
     /// Records that the commit of `revision` may change any key. This only starts a new epoch,
     /// because freeing all entries would take tens of milliseconds.
     pub(super) fn invalidate(&self, revision: i64) {
@@ -206,8 +215,24 @@ mod tests {
     }
 
     #[test]
+    fn new_keys_fill_free_room_and_evict_nothing() {
+        let cache = KeyCache::new(SHARDS * 2 * entry_bytes(&record(0, 9)));
+        let cached = || -> Vec<u8> {
+            let is_cached = |key: &u8| cache.get(&[*key], AT.main).is_some();
+            (0..100).filter(is_cached).collect()
+        };
+        let create = |key: u8| cache.create(&[key], AT.main, (AT, &record(key, 9)));
+        (0..50).for_each(create);
+        let first = cached();
+        assert_eq!(first.len(), SHARDS * 2);
+        (50..100).for_each(create);
+        assert_eq!(cached(), first);
+    }
+
+    #[test]
     fn a_reader_sees_no_later_put_and_cannot_bring_back_an_old_one() {
-        let commits: [fn(&KeyCache); 3] = [
+        let commits: [fn(&KeyCache); 4] = [
+            |cache| cache.create(b"a", 3, (Revision::new(3, 0), &record(b'a', 9))),
             |cache| cache.update(b"a", 3, Some((Revision::new(3, 0), &record(b'a', 9)))),
             |cache| cache.update(b"a", 3, None),
             |cache| cache.invalidate(3),

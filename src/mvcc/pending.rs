@@ -210,9 +210,10 @@ impl Pending {
             cache.invalidate(revision);
         }
         for (key, state) in &self.keys {
-            // A new key is cached on its next use, so that a bulk load does not evict other keys.
-            let put = state.last_put().filter(|_| state.growth() == 0);
-            cache.update(key, revision, put);
+            match state.last_put() {
+                Some(put) if state.growth() > 0 => cache.create(key, revision, put),
+                put => cache.update(key, revision, put),
+            }
         }
     }
 
