@@ -114,6 +114,9 @@ impl Store {
     /// Whether the puts would exceed a quota if all their keys were new. Reads no keys.
     pub fn may_exceed_quota(&self, puts: &[&PutRequest]) -> bool {
         let quotas = &self.shared.load().quotas;
+        if quotas.is_empty() {
+            return false;
+        }
         let Ok(exceeded) = quotas.check_puts::<Infallible>(puts, |_| Ok(Size::ZERO));
         exceeded.is_some()
     }
