@@ -204,8 +204,14 @@ impl Generation {
         &self,
         free_bytes: impl FnOnce(&Path) -> io::Result<u64>,
     ) -> Result<(), rocksdb::Error> {
-        let is_listed = self.is_listed.swap(false, Ordering::Relaxed);
-        if !is_listed || !free_bytes(self.db.path()).is_ok_and(|bytes| bytes >= SPARE_BYTES) {
+        if !self.is_listed.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let free_bytes = free_bytes(self.db.path()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot measure free disk space, so lists may be slower");
+            0
+        });
+        if free_bytes < SPARE_BYTES {
             return Ok(());
         }
         let mut files = self.db.live_files()?;
