@@ -365,7 +365,8 @@ impl Deadlines {
     }
 
     /// The first lease of a tree, if it is due. A lease that a renewal left at its old position is
-    /// first moved to the position of its new deadline.
+    /// first moved to the position of its new deadline. A search moves about as many leases as were
+    /// renewed in the time between two searches, and only if their renewals have stopped.
     fn first_due(
         &mut self,
         index: fn(&Deadlines) -> &TimeIndex,
