@@ -118,6 +118,9 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     // raft snapshot is installed.
     limit_open_files(&mut options, memory.descriptors / 2);
     options.set_skip_stats_update_on_db_open(true);
+    // Let the kernel read ahead when it sees sequential reads. Otherwise a list makes one disk read
+    // for each large value that is not in the page cache, and takes about four times as long.
+    options.set_advise_random_on_open(false);
     // RocksDB's own text log: warnings only, at most three files of 4 MB.
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(4 << 20);
