@@ -215,8 +215,12 @@ fn a_compaction_starts_where_the_last_one_ended() {
 fn sizes_are_updated_and_queried_without_a_scan() {
     let mut fixture = fixture();
     fill(&mut fixture, "a", 1000, 1);
-    // A put needs one look-up per key. Tracking sizes must not add any reads.
-    assert_touches_at_most(20, || fill(&mut fixture, "a", 20, 3));
+    // The key cache had room for the first keys only. A put of a cached key reads nothing, and a
+    // put of another key needs one look-up. Tracking sizes must not add any reads.
+    assert_eq!(rows_touched(|| fill(&mut fixture, "a", 20, 3)), 0);
+    assert_touches_at_most(1, || {
+        fixture.put("a/0999", "value");
+    });
     fixture.delete("a/05", "a0");
     let store = fixture.store.clone();
     assert_touches_at_most(30, || assert_eq!(store.usage(b"a/00").unwrap().keys, 100));
