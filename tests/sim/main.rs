@@ -154,6 +154,13 @@ fn a_lagging_member_denies_no_allowed_transaction() {
     }
 }
 
+/// In this seed, the leader of two members removes itself. Its request to campaign overtakes the
+/// append that reports the removal as committed.
+#[test]
+fn the_last_member_leads_after_the_leader_has_removed_itself() {
+    assert_eq!(run_seed(7311, None, false).violation, None);
+}
+
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in [0, 1, 2, 3, 10113] {

@@ -1,8 +1,8 @@
 //! Raft's input: proposals, read index requests and messages from peers. If raft would drop an
 //! input only because of its timing, the input is held until raft can accept it.
 
-use raft::SnapshotStatus;
 use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{GetEntriesContext, SnapshotStatus};
 
 use super::{Cancellable, Replica, StoredLog, is_conf_change};
 use crate::entries::{EntryDecoder, EntryError, proposal_id};
@@ -131,10 +131,24 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             MessageType::MsgTimeoutNow => {
                 // Delay the election: newly committed entries may contain a membership change.
                 let has_news = raft.raft_log.committed > self.last_sent_to_apply;
-                has_news || !self.may_campaign() || !self.pending_confs.is_empty()
+                has_news
+                    || !self.may_campaign()
+                    || !self.pending_confs.is_empty()
+                    || self.has_uncommitted_conf_change()
             }
             _ => false,
         }
+    }
+
+    /// Whether the log has a membership change that this member does not know to be committed. The
+    /// change may remove the leader, whose report of the commit may still be on its way. An election
+    /// would raise the term, so this member would ignore that report. In a group of two, it would
+    /// then wait forever for the removed member's vote.
+    fn has_uncommitted_conf_change(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        let entries = log.entries(log.committed + 1, None, GetEntriesContext::empty(false));
+        // If the entries cannot be read, assume the worst. Holding the message is always safe.
+        entries.map_or(true, |entries| entries.iter().any(is_conf_change))
     }
 
     fn release_held(&mut self) {

@@ -612,6 +612,16 @@ fn a_leader_that_is_removed_hands_over() {
 /// The removed leader stops, so the other member must become the leader without its vote.
 #[test]
 fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
+    remove_the_leader_of_two([0, 1]);
+}
+
+#[test]
+fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
+    remove_the_leader_of_two([1, 0]);
+}
+
+/// The leader's last two messages arrive in the given order.
+fn remove_the_leader_of_two(order: [usize; 2]) {
     let mut group = Group::led(2);
     group.at(1).is_conf_decided = false;
     group.at(1).propose_conf(7, RemoveNode, 1);
@@ -629,10 +639,9 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
     let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
     assert_eq!(kinds, [MsgAppend, MsgTimeoutNow]);
     assert_eq!(last[0].commit, index);
-    // Both messages arrive at the same time.
     group.cut = vec![1];
-    for message in last {
-        group.at(2).replica.step(message);
+    for position in order {
+        group.at(2).replica.step(last[position].clone());
     }
     group.settle();
     assert_eq!(group.at(2).voters(), [2]);
