@@ -94,7 +94,9 @@ impl World {
     /// Plants [`Fault::SkipPermission`]: member 2 receives an empty entry in place of one
     /// permission grant.
     fn skip_permission(&mut self, at: usize, message: &mut Message) {
-        if self.around.fault != Some(Fault::SkipPermission) || at != 1 {
+        // Other messages, such as read index requests, have entries that are not commands.
+        let is_append = message.msg_type == MessageType::MsgAppend;
+        if self.around.fault != Some(Fault::SkipPermission) || at != 1 || !is_append {
             return;
         }
         for entry in message.mut_entries().iter_mut() {
