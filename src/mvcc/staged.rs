@@ -107,7 +107,7 @@ impl<'a> Staged<'a> {
     pub fn unread(&self, previous: Vec<Previous>) -> Result<Unread, StorageError> {
         let stored = previous.into_iter();
         let stored = stored.map(|previous| self.values().resolve_staged(previous.stored));
-        let snapshot = self.committed.generation.snapshot();
+        let snapshot = self.committed.generation.snapshot().into();
         Ok(Unread::new(snapshot, stored.collect::<Result<_, _>>()?))
     }
 

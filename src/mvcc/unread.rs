@@ -10,11 +10,12 @@ use crate::storage::Snapshot;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 
 /// Records and stubs in result order. Like a [`View`](super::View), this pins a RocksDB snapshot,
 /// so it should not be held for long while waiting for a client.
 pub struct Unread {
-    snapshot: Snapshot,
+    snapshot: Arc<Snapshot>,
     stored: VecDeque<Bytes>,
 }
 
@@ -28,7 +29,7 @@ impl fmt::Debug for Unread {
 }
 
 impl Unread {
-    pub(super) fn new(snapshot: Snapshot, stored: Vec<Bytes>) -> Unread {
+    pub(super) fn new(snapshot: Arc<Snapshot>, stored: Vec<Bytes>) -> Unread {
         Unread {
             snapshot,
             stored: stored.into(),

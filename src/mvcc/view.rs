@@ -52,7 +52,7 @@ pub trait Reads {
 /// [`Store::compacted_revision`](super::Store::compacted_revision).
 pub struct View {
     shared: Arc<Shared>,
-    snapshot: Snapshot,
+    snapshot: Arc<Snapshot>,
     revision: i64,
     compacted_revision: i64,
     /// This is loaded before the snapshot is taken, so its counts may lag behind the snapshot.
@@ -62,7 +62,7 @@ pub struct View {
 impl View {
     pub(super) fn new(shared: &Arc<Shared>) -> Result<View, ReadError> {
         let committed = Arc::clone(&shared.load());
-        let snapshot = committed.generation.snapshot();
+        let snapshot = Arc::new(committed.generation.snapshot());
         // Load the compacted revision after taking the snapshot. A compaction publishes its
         // revision before it removes anything, so the snapshot has all rows from this revision on.
         let compacted_revision = shared.load().compacted_revision;
@@ -93,13 +93,13 @@ impl View {
     /// Like [`View::range_while`], but returns the records separately, with their large
     /// values unread.
     pub fn range_unread(
-        self,
+        &self,
         request: &RangeRequest,
         on_progress: &mut OnProgress<'_>,
     ) -> Result<(RangeResult, Unread), ReadError> {
         let mut result = self.range_stored(request, on_progress)?;
         let stored = std::mem::take(&mut result.kvs);
-        Ok((result, Unread::new(self.snapshot, stored)))
+        Ok((result, Unread::new(Arc::clone(&self.snapshot), stored)))
     }
 
     /// Returns the quota error that these puts would cause, if any. Their keys must be distinct. If

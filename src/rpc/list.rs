@@ -2,46 +2,36 @@
 //!
 //! A short response is encoded at once. A long one is split into leading fields, a list of already
 //! encoded records, and trailing fields. The records are copied as the client reads, so the
-//! response is never in memory twice. Large values can stay in the store until they are sent,
-//! because the message's length can be computed without reading them. While such values are unread,
-//! the response holds a *view* of the store: a RocksDB snapshot.
+//! response is never in memory twice. Large values can stay in the store until they are sent
+//! ([`Deferred`]).
 
 use std::any::Any;
 use std::mem::take;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::runtime::Handle;
-use tokio::time::timeout;
 use tonic::Result;
 
-use super::blocking::{run_blocking, spawn_on};
+use super::blocking::run_blocking;
+use super::deferred::Deferred;
 use super::grpc::{self, CallReply, IntoReply, Pipe, Streaming};
 use super::reservation::{LARGE_BYTES, Reservation};
 use crate::mvcc::Unread;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
-    RangeStreamResponse, TxnResponse, WatchResponse,
+    RangeStreamResponse, ResponseOp, TxnResponse, WatchResponse,
 };
 
 /// Records are copied into slices of this size, to avoid small frames. If a large record overflows
 /// its slice, the remainder is sent without copying.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// Large values are read in blocks of this size, which take a few milliseconds each.
-const BLOCK_BYTES: usize = 1 << 20;
-
 /// The serving thread itself computes the encoded size of up to this many records. That takes far
 /// less than a millisecond.
 const QUICK_RECORDS: usize = 32_000;
-
-/// An open view keeps the store from removing old data. The view is therefore released if the
-/// client takes longer than this to read one block or chunk.
-pub(super) const MAX_VIEW_WAIT: Duration =
-    Duration::from_millis(if cfg!(test) { 10 } else { 5000 });
 
 pub(super) struct ListResponse<M> {
     pub(super) message: M,
@@ -49,14 +39,6 @@ pub(super) struct ListResponse<M> {
     pub(super) bytes: usize,
     pub(super) memory: Reservation,
     deferred: Option<Box<Deferred>>,
-}
-
-/// Records that stay in the store until they are sent. They must be the message's only list.
-struct Deferred {
-    /// False if the records are too large to be in memory all at once.
-    may_read_all: bool,
-    unread: Unread,
-    long_reads: Handle,
 }
 
 impl<M: Message> ListResponse<M> {
@@ -69,25 +51,47 @@ impl<M: Message> ListResponse<M> {
         }
     }
 
-    /// Builds a response whose list is filled from `unread`. Blocks while it sums the record sizes.
+    /// Builds a response whose only list is filled from `unread`. Blocks while it sums the record
+    /// sizes.
     pub(super) fn with_unread(
         mut message: M,
         list: fn(&mut M) -> &mut Vec<Bytes>,
         unread: Unread,
         long_reads: Handle,
     ) -> Result<ListResponse<M>> {
-        let list_bytes: usize = unread.lens().map(field_bytes).sum();
-        if list_bytes < LARGE_BYTES || !unread.has_large() {
-            *list(&mut message) = unread.read_all()?;
+        let mut deferred = Deferred::new([unread], long_reads);
+        if !deferred.is_large(LARGE_BYTES) {
+            *list(&mut message) = deferred.read_next()?;
             return Ok(ListResponse::new(message));
         }
         let mut response = ListResponse::new(message);
-        response.bytes += list_bytes;
-        response.deferred = Some(Box::new(Deferred {
-            may_read_all: true,
-            unread,
-            long_reads,
-        }));
+        response.bytes += deferred.sizes().sum::<usize>();
+        response.deferred = Some(Box::new(deferred));
+        Ok(response)
+    }
+}
+
+impl ListResponse<TxnResponse> {
+    /// Builds the response to a read-only transaction. `lists` has the records of each range. They
+    /// are read at once if they total less than `min_deferred_bytes`.
+    pub(super) fn of_ranges(
+        mut message: TxnResponse,
+        mut lists: Deferred,
+        min_deferred_bytes: usize,
+    ) -> Result<Self> {
+        if !lists.is_large(min_deferred_bytes.max(LARGE_BYTES)) {
+            for op in &mut message.responses {
+                if let Some(OpResponse::ResponseRange(range)) = &mut op.response {
+                    range.kvs = lists.read_next()?;
+                }
+            }
+            return Ok(ListResponse::new(message));
+        }
+        let mut response = ListResponse::new(message);
+        for (op, list_bytes) in response.message.responses.iter().zip(lists.sizes()) {
+            response.bytes += field_bytes(op_bytes(op, list_bytes)) - field_bytes(op.encoded_len());
+        }
+        response.deferred = Some(Box::new(lists));
         Ok(response)
     }
 }
@@ -104,11 +108,8 @@ impl ListResponse<RangeResponse> {
 
     /// Reads the deferred records into the message.
     pub(super) async fn whole(mut self) -> Result<Self> {
-        if let Some(deferred) = self.deferred.take() {
-            let Deferred {
-                unread, long_reads, ..
-            } = *deferred;
-            self.message.kvs = spawn_on(&long_reads, || Ok(unread.read_all()?)).await?;
+        if let Some(mut deferred) = self.deferred.take() {
+            self.message.kvs = deferred.read_next_in_pool().await?;
         }
         Ok(self)
     }
@@ -171,19 +172,22 @@ async fn send_long(
     let (records, fields) = (message.records(), pipe.begin_long_message(bytes)?);
     // Splitting can be slow, because it computes the size of every nested message.
     let split = || {
-        let lists = Vec::new();
-        let mut parts = Parts { lists, fields };
+        let mut parts = Parts {
+            lists: Vec::new(),
+            fields,
+            deferred,
+        };
         message.split(&mut parts);
         parts
     };
-    let parts = visit_records(records, split).await?;
-    parts.send(deferred, pipe).await
+    visit_records(records, split).await?.send(pipe).await
 }
 
 /// An encoded message in pieces: each list with the fields that precede it, then the last fields.
 pub(super) struct Parts {
     lists: Vec<List>,
     fields: Vec<u8>,
+    deferred: Option<Box<Deferred>>,
 }
 
 struct List {
@@ -208,12 +212,21 @@ impl Parts {
         });
     }
 
+    /// Appends a nested message. If its list is deferred, that must be its only list.
     fn nested(&mut self, field: u32, message: impl Split) {
-        put_field_head(&mut self.fields, field, message.encoded_len());
+        let bytes = message.encoded_len() + self.deferred_bytes();
+        put_field_head(&mut self.fields, field, bytes);
         message.split(self);
     }
 
-    async fn send(self, mut deferred: Option<Box<Deferred>>, pipe: &Pipe) -> Result<()> {
+    /// The encoded size of the next list's deferred records.
+    fn deferred_bytes(&self) -> usize {
+        let deferred = self.deferred.as_ref();
+        let bytes = deferred.and_then(|deferred| deferred.sizes().nth(self.lists.len()));
+        bytes.unwrap_or(0)
+    }
+
+    async fn send(mut self, pipe: &Pipe) -> Result<()> {
         let mut slice = Vec::new();
         for list in self.lists {
             slice.extend(list.fields_before);
@@ -232,9 +245,9 @@ impl Parts {
                     pipe.writable().await;
                 }
             }
-            if let Some(deferred) = deferred.take() {
+            if let Some(deferred) = &mut self.deferred {
                 pipe.write(take(&mut slice).into());
-                deferred.send(list.field, pipe).await?;
+                deferred.send_next(list.field, pipe).await?;
             }
         }
         slice.extend(self.fields);
@@ -243,41 +256,12 @@ impl Parts {
     }
 }
 
-impl Deferred {
-    /// Sends the records, reading one block ahead. If the client is slow, reads all remaining
-    /// blocks so that the view can be released. Memory for those blocks is already reserved.
-    async fn send(self, field: u32, pipe: &Pipe) -> Result<()> {
-        let read = |unread| spawn_on(&self.long_reads, move || read_block(unread, field));
-        let mut next = Some(read(self.unread));
-        let mut is_slow = false;
-        while let Some(reading) = next {
-            let (block, rest) = reading.await?;
-            next = (!rest.is_empty()).then(|| read(rest));
-            if self.may_read_all {
-                is_slow = is_slow || timeout(MAX_VIEW_WAIT, pipe.writable()).await.is_err();
-            } else {
-                pipe.writable().await;
-            }
-            pipe.write(block);
-        }
-        Ok(())
+/// The encoded size of a transaction's operation, once `list_bytes` of records are added to it.
+fn op_bytes(op: &ResponseOp, list_bytes: usize) -> usize {
+    match &op.response {
+        Some(OpResponse::ResponseRange(range)) => field_bytes(range.encoded_len() + list_bytes),
+        _ => op.encoded_len(),
     }
-}
-
-fn read_block(mut unread: Unread, field: u32) -> Result<(Bytes, Unread)> {
-    let (mut count, mut bytes) = (0, 0);
-    for len in unread.lens() {
-        (count, bytes) = (count + 1, bytes + field_bytes(len));
-        if bytes >= BLOCK_BYTES {
-            break;
-        }
-    }
-    let mut block = Vec::with_capacity(bytes);
-    unread.visit(count, &mut |record| {
-        put_field_head(&mut block, field, record.len());
-        block.extend_from_slice(record);
-    })?;
-    Ok((block.into(), unread))
 }
 
 /// The size of a record in a list. The tag takes one byte, since field numbers are below 16.
@@ -285,7 +269,7 @@ pub(super) fn field_bytes(len: usize) -> usize {
     1 + prost::length_delimiter_len(len) + len
 }
 
-fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
+pub(super) fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
     encode_key(field, WireType::LengthDelimited, buffer);
     encode_varint(len as u64, buffer);
 }
@@ -371,7 +355,8 @@ impl Split for TxnResponse {
         let ops = take(&mut self.responses);
         self.encode_raw(&mut parts.fields);
         for op in ops {
-            put_field_head(&mut parts.fields, 3, op.encoded_len());
+            let bytes = op_bytes(&op, parts.deferred_bytes());
+            put_field_head(&mut parts.fields, 3, bytes);
             match op.response {
                 Some(OpResponse::ResponseRange(range)) => parts.nested(1, range),
                 Some(OpResponse::ResponsePut(put)) => parts.nested(2, put),
@@ -386,8 +371,12 @@ impl Split for TxnResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{LeaseStatus, ResponseHeader, ResponseOp};
-    use crate::rpc::metered::stop_if;
+    use crate::machine::txn;
+    use crate::proto::etcdserverpb::request_op::Request;
+    use crate::proto::etcdserverpb::{
+        LeaseStatus, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
+    };
+    use crate::rpc::metered::{read_txn, stop_if};
     use crate::rpc::tests::{filled_range, filled_store};
 
     async fn assert_sends<M: Split>(response: ListResponse<M>, expected: &M) {
@@ -466,12 +455,50 @@ mod tests {
         let whole = respond(store.range(&request).unwrap().kvs, 7);
         assert_sends(read(), &whole).await;
         assert!(read().whole().await.unwrap().message == whole);
-        let deferred = read().deferred.unwrap();
+        let mut deferred = read().deferred.unwrap();
         let list = respond(whole.kvs, 0).encode_to_vec();
         let sent = grpc::capture(false, async |pipe| {
             pipe.begin_long_message(list.len())?;
-            deferred.send(2, pipe).await
+            deferred.send_next(2, pipe).await
         });
         assert!(sent.await == list);
+    }
+
+    #[tokio::test]
+    async fn a_long_transaction_reads_its_large_values_while_sending() {
+        let (_dir, store) = filled_store(2000, 2000);
+        let with = |change: fn(&mut RangeRequest)| {
+            let mut range = filled_range(0);
+            change(&mut range);
+            let request = Some(Request::RequestRange(range));
+            RequestOp { request }
+        };
+        let request = TxnRequest {
+            success: vec![
+                with(|range| range.limit = 1),
+                with(|range| range.count_only = true),
+                with(|_| {}),
+                with(|range| range.keys_only = true),
+                with(|range| range.limit = 700),
+                with(|range| range.revision = 1),
+            ],
+            ..TxnRequest::default()
+        };
+        let read = |min_deferred_bytes| {
+            let (reply, lists) = read_txn(&store, &request, |_| false).unwrap().unwrap();
+            let lists = Deferred::new(lists, Handle::current());
+            ListResponse::of_ranges(reply, lists, min_deferred_bytes).unwrap()
+        };
+        let whole = txn::read_only(&store.view().unwrap(), &request).unwrap();
+        assert!(read(6 << 20).message == whole);
+        assert_eq!(read(4 << 20).message.records(), 0);
+        assert_sends(read(4 << 20), &whole).await;
+
+        // For a stalled client, all lists are read without waiting.
+        let stalled = read(4 << 20);
+        let sent = grpc::capture(false, async |pipe| {
+            send_long(stalled.message, stalled.bytes, stalled.deferred, pipe).await
+        });
+        assert!(sent.await[5..] == whole.encode_to_vec());
     }
 }

@@ -4,14 +4,13 @@
 //! [`super::reader`] sets the limits and picks the thread on which a stopped transaction is
 //! retried.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use tonic::Result;
 
 use crate::machine::txn;
-use crate::mvcc::{RangeResult, ReadError, Reads, Store, View};
+use crate::mvcc::{RangeResult, ReadError, Reads, Store, Unread, View};
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 
@@ -20,7 +19,7 @@ const RECORD_COST_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// The total size of the records returned so far. These records stay in memory.
+    /// The total size of the records returned so far. They may all be in memory at once.
     pub(super) held_bytes: usize,
     /// A measure of the time spent: `held_bytes`, plus the values read for compares, plus a
     /// fixed cost per record.
@@ -36,23 +35,27 @@ impl Usage {
     }
 }
 
+/// A response whose ranges have no records yet, and the records of each range.
+pub(super) type UnreadTxn = (TxnResponse, Vec<Unread>);
+
 /// Answers `request`. If `is_too_much` stops the read, returns the usage at that point instead.
 pub(super) fn read_txn(
     store: &Store,
     request: &TxnRequest,
     is_too_much: impl Fn(Usage) -> bool,
-) -> Result<Result<TxnResponse, Usage>> {
+) -> Result<Result<UnreadTxn, Usage>> {
     let view = MeteredView {
         view: store.view()?,
         is_too_much,
         usage: Cell::default(),
         stopped_at: Cell::default(),
+        lists: RefCell::default(),
     };
     let outcome = txn::read_only(&view, request);
     Ok(match view.stopped_at.get() {
         // The outcome is wrong, because the view returned no keys once it reached its limit.
         Some(usage) => Err(usage),
-        None => Ok(outcome?),
+        None => Ok((outcome?, view.lists.take())),
     })
 }
 
@@ -69,6 +72,8 @@ struct MeteredView<F> {
     is_too_much: F,
     usage: Cell<Usage>,
     stopped_at: Cell<Option<Usage>>,
+    /// The records of each range, which `range` leaves out of its result.
+    lists: RefCell<Vec<Unread>>,
 }
 
 impl<F: Fn(Usage) -> bool> MeteredView<F> {
@@ -86,11 +91,12 @@ impl<F: Fn(Usage) -> bool> Reads for MeteredView<F> {
         if self.check(before).is_break() {
             return Ok(RangeResult::default());
         }
-        let result = self.view.range_while(request, &mut |so_far| {
+        let (result, unread) = self.view.range_unread(request, &mut |so_far| {
             self.check(before.plus(so_far.records, so_far.bytes))
         })?;
-        let bytes = result.kvs.iter().map(Bytes::len).sum();
-        self.usage.set(before.plus(result.kvs.len(), bytes));
+        let add = |usage: Usage, bytes| usage.plus(1, bytes);
+        self.usage.set(unread.lens().fold(before, add));
+        self.lists.borrow_mut().push(unread);
         Ok(result)
     }
 

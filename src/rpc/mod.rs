@@ -22,6 +22,7 @@ mod caller;
 mod cluster;
 mod console;
 mod contenders;
+mod deferred;
 mod election;
 mod grpc;
 mod guarded_read;

@@ -12,8 +12,9 @@ use tonic::Result;
 
 use super::authorizer::Principal;
 use super::blocking::{run_blocking, spawn_on};
+use super::deferred::MAX_VIEW_WAIT;
 use super::grpc::{Pipe, Streaming};
-use super::list::{ListResponse, MAX_VIEW_WAIT};
+use super::list::ListResponse;
 use super::metered::stop_if;
 use super::reader::KvReader;
 use super::reservation::Reservation;

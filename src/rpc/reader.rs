@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::Result;
 
 use super::blocking::{run_blocking, spawn_on};
+use super::deferred::Deferred;
 use super::header::HeaderSource;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
-use super::metered::{Usage, read_txn, stop_if};
+use super::metered::{UnreadTxn, Usage, read_txn, stop_if};
 use super::status;
 use super::timing::{Timer, read_clock};
 use crate::mvcc::{RangeProgress, RangeResult, ReadError, Store};
@@ -174,8 +175,10 @@ impl KvReader {
     /// Returns `None` if the attempt reached its limit before the response size was known.
     fn try_txn(&self, request: &TxnRequest) -> Result<Option<Attempt<TxnResponse>>> {
         let is_too_much = |usage: Usage| usage.work_bytes > IN_PLACE.bytes;
-        let reply = read_txn(&self.store, request, is_too_much)?.ok();
-        Ok(reply.map(|reply| self.memory.try_hold(self.respond_txn(reply))))
+        let Ok(reply) = read_txn(&self.store, request, is_too_much)? else {
+            return Ok(None);
+        };
+        Ok(Some(self.memory.try_hold(self.respond_txn(reply)?)))
     }
 
     async fn long_txn(
@@ -190,7 +193,7 @@ impl KvReader {
             let is_too_much =
                 |usage: Usage| usage.held_bytes > max_bytes || given_up.is_cancelled();
             match read_txn(&reader.store, &request, is_too_much)? {
-                Ok(reply) => Ok(reader.respond_txn(reply)),
+                Ok(reply) => reader.respond_txn(reply),
                 Err(usage) => Err(reader.refusal(usage.held_bytes, MAX_MESSAGE_BYTES)),
             }
         };
@@ -220,9 +223,12 @@ impl KvReader {
         }
     }
 
-    fn respond_txn(&self, mut reply: TxnResponse) -> ListResponse<TxnResponse> {
+    /// Blocks while it reads up to [`IN_POOL`] bytes. A longer response reads its large values
+    /// while it is sent.
+    fn respond_txn(&self, (mut reply, lists): UnreadTxn) -> Result<ListResponse<TxnResponse>> {
         self.header.fill(&mut reply.header);
-        ListResponse::new(reply)
+        let lists = Deferred::new(lists, self.long_reads.clone());
+        ListResponse::of_ranges(reply, lists, IN_POOL.bytes)
     }
 }
 
