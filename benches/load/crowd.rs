@@ -52,6 +52,7 @@ pub async fn run(target: &Target, crowd: usize, timing: Timing) -> Sample {
         lease: 0,
     };
     load::put(target, &data, 1).await;
+    target.wait_until_idle().await;
 
     let answers = Arc::new(Answers::default());
     let (end, ended) = oneshot::channel::<()>();

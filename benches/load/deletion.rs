@@ -53,6 +53,7 @@ pub async fn run(target: &mut Target, deletion: Deletion) -> Sample {
     load::put(target, &data, 1).await;
     target.settle().await;
     sleep(AFTERWARDS).await;
+    target.wait_until_idle().await;
 
     let processes = target.processes();
     let cpu_us_before = processes.cpu_us();

@@ -10,6 +10,7 @@ use stele::proto::etcdserverpb::RangeRequest;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
+use crate::awake::Awake;
 use crate::fairness::on_own_thread;
 use crate::frames::{self, END_STREAM, frame, headers};
 use crate::measure::{Sample, Timing};
@@ -62,6 +63,7 @@ pub async fn run(target: &Target, flood: Flood, timing: Timing) -> Sample {
     let get = Point::Get {
         is_serializable: false,
     };
+    let _awake = Awake::keep();
     let alone = points::run(target, get, 1, timing).await;
     let address = target.server.url().replace("http://", "");
     let flooding = on_own_thread(async move {

@@ -25,6 +25,8 @@ use crate::wire::Wire;
 use crate::{history, leases, points};
 
 pub const CALLERS: usize = 4;
+/// The name of a result that is 1 if the lease has survived, and 0 otherwise.
+pub const IS_LEASE_KEPT: &str = "is_lease_kept";
 const LEASE_SECONDS: i64 = 5;
 /// The run lasts long enough for the lease to expire if its renewals are held up.
 const DURATION: Duration = Duration::from_secs(8);
@@ -49,6 +51,7 @@ pub enum LargeCall {
 
 pub async fn run(target: &Target, call: LargeCall) -> Sample {
     let request = prepare(target, call).await;
+    target.wait_until_idle().await;
     let mut writer = points::clients(target, PUT, 1).remove(0);
     let lease = leases::grant(&mut target.wire(), LEASE_SECONDS).await;
     let end = Instant::now() + DURATION;
@@ -81,7 +84,7 @@ pub async fn run(target: &Target, call: LargeCall) -> Sample {
     ended
         .sample(&latencies)
         .with("slowest_ms", latencies.max() as f64 / 1e3)
-        .with("is_lease_kept", f64::from(is_lease_kept))
+        .with(IS_LEASE_KEPT, f64::from(is_lease_kept))
         .with("neighbour_per_s", rate)
 }
 

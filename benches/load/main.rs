@@ -19,6 +19,7 @@
 
 mod accounts;
 mod apart;
+mod awake;
 mod catch_up;
 mod compaction;
 mod crowd;
@@ -132,8 +133,8 @@ fn measure(options: &Options) -> ExitCode {
 
 async fn run_all(options: &Options) -> Vec<Row> {
     let mut rows = Vec::new();
-    for suite in scenarios::suites(options) {
-        rows.extend(rounds::run(suite, options).await);
+    for group in scenarios::suites(options) {
+        rows.extend(rounds::run(group, options).await);
     }
     rows
 }
@@ -147,7 +148,7 @@ async fn stop_signal() {
 }
 
 fn list(options: &Options) {
-    for suite in scenarios::suites(options) {
+    for suite in scenarios::suites(options).into_iter().flatten() {
         for step in suite.steps {
             if options.selects(step.name()) {
                 println!("{}", step.name());

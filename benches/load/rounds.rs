@@ -1,6 +1,7 @@
 //! Runs a suite: starts fresh servers, loads their data, and runs each scenario for several rounds.
 //! The servers (*targets*) take turns in each round, so a slowdown of the machine affects them all.
-//! Only one server is under load at a time.
+//! The suites of a group take turns too. Only one server is under load at a time, and it finishes
+//! its background work before the next server's turn.
 
 use std::time::{Duration, Instant};
 
@@ -45,31 +46,43 @@ impl Row {
     }
 }
 
-/// Runs the selected scenarios of a suite.
-pub async fn run(mut suite: Suite, options: &Options) -> Vec<Row> {
-    suite.keep_selected(options);
-    if suite.steps.is_empty() {
-        return Vec::new();
+/// Runs the selected scenarios of a group of suites: first the first step of each suite, and so on.
+pub async fn run(mut group: Vec<Suite>, options: &Options) -> Vec<Row> {
+    for suite in &mut group {
+        suite.keep_selected(options);
     }
-    eprintln!("{}:", suite.name);
-    let mut targets = start(&suite, options).await;
+    group.retain(|suite| !suite.steps.is_empty());
+    let mut servers = Vec::new();
+    for suite in &group {
+        eprintln!("{}:", suite.name);
+        servers.push(start(suite, options).await);
+    }
+    let longest = group.iter().map(|suite| suite.steps.len()).max();
     let mut rows = Vec::new();
-    for step in &suite.steps {
-        let row = match step {
-            Step::Load {
-                name,
-                times,
-                value_bytes,
-                headline,
-            } => {
-                for target in &mut targets {
-                    target.value_bytes = *value_bytes;
+    for number in 0..longest.unwrap_or(0) {
+        let mut trials = Vec::new();
+        for (suite, targets) in group.iter().zip(&mut servers) {
+            match suite.steps.get(number) {
+                Some(Step::Load {
+                    name,
+                    times,
+                    value_bytes,
+                    headline,
+                }) => {
+                    for target in targets.iter_mut() {
+                        target.value_bytes = *value_bytes;
+                    }
+                    rows.push(load_all(name, *times, *headline, targets).await);
                 }
-                load_all(name, *times, *headline, &mut targets).await
+                Some(Step::Measure(scenario)) => trials.push(Trial {
+                    scenario,
+                    targets,
+                    measured: Vec::new(),
+                }),
+                None => {}
             }
-            Step::Measure(scenario) => measure(scenario, &mut targets, options).await,
-        };
-        rows.push(row);
+        }
+        rows.extend(measure(trials, options).await);
     }
     rows.retain(|row| options.selects(&row.scenario));
     rows
@@ -131,7 +144,6 @@ async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [T
             median: sample.clone(),
             rounds: vec![sample],
         });
-        // Let this server finish its background work, which would slow down the next target.
         target.wait_until_idle().await;
     }
     let row = Row {
@@ -144,29 +156,50 @@ async fn load_all(name: &str, times: usize, headline: Headline, targets: &mut [T
     row
 }
 
-async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options) -> Row {
+async fn measure(mut trials: Vec<Trial<'_>>, options: &Options) -> Vec<Row> {
     let timing = Timing {
         warm_up: WARM_UP,
         measured: options.measured,
     };
-    let rounds = if scenario.is_once { 1 } else { options.rounds };
     let began = Instant::now();
-    let mut measured: Vec<Measured> = Vec::new();
-    for round in 0..rounds {
-        let mut order: Vec<&mut Target> = targets.iter_mut().collect();
-        // Alternate the order, because a target shares the machine with the background work that
-        // the previous target has left.
+    for round in 0..options.rounds {
+        for trial in &mut trials {
+            if round == 0 || !trial.scenario.is_once {
+                trial.run_round(round, timing).await;
+            }
+        }
+    }
+    let rows: Vec<Row> = trials.into_iter().map(Trial::into_row).collect();
+    for row in &rows {
+        eprintln!("  {} ({:.0} s)", row.line(), began.elapsed().as_secs_f64());
+    }
+    rows
+}
+
+/// A scenario with its servers, and the rounds that have run so far.
+struct Trial<'a> {
+    scenario: &'a Scenario,
+    targets: &'a mut [Target],
+    measured: Vec<Measured>,
+}
+
+impl Trial<'_> {
+    async fn run_round(&mut self, round: usize, timing: Timing) {
+        let mut order: Vec<&mut Target> = self.targets.iter_mut().collect();
+        // Alternate the order, so that no target always runs first.
         if round % 2 == 1 {
             order.reverse();
         }
         for target in order {
-            if !scenario.runs_on(target.kind) {
+            if !self.scenario.runs_on(target.kind) {
                 continue;
             }
-            let sample = scenario.run(target, timing).await;
-            match measured.iter_mut().find(|one| one.target == target.kind) {
+            let sample = self.scenario.run(target, timing).await;
+            target.wait_until_idle().await;
+            let mut measured = self.measured.iter_mut();
+            match measured.find(|one| one.target == target.kind) {
                 Some(one) => one.rounds.push(sample),
-                None => measured.push(Measured {
+                None => self.measured.push(Measured {
                     target: target.kind,
                     median: Sample::default(),
                     rounds: vec![sample],
@@ -174,17 +207,18 @@ async fn measure(scenario: &Scenario, targets: &mut [Target], options: &Options)
             }
         }
     }
-    for one in &mut measured {
-        one.median = median(&one.rounds);
+
+    fn into_row(mut self) -> Row {
+        for one in &mut self.measured {
+            one.median = median(&one.rounds);
+        }
+        Row {
+            scenario: self.scenario.name.clone(),
+            headline: self.scenario.headline,
+            clients: self.scenario.clients,
+            measured: self.measured,
+        }
     }
-    let row = Row {
-        scenario: scenario.name.clone(),
-        headline: scenario.headline,
-        clients: scenario.clients,
-        measured,
-    };
-    eprintln!("  {} ({:.0} s)", row.line(), began.elapsed().as_secs_f64());
-    row
 }
 
 impl Row {

@@ -116,30 +116,30 @@ pub enum Work {
     },
 }
 
-pub fn suites(options: &Options) -> Vec<Suite> {
+/// The suites, in groups. The suites of a group run side by side, so their times can be compared.
+pub fn suites(options: &Options) -> Vec<Vec<Suite>> {
     let sizes = Sizes::of(options.mode);
     if options.is_cluster {
-        return vec![cluster::suite(sizes), cluster::rejoin(sizes)];
+        return vec![vec![cluster::suite(sizes)], vec![cluster::rejoin(sizes)]];
     }
     if options.is_overload {
-        return vec![ranges::overload(sizes)];
+        return vec![vec![ranges::overload(sizes)]];
     }
     match options.mode {
         Mode::Full | Mode::Quick => vec![
-            basic::points(sizes),
-            basic::large_values(sizes),
-            ranges::small(sizes),
-            basic::watches(sizes),
-            basic::leases(sizes),
-            basic::accounts(sizes),
-            ranges::large(sizes),
-            costs::large_calls(sizes),
-            costs::floods(sizes),
-            costs::old_revisions(sizes),
-            costs::scans(sizes.large),
-            costs::scans(2 * sizes.large),
+            vec![basic::points(sizes)],
+            vec![basic::large_values(sizes)],
+            vec![ranges::small(sizes)],
+            vec![basic::watches(sizes)],
+            vec![basic::leases(sizes)],
+            vec![basic::accounts(sizes)],
+            vec![ranges::large(sizes)],
+            vec![costs::large_calls(sizes)],
+            vec![costs::floods(sizes)],
+            vec![costs::old_revisions(sizes)],
+            vec![costs::scans(sizes.large), costs::scans(2 * sizes.large)],
         ],
-        Mode::Scale => vec![ranges::scale(sizes)],
+        Mode::Scale => vec![vec![ranges::scale(sizes)]],
     }
 }
 

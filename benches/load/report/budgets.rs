@@ -7,6 +7,7 @@
 use serde::Serialize;
 
 use crate::accounts::{P99_CHANGE, RATE_CHANGE};
+use crate::large_calls::IS_LEASE_KEPT;
 use crate::measure::Sample;
 use crate::rounds::Row;
 use crate::target::Kind;
@@ -33,6 +34,11 @@ enum Judge {
     RateOf(Kind, f64),
     /// Maximum p99, relative to another target's.
     P99Of(Kind, f64),
+    /// Maximum CPU time, relative to another target's.
+    CpuOf(Kind, f64),
+    /// The slowest put takes at most twice as long as etcd's or less than 100 ms, and the lease is
+    /// kept.
+    Fair,
     /// Maximum CPU time per operation, in microseconds.
     Cpu(f64),
     /// Maximum median latency, in microseconds. `P99` does the same for the p99.
@@ -42,6 +48,8 @@ enum Judge {
     Memory(f64),
     /// Maximum CPU time, relative to another scenario's.
     CpuOfScenario(&'static str, f64),
+    /// Maximum median latency, relative to another scenario's.
+    MedianOfScenario(&'static str, f64),
     /// Maximum p99, relative to another scenario's.
     P99OfScenario(&'static str, f64),
     /// A bound on one of the sample's `extra` values.
@@ -75,6 +83,16 @@ const BUDGETS: &[Budget] = &[
     Budget { work: "get with auth, 64 clients", scenario: "get-with-auth/64", aim: "0.95 of that without", judge: Judge::AtLeast(RATE_CHANGE, 0.95) },
     Budget { work: "put with auth, 64 clients", scenario: "put-256B-with-auth/64", aim: "0.95 of that without", judge: Judge::AtLeast(RATE_CHANGE, 0.95) },
     Budget { work: "put beside 64 wrong logins, p99", scenario: "put-beside-64-wrong-logins/1", aim: "2 x that alone", judge: Judge::AtMost(P99_CHANGE, 2.0) },
+    Budget { work: "slowest put beside gzip lists", scenario: "slowest-put-beside-4-gzip-lists/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
+    Budget { work: "slowest put beside read transactions", scenario: "slowest-put-beside-4-read-txns/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
+    Budget { work: "slowest put beside JSON bodies", scenario: "slowest-put-beside-4-json-bodies/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
+    Budget { work: "slowest put beside a lease's keys", scenario: "slowest-put-beside-4-lease-keys/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
+    Budget { work: "slowest put beside old revisions", scenario: "slowest-put-beside-4-old-revisions/1", aim: "2 x etcd or 100 ms", judge: Judge::Fair },
+    Budget { work: "get of the first of 1M versions", scenario: "get-first-of-1M-versions/1", aim: "at most 5 ms", judge: Judge::Median(5e3) },
+    Budget { work: "HashKV of 2M keys", scenario: "hashkv-of-2M-compacted", aim: "2.2 x that of 1M", judge: Judge::MedianOfScenario("hashkv-of-1M-compacted", 2.2) },
+    Budget { work: "HashKV of 2M keys, CPU", scenario: "hashkv-of-2M-compacted", aim: "not above etcd's", judge: Judge::CpuOf(Kind::Etcd, 1.0) },
+    Budget { work: "snapshot of 2M keys", scenario: "snapshot-of-2M-compacted", aim: "2.2 x that of 1M", judge: Judge::MedianOfScenario("snapshot-of-1M-compacted", 2.2) },
+    Budget { work: "snapshot of 2M keys, CPU", scenario: "snapshot-of-2M-compacted", aim: "not above etcd's", judge: Judge::CpuOf(Kind::Etcd, 1.0) },
 ];
 
 /// Checks each performance goal whose scenario was measured.
@@ -90,11 +108,18 @@ pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
                 let share = sample.operations_per_s / row.of(other)?.operations_per_s;
                 (format!("{share:.2}"), share >= at_least)
             }
-            Judge::P99Of(other, at_most) => share_of_p99(sample, row.of(other)?, at_most),
-            Judge::P99OfScenario(other, at_most) => share_of_p99(sample, stele(other)?.1, at_most),
-            Judge::CpuOfScenario(other, at_most) => {
-                let share = sample.cpu_us_per_operation / stele(other)?.1.cpu_us_per_operation;
-                (format!("{share:.2}"), share <= at_most)
+            Judge::P99Of(other, at_most) => share(p99, sample, row.of(other)?, at_most),
+            Judge::CpuOf(other, at_most) => share(cpu, sample, row.of(other)?, at_most),
+            Judge::P99OfScenario(other, at_most) => share(p99, sample, stele(other)?.1, at_most),
+            Judge::CpuOfScenario(other, at_most) => share(cpu, sample, stele(other)?.1, at_most),
+            Judge::MedianOfScenario(other, at_most) => {
+                share(|one| one.p50_us as f64, sample, stele(other)?.1, at_most)
+            }
+            Judge::Fair => {
+                let etcd_us = row.of(Kind::Etcd)?.max_us;
+                let is_quick = sample.max_us <= 2 * etcd_us || sample.max_us < 100_000;
+                let is_lease_kept = sample.extra[IS_LEASE_KEPT] == 1.0;
+                (time(sample.max_us as f64), is_quick && is_lease_kept)
             }
             Judge::AtLeast(name, at_least) => {
                 let number = sample.extra[name];
@@ -131,9 +156,23 @@ pub fn verdicts(rows: &[Row]) -> Vec<Verdict> {
     BUDGETS.iter().filter_map(verdict).collect()
 }
 
-fn share_of_p99(sample: &Sample, other: &Sample, at_most: f64) -> (String, bool) {
-    let share = sample.p99_us as f64 / other.p99_us as f64;
+/// One figure of `sample` divided by that of `other`, and whether the result is within the limit.
+fn share(
+    figure: fn(&Sample) -> f64,
+    sample: &Sample,
+    other: &Sample,
+    at_most: f64,
+) -> (String, bool) {
+    let share = figure(sample) / figure(other);
     (format!("{share:.2}"), share <= at_most)
+}
+
+fn p99(sample: &Sample) -> f64 {
+    sample.p99_us as f64
+}
+
+fn cpu(sample: &Sample) -> f64 {
+    sample.cpu_us_per_operation
 }
 
 pub fn text(verdicts: &[Verdict]) -> String {
