@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use tonic::Result;
 
 use super::blocking::spawn_on;
+use super::fields::{field_bytes, put_field_head};
 use super::grpc::Pipe;
-use super::list::{field_bytes, put_field_head};
 use crate::mvcc::Unread;
 
 /// Large values are read in blocks of this size, which take a few milliseconds each.

@@ -10,12 +10,12 @@ use std::mem::take;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::runtime::Handle;
 use tonic::Result;
 
 use super::blocking::run_blocking;
 use super::deferred::Deferred;
+use super::fields::{field_bytes, put_field_head};
 use super::grpc::{self, CallReply, IntoReply, Pipe, Streaming};
 use super::reservation::{LARGE_BYTES, Reservation};
 use crate::mvcc::Unread;
@@ -262,16 +262,6 @@ fn op_bytes(op: &ResponseOp, list_bytes: usize) -> usize {
         Some(OpResponse::ResponseRange(range)) => field_bytes(range.encoded_len() + list_bytes),
         _ => op.encoded_len(),
     }
-}
-
-/// The size of a record in a list. The tag takes one byte, since field numbers are below 16.
-pub(super) fn field_bytes(len: usize) -> usize {
-    1 + prost::length_delimiter_len(len) + len
-}
-
-pub(super) fn put_field_head(buffer: &mut Vec<u8>, field: u32, len: usize) {
-    encode_key(field, WireType::LengthDelimited, buffer);
-    encode_varint(len as u64, buffer);
 }
 
 /// A message that consists mostly of lists.

@@ -24,6 +24,7 @@ mod console;
 mod contenders;
 mod deferred;
 mod election;
+mod fields;
 mod grpc;
 mod guarded_read;
 mod hashing;

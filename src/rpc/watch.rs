@@ -12,9 +12,10 @@ use tonic::{Result, Status};
 
 use super::audit::Auditor;
 use super::caller::{Call, Caller};
+use super::fields::field_bytes;
 use super::grpc::{IntoReply, Pipe, Streaming};
 use super::header::HeaderSource;
-use super::list::{ListResponse, field_bytes, visit_records};
+use super::list::{ListResponse, visit_records};
 use super::watches::{Watches, end_status, reason};
 use crate::metrics;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
