@@ -29,6 +29,8 @@ flags=(-std=c++20 -O2 -fPIC -fno-semantic-interposition -fvisibility=hidden
     -DNDEBUG -DLZ4 -DZSTD -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
     -DROCKSDB_{PLATFORM_POSIX,LIB_IO_POSIX}
     -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+# Leave out the per-thread counters. stele never reads them, and each key comparison updates one.
+flags+=(-DNPERF_CONTEXT -DNIOSTATS_CONTEXT)
 # Enable hardware checksums. On Arm, RocksDB checks at run time whether the CPU has them.
 case $machine in
 x86_64-*) flags+=(-march=x86-64-v2) ;;

@@ -94,7 +94,10 @@ impl Memory {
 /// Options of the database as a whole.
 pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     let settings = &memory.settings;
+    #[cfg(not(test))]
     let mut options = Options::default();
+    #[cfg(test)]
+    let mut options = super::work::counting_options();
     if settings.is_stepped {
         // A simulation opens thousands of tiny stores. Preallocated manifests, threads that
         // open files, and the text log would take a third of its time.

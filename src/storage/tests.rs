@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use tempfile::TempDir;
 
 use super::options::Memory;
@@ -491,6 +490,23 @@ fn errors_name_the_row() {
     );
 }
 
+/// The tests of costs depend on this count.
+#[test]
+fn steps_and_skipped_tombstones_count_as_touched_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
+    let mut batch = Batch::new();
+    for key in 0..20 {
+        batch.put(Column::Meta, &[b'a', key], b"");
+        batch.delete(Column::Meta, &[b'b', key]);
+    }
+    engine.write(batch).unwrap();
+    for prefix in [b"a", b"b"] {
+        let rows = rows_touched(|| drop(engine.scan_prefix(Column::Meta, prefix).unwrap()));
+        assert!((20..=22).contains(&rows), "{rows} rows were touched");
+    }
+}
+
 /// An unpartitioned filter for this many keys would not fit in one shard of the block cache.
 #[test]
 fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
@@ -510,16 +526,13 @@ fn a_lookup_reads_only_a_small_part_of_a_large_filter() {
     }
     engine.flush().unwrap();
     engine.compact_all();
-    set_perf_stats(PerfStatsLevel::EnableCount);
-    let mut seen = PerfContext::default();
-    seen.reset();
-    for key in 0..100 {
-        let absent = (2 * key * (KEYS / 100) + 1).to_be_bytes();
-        assert_eq!(engine.get(Column::Deleted, &absent).unwrap(), None);
-    }
-    let read_bytes = seen.metric(PerfMetric::BlockReadByte);
-    set_perf_stats(PerfStatsLevel::Disable);
-    assert!(read_bytes < 100 * (64 << 10), "{read_bytes}");
+    let bytes = work::bytes_read(|| {
+        for key in 0..100 {
+            let absent = (2 * key * (KEYS / 100) + 1).to_be_bytes();
+            assert_eq!(engine.get(Column::Deleted, &absent).unwrap(), None);
+        }
+    });
+    assert!((1..100 * (64 << 10)).contains(&bytes), "{bytes}");
 }
 
 #[test]

@@ -1,28 +1,46 @@
-//! Counts the rows that code reads, so that tests can check its cost without timing it.
+//! Counts what code reads, so that tests can check its cost without timing it.
+//!
+//! The counts cover all stores that the calling thread has opened.
 
-use rocksdb::perf::{PerfContext, PerfStatsLevel, set_perf_stats};
+use rocksdb::Options;
+use rocksdb::statistics::Ticker;
 
-/// RocksDB's counters of look-ups, seeks, steps and skipped tombstones. They are read by name
-/// because the crate has no constant for some of them.
-const COUNTERS: [&str; 4] = [
-    "get_from_memtable_count",
-    "iter_seek_count",
-    "iter_next_count",
-    "internal_delete_skipped_count",
-];
-
-/// Runs `work` and counts the rows that it touches on this thread. A look-up is counted only if the
-/// column has unflushed rows.
-pub(crate) fn rows_touched(work: impl FnOnce()) -> u64 {
-    set_perf_stats(PerfStatsLevel::EnableCount);
-    let mut context = PerfContext::default();
-    context.reset();
-    work();
-    let report = context.report(false);
-    let count = |name: &&str| {
-        let mut counters = report.split(", ").filter_map(|pair| pair.split_once(" = "));
-        let (_, count) = counters.find(|(found, _)| found == name).expect(name);
-        count.parse::<u64>().expect(name)
+thread_local! {
+    /// Copies of these options share their counters.
+    static COUNTING: Options = {
+        let mut options = Options::default();
+        options.enable_statistics();
+        options
     };
-    COUNTERS.iter().map(count).sum()
+}
+
+/// Default options, with which a database reports to this thread's counters.
+pub(super) fn counting_options() -> Options {
+    COUNTING.with(Options::clone)
+}
+
+/// Runs `work` and counts its look-ups, seeks, steps and skipped rows. An iterator's steps and
+/// skipped rows are counted when it is dropped.
+pub(crate) fn rows_touched(work: impl FnOnce()) -> u64 {
+    let tickers = [
+        Ticker::NumberKeysRead,
+        Ticker::NumberMultigetKeysRead,
+        Ticker::NumberDbSeek,
+        Ticker::NumberDbNext,
+        Ticker::NumberIterSkip,
+    ];
+    growth(&tickers, work)
+}
+
+/// Runs `work` and counts the bytes that it reads from table files.
+pub(super) fn bytes_read(work: impl FnOnce()) -> u64 {
+    let tickers = [Ticker::LastLevelReadBytes, Ticker::NonLastLevelReadBytes];
+    growth(&tickers, work)
+}
+
+fn growth(tickers: &[Ticker], work: impl FnOnce()) -> u64 {
+    let count = |ticker: &Ticker| COUNTING.with(|options| options.get_ticker_count(*ticker));
+    let before: u64 = tickers.iter().map(count).sum();
+    work();
+    tickers.iter().map(count).sum::<u64>() - before
 }
