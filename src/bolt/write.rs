@@ -51,9 +51,10 @@ impl BoltWriter<io::Sink> {
         BoltWriter::new(io::sink(), Layout::default()).expect("a sink cannot fail")
     }
 
-    /// Like [`BoltWriter::put`], but takes the value's length instead of the value.
+    /// Like [`BoltWriter::put`], but takes the value's length instead of the value, and does not
+    /// check the order of the keys.
     pub fn reserve(&mut self, key: &[u8], value_len: usize) -> io::Result<()> {
-        self.put_key(0, key, value_len)
+        self.add_element(0, key, value_len)
     }
 }
 
@@ -86,9 +87,7 @@ impl<F: Write> BoltWriter<F> {
     /// Adds a pair to the current bucket. Fails if the pair is too large for bbolt or the key
     /// is not greater than the previous one.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.put_key(0, key, value.len())?;
-        self.levels[0].data.extend_from_slice(value);
-        Ok(())
+        self.put_flagged(0, key, value)
     }
 
     /// Ends the current bucket and gives it its name. Later pairs go into a new bucket.
@@ -100,28 +99,36 @@ impl<F: Write> BoltWriter<F> {
 
     /// Writes the list of buckets. Returns the file and its actual layout.
     pub fn finish(mut self) -> io::Result<(F, Layout)> {
-        assert!(self.last_key.is_empty(), "the last bucket was not ended");
+        let is_ended = self.levels[0].elements.is_empty();
+        assert!(is_ended, "the last bucket was not ended");
         self.buckets.sort_unstable();
         for (name, root) in std::mem::take(&mut self.buckets) {
             let sequence = 0_u64;
             let value = [root.to_le_bytes(), sequence.to_le_bytes()].concat();
-            self.put_key(IS_BUCKET, &name, value.len())?;
-            self.levels[0].data.extend(value);
+            self.put_flagged(IS_BUCKET, &name, &value)?;
         }
         let root = self.end_tree()?;
         let pages = self.next_page;
         Ok((self.file, Layout { root, pages }))
     }
 
-    /// Adds the element and the key of a pair. The caller appends the bytes of the value.
-    fn put_key(&mut self, flags: u32, key: &[u8], value_len: usize) -> io::Result<()> {
-        if key.len() > MAX_KEY_LEN || value_len > MAX_VALUE_LEN {
-            return Err(io::Error::other("a pair is too large for the format"));
-        }
+    fn put_flagged(&mut self, flags: u32, key: &[u8], value: &[u8]) -> io::Result<()> {
         if key <= self.last_key.as_slice() {
             return Err(io::Error::other("keys are out of order"));
         }
         key.clone_into(&mut self.last_key);
+        self.add_element(flags, key, value.len())?;
+        self.levels[0].data.extend_from_slice(key);
+        self.levels[0].data.extend_from_slice(value);
+        Ok(())
+    }
+
+    /// Makes room for a pair in the open leaf. The caller appends the key and the value.
+    #[inline]
+    fn add_element(&mut self, flags: u32, key: &[u8], value_len: usize) -> io::Result<()> {
+        if key.len() > MAX_KEY_LEN || value_len > MAX_VALUE_LEN {
+            return Err(io::Error::other("a pair is too large for the format"));
+        }
         if !self.levels[0].has_room(key.len() + value_len) {
             self.end_page(0)?;
         }
@@ -159,6 +166,7 @@ impl<F: Write> BoltWriter<F> {
         let offset = branch.data_len as u32;
         let element = [offset, key.len() as u32, id as u32, (id >> 32) as u32];
         branch.push(element, key, 0);
+        branch.data.extend_from_slice(key);
         Ok(())
     }
 
@@ -198,7 +206,7 @@ struct OpenPage {
     elements: Vec<[[u8; 4]; 4]>,
     /// Keys and values.
     data: Vec<u8>,
-    /// The length of `data`, including the values that a dry run leaves out.
+    /// The length of `data`, including the pairs that a dry run leaves out.
     data_len: usize,
     first_key: Vec<u8>,
 }
@@ -220,7 +228,6 @@ impl OpenPage {
             key.clone_into(&mut self.first_key);
         }
         self.elements.push(element.map(u32::to_le_bytes));
-        self.data.extend_from_slice(key);
         self.data_len += key.len() + value_len;
     }
 }

@@ -115,6 +115,12 @@ fn split_stub(stored: &[u8]) -> Option<(StubHead, &[u8])> {
 impl<'a> Fields<'a> {
     /// Parses and validates a record or stub.
     pub(super) fn parse(stored: &'a [u8]) -> Result<Fields<'a>, &'static str> {
+        Fields::parse_inline(stored)
+    }
+
+    /// For scans: once inlined, the fields that the caller ignores cost nothing.
+    #[inline(always)]
+    fn parse_inline(stored: &'a [u8]) -> Result<Fields<'a>, &'static str> {
         let (stub, record) = if is_stub(stored) {
             let (stub, record) = split_stub(stored).ok_or("a stub is too short")?;
             (Some(stub), record)
@@ -183,6 +189,7 @@ impl<'a> Fields<'a> {
         self.version == 1
     }
 
+    #[inline(always)]
     fn check(&self) -> Result<(), &'static str> {
         let is_sound = if self.is_tombstone() {
             self.create_revision == 0
@@ -219,9 +226,21 @@ fn take_int64(rest: &mut &[u8], field: u8) -> Result<i64, &'static str> {
     let Some(after) = rest.strip_prefix(&[field]) else {
         return Ok(0);
     };
-    *rest = after;
-    let value = decode_varint(rest).map_err(|_| "a number is malformed")?;
-    Ok(value as i64)
+    // Most numbers have up to three bytes. Decoding those here saves a call for each field.
+    let bits = |byte: u8, index: u32| i64::from(byte & 0x7f) << (7 * index);
+    let value;
+    (value, *rest) = match *after {
+        [a @ ..0x80, ref after @ ..] => (bits(a, 0), after),
+        [a, b @ ..0x80, ref after @ ..] => (bits(a, 0) | bits(b, 1), after),
+        [a, b, c @ ..0x80, ref after @ ..] => (bits(a, 0) | bits(b, 1) | bits(c, 2), after),
+        _ => long_number(after).ok_or("a number is malformed")?,
+    };
+    Ok(value)
+}
+
+fn long_number(mut bytes: &[u8]) -> Option<(i64, &[u8])> {
+    let value = decode_varint(&mut bytes).ok()?;
+    Some((value as i64, bytes))
 }
 
 /// Like [`Fields::parse`], with an error that names the row.
@@ -267,15 +286,10 @@ pub(super) mod current_row {
         user_key: &[u8],
         value: &'a [u8],
     ) -> Result<(u32, &'a [u8]), StorageError> {
-        let corrupt = |problem| StorageError::corrupt(Column::Current, user_key, problem);
-        let (sub, stored) = value
-            .split_first_chunk::<SUB_LEN>()
-            .ok_or_else(|| corrupt("the row is too short"))?;
+        let (sub, stored) = split(user_key, value)?;
         // A plain list does not parse its records, so this is the list's only check for corruption.
-        if key_of(stored) != Some(user_key) {
-            return Err(corrupt("the record is of another key"));
-        }
-        Ok((u32::from_be_bytes(*sub), stored))
+        check_key(user_key, key_of(stored))?;
+        Ok((sub, stored))
     }
 
     /// Like [`parse`], but checks the whole record and returns the revision of its put.
@@ -283,9 +297,31 @@ pub(super) mod current_row {
         user_key: &[u8],
         value: &'a [u8],
     ) -> Result<(Revision, &'a [u8]), StorageError> {
-        let (sub, stored) = parse(user_key, value)?;
-        let main = parse_in(Column::Current, user_key, stored)?.mod_revision;
-        Ok((Revision::new(main, sub), stored))
+        let (sub, stored) = split(user_key, value)?;
+        let fields = Fields::parse_inline(stored).map_err(|problem| corrupt(user_key, problem))?;
+        check_key(user_key, Some(fields.key))?;
+        Ok((Revision::new(fields.mod_revision, sub), stored))
+    }
+
+    #[inline(always)]
+    fn split<'a>(user_key: &[u8], value: &'a [u8]) -> Result<(u32, &'a [u8]), StorageError> {
+        match value.split_first_chunk::<SUB_LEN>() {
+            Some((sub, stored)) => Ok((u32::from_be_bytes(*sub), stored)),
+            None => Err(corrupt(user_key, "the row is too short")),
+        }
+    }
+
+    #[inline(always)]
+    fn check_key(user_key: &[u8], record_key: Option<&[u8]>) -> Result<(), StorageError> {
+        if record_key != Some(user_key) {
+            return Err(corrupt(user_key, "the record is of another key"));
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn corrupt(user_key: &[u8], problem: &'static str) -> StorageError {
+        StorageError::corrupt(Column::Current, user_key, problem)
     }
 
     /// The store's revision, from the row under the empty key.
@@ -380,6 +416,19 @@ mod tests {
             let _ = Fields::parse(&record[..at]);
             record[at] = byte;
             let _ = Fields::parse(&record);
+        }
+    }
+
+    #[test]
+    fn numbers_of_every_length_are_decoded() {
+        for number in (0..64).flat_map(|bits| [1_u64 << bits, (1 << bits) - 1]) {
+            let mut field = vec![LEASE_FIELD];
+            prost::encoding::encode_varint(number, &mut field);
+            assert!(take_int64(&mut &field[..field.len() - 1], LEASE_FIELD).is_err());
+            field.push(7);
+            let mut rest = &field[..];
+            assert_eq!(take_int64(&mut rest, LEASE_FIELD), Ok(number as i64));
+            assert_eq!(rest, [7]);
         }
     }
 
