@@ -313,6 +313,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::proto::etcdserverpb::request_op::Request;
+    use crate::rpc::list::Split as _;
     use crate::rpc::tests::{Fixture, filled_range, filled_store};
 
     /// Also covers the size limit of a response (LIM-4).
@@ -340,6 +342,25 @@ mod tests {
         let after_one_record = "grpc: trying to send message larger than max (1017 vs. 2147483647)";
         assert_eq!(refusal.message(), after_one_record);
         assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_long_transaction_holds_no_large_values() {
+        let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(3000, 2000));
+        let reader = KvReader {
+            store,
+            ..fixture.services.api.kv.reader.clone()
+        };
+        for (limit, held) in [(1000, 1000), (3000, 0)] {
+            let request = Some(Request::RequestRange(filled_range(limit)));
+            let txn = TxnRequest {
+                success: vec![RequestOp { request }],
+                ..TxnRequest::default()
+            };
+            let response = reader.long_txn(txn, 0).await.unwrap();
+            assert!(response.bytes > 2000 * limit as usize);
+            assert_eq!(response.message.records(), held);
+        }
     }
 
     #[test]
