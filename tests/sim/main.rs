@@ -154,11 +154,14 @@ fn a_lagging_member_denies_no_allowed_transaction() {
     }
 }
 
-/// In this seed, the leader of two members removes itself. Its request to campaign overtakes the
-/// append that reports the removal as committed.
+/// In these seeds, the leader of two members removes itself. In the first, its request to campaign
+/// overtakes the append that reports the removal as committed. In the others, that append arrives
+/// before earlier ones and is rejected.
 #[test]
 fn the_last_member_leads_after_the_leader_has_removed_itself() {
-    assert_eq!(run_seed(7311, None, false).violation, None);
+    for seed in [7311, 51159, 58322] {
+        assert_eq!(run_seed(seed, None, false).violation, None, "seed {seed}");
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Membership changes, leadership transfers, and stepping down.
 
 use raft::StateRole;
-use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Message, MessageType};
 
 use super::{Cancellable, Replica, StoredLog};
 use crate::machine::Conf;
@@ -13,6 +13,12 @@ pub(super) struct PendingConf {
     pub(super) write: u64,
     /// The new member list. `None` until the machine has applied the change.
     pub(super) decided: Option<Conf>,
+}
+
+/// A removed leader's heartbeat for the only remaining voter. It carries the commit index.
+pub(super) struct Farewell {
+    heartbeat: Message,
+    last_tick: u64,
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
@@ -77,6 +83,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.node.raft.bcast_append();
                 self.node.raft.send_timeout_now(successor);
             }
+            if let [last_voter] = conf.voters[..] {
+                self.begin_farewell(last_voter);
+            }
             // Raft panics if its leader is not a member.
             self.step_down();
         }
@@ -89,6 +98,35 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.node.mut_store().set_conf(now);
             }
             Err(error) => panic!("raft refuses {change:?}, which was applied: {error}"),
+        }
+    }
+
+    /// The last voter can never lead unless it learns that this leader's removal is committed. An
+    /// append may be lost or rejected, and raft does not repeat it after stepping down. So this
+    /// member repeats a heartbeat on every tick, for one election timeout.
+    fn begin_farewell(&mut self, last_voter: u64) {
+        let raft = &self.node.raft;
+        let progress = raft.prs().get(last_voter);
+        let matched = progress.map_or(0, |progress| progress.matched);
+        let heartbeat = Message {
+            msg_type: MessageType::MsgHeartbeat,
+            from: self.id,
+            to: last_voter,
+            term: raft.term,
+            commit: matched.min(raft.raft_log.committed),
+            ..Message::default()
+        };
+        self.farewell = Some(Farewell {
+            heartbeat,
+            last_tick: self.tick + self.election_ticks,
+        });
+    }
+
+    pub(super) fn repeat_farewell(&mut self) {
+        if let Some(farewell) = &self.farewell
+            && self.tick <= farewell.last_tick
+        {
+            self.urgent.push(farewell.heartbeat.clone());
         }
     }
 

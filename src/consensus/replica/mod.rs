@@ -25,6 +25,7 @@
 //!   by itself would forward the proposal to the next leader instead.
 //! - A failed candidate retries within one election timeout. The delay depends on its rank among
 //!   the voters' ids.
+//! - A removed leader that leaves only one voter repeats its commit index for an election timeout.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
 //!   the same term again after a crash, and replace entries that the learners already have.
@@ -52,8 +53,8 @@ use crate::machine::Conf;
 use crate::machine::members::FIRST_APPLIED;
 pub(super) use log_view::LogView;
 pub use log_view::{Recovered, StoredLog};
-use members::PendingConf;
 pub use members::conf_state;
+use members::{Farewell, PendingConf};
 pub use output::{ApplyWork, ReadyOutput, Role};
 use reads::ReadRounds;
 use transfers::Transfers;
@@ -139,6 +140,7 @@ pub struct Replica<L: StoredLog, W, R> {
     /// The tick of each peer's last message.
     heard: FxHashMap<u64, u64>,
     pending_confs: VecDeque<PendingConf>,
+    farewell: Option<Farewell>,
     /// The index of the last entry that was passed on for the machine to apply.
     last_sent_to_apply: u64,
     /// Messages to send now, even if this member is no longer the leader.
@@ -197,6 +199,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             held_bytes: 0,
             heard: FxHashMap::default(),
             pending_confs: VecDeque::new(),
+            farewell: None,
             last_sent_to_apply: config.applied,
             urgent: Vec::new(),
             unwritten_hard_state: None,
@@ -283,6 +286,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.answer_last_heartbeat();
         }
         self.step_down_if_stalled();
+        self.repeat_farewell();
         self.note_transfers();
         is_read_slow
     }

@@ -620,8 +620,25 @@ fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
     remove_the_leader_of_two([1, 0]);
 }
 
-/// The leader's last two messages arrive in the given order.
-fn remove_the_leader_of_two(order: [usize; 2]) {
+#[test]
+fn a_removed_leader_repeats_its_commit_index_to_the_last_voter() {
+    let (mut group, _lost) = last_messages_of_a_removed_leader();
+    group.cut = vec![1];
+    group.ticks(1, ELECTION_TICKS - 1);
+    assert_eq!(group.at(2).voters(), [1, 2]);
+    group.cut.clear();
+    group.tick(1);
+    assert_eq!(group.at(2).voters(), [2]);
+
+    // A longer repetition would keep delaying the election.
+    let removed = group.at(1);
+    removed.replica.tick(removed.applied);
+    assert_eq!(removed.carry_out(), []);
+    group.elect(2);
+}
+
+/// Removes the leader of two members. Member 2 does not know yet that the removal is committed.
+fn last_messages_of_a_removed_leader() -> (Group, Vec<Message>) {
     let mut group = Group::led(2);
     group.at(1).is_conf_decided = false;
     group.at(1).propose_conf(7, RemoveNode, 1);
@@ -639,6 +656,12 @@ fn remove_the_leader_of_two(order: [usize; 2]) {
     let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
     assert_eq!(kinds, [MsgAppend, MsgTimeoutNow]);
     assert_eq!(last[0].commit, index);
+    (group, last)
+}
+
+/// The leader's last two messages arrive in the given order.
+fn remove_the_leader_of_two(order: [usize; 2]) {
+    let (mut group, last) = last_messages_of_a_removed_leader();
     group.cut = vec![1];
     for position in order {
         group.at(2).replica.step(last[position].clone());
