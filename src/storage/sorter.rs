@@ -1,26 +1,28 @@
 //! Sorts any number of rows by revision in bounded memory.
 //!
-//! Whenever the buffer is full, it is appended as a sorted run to one unnamed temporary file.
-//! Reading merges the runs. A run stores the fixed-size heads of all its rows first and then their
-//! values, so a reader that needs only the heads skips most of the file.
+//! Whenever the buffer is full, a thread appends it as a sorted run to one unnamed temporary file.
+//! Meanwhile the caller fills a second buffer. Reading merges the runs.
 //!
 //! Backups use the sorter, and must work even if the volume is nearly full or read-only. Without a
 //! temporary file, the sorter keeps only the lowest revisions that fit in memory. Once those rows
 //! have been read, the caller supplies all rows again for the next pass. That takes one pass per
 //! full buffer, but no disk space.
 
+mod run;
+
 use super::StorageError;
 use super::disk::{SPARE_BYTES, free_bytes};
-use bytes::Buf as _;
-use std::borrow::Cow;
+use parking_lot::Mutex;
+use run::{RunBuffer, Section};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 
 /// The size of a run: small enough to be sorted in the processor's cache.
 const RUN_BYTES: usize = if cfg!(test) { 200 } else { 8 << 20 };
@@ -31,9 +33,6 @@ const PASS_BYTES: usize = 4 * RUN_BYTES;
 /// A merge divides [`RUN_BYTES`] among its read buffers, and clamps each buffer to these limits.
 const MIN_IO_BYTES: usize = if cfg!(test) { 30 } else { 2 << 10 };
 const MAX_IO_BYTES: usize = 128 << 10;
-
-/// The encoded size of a head: main (8 bytes), sub (4), summary (8) and value length (4).
-const HEAD_LEN: usize = 24;
 
 /// The part of a row that can be read without its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,13 +50,17 @@ impl RowHead {
     }
 }
 
+/// Where the heads and the values of a run are in the file.
+type RunPlace = [Range<u64>; 2];
+
 /// Collects rows in any order. No revision may occur twice.
 pub(crate) struct Sorter {
     /// Rows below this revision are ignored, because an earlier pass returned them.
     from: u128,
-    /// The buffer: each row's head and its place in `values`.
-    rows: Vec<(RowHead, Range<u32>)>,
-    values: Vec<u8>,
+    filling: RunBuffer,
+    /// The rows of the run that is being written. They stay here if the write fails.
+    outgoing: Arc<Mutex<RunBuffer>>,
+    writing: Option<JoinHandle<io::Result<RunPlace>>>,
     can_spill: bool,
     sorted: Sorted,
 }
@@ -65,9 +68,8 @@ pub(crate) struct Sorter {
 /// Sorted rows, which can be read any number of times.
 pub(crate) struct Sorted {
     dir: PathBuf,
-    file: Option<File>,
-    /// Where the heads and the values of each run are in the file.
-    runs: Vec<[Range<u64>; 2]>,
+    file: Option<Arc<File>>,
+    runs: Vec<RunPlace>,
     /// The heads and the values of the last run, which stays in memory.
     last_run: [Vec<u8>; 2],
     /// Rows at or above this revision did not fit and need another pass.
@@ -78,8 +80,9 @@ impl Sorter {
     pub(super) fn new(dir: &Path) -> Sorter {
         Sorter {
             from: 0,
-            rows: Vec::new(),
-            values: Vec::new(),
+            filling: RunBuffer::default(),
+            outgoing: Arc::default(),
+            writing: None,
             can_spill: true,
             sorted: Sorted {
                 dir: dir.to_path_buf(),
@@ -96,99 +99,76 @@ impl Sorter {
         if order < self.from || self.sorted.until.is_some_and(|until| order >= until) {
             return;
         }
-        self.values.extend_from_slice(value);
-        let end = u32::try_from(self.values.len()).expect("a row is smaller than 2 GiB");
-        self.rows.push((head, end - value.len() as u32..end));
-        let bytes = self.values.len() + size_of_val(self.rows.as_slice());
+        self.filling.push(head, value);
         if !self.can_spill {
-            // Each pass must keep at least one row to make progress.
-            if bytes >= PASS_BYTES && self.rows.len() > 1 {
-                self.drop_highest();
+            if self.filling.byte_size() >= PASS_BYTES {
+                self.sorted.until = self.filling.drop_highest().or(self.sorted.until);
             }
-        } else if bytes >= RUN_BYTES
+        } else if self.filling.byte_size() >= RUN_BYTES
             && let Err(error) = self.spill()
         {
-            self.can_spill = false;
-            if self.from == 0 {
-                let dir = self.sorted.dir.display();
-                tracing::info!(%error, %dir, "no temporary file; sorting in several slower passes");
-            }
+            self.stop_spilling(&error);
         }
     }
 
     pub(crate) fn finish(mut self) -> Sorted {
-        self.sort();
-        let mut heads = Vec::with_capacity(self.rows.len() * HEAD_LEN);
-        let mut values = Vec::with_capacity(self.values.len());
-        self.write_heads(&mut heads)
-            .and_then(|()| self.write_values(&mut values))
-            .expect("writing to a vector cannot fail");
+        if let Err(error) = self.wait_for_run() {
+            self.stop_spilling(&error);
+        }
         Sorted {
-            last_run: [heads, values],
+            last_run: self.filling.into_run(),
             ..self.sorted
         }
     }
 
-    fn sort(&mut self) {
-        self.rows.sort_unstable_by_key(|(head, _)| head.order());
-    }
-
-    fn write_heads(&self, out: &mut impl Write) -> io::Result<()> {
-        self.rows.iter().try_for_each(|(head, place)| {
-            out.write_all(&head.main.to_le_bytes())?;
-            out.write_all(&head.sub.to_le_bytes())?;
-            out.write_all(&head.summary.to_le_bytes())?;
-            out.write_all(&(place.end - place.start).to_le_bytes())
-        })
-    }
-
-    fn write_values(&self, out: &mut impl Write) -> io::Result<()> {
-        self.rows.iter().try_for_each(|(_, place)| {
-            out.write_all(&self.values[place.start as usize..place.end as usize])
-        })
-    }
-
-    /// Moves the buffer to the file. After a failure the buffer and the earlier runs
-    /// are intact.
+    /// Starts a thread that moves the buffer to the file. After a failure the earlier runs are
+    /// intact, and all other rows are in one of the two buffers.
     fn spill(&mut self) -> io::Result<()> {
-        if free_bytes(&self.sorted.dir)? < SPARE_BYTES {
+        self.wait_for_run()?;
+        let Sorted { dir, file, .. } = &mut self.sorted;
+        if free_bytes(dir)? < SPARE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if self.sorted.file.is_none() {
-            self.sorted.file = Some(tempfile::tempfile_in(&self.sorted.dir)?);
-        }
-        self.sort();
-        let file = self.sorted.file.as_ref().expect("it was just created");
-        let mut file = BufWriter::with_capacity(MAX_IO_BYTES, file);
-        self.write_heads(&mut file)?;
-        self.write_values(&mut file)?;
-        file.flush()?;
+        let file = match file {
+            Some(file) => Arc::clone(file),
+            None => Arc::clone(file.insert(tempfile::tempfile_in(dir)?.into())),
+        };
         let start = self.sorted.runs.last().map_or(0, |[_, values]| values.end);
-        let middle = start + (self.rows.len() * HEAD_LEN) as u64;
-        let end = middle + self.values.len() as u64;
-        self.sorted.runs.push([start..middle, middle..end]);
-        self.rows.clear();
-        self.values.clear();
+        std::mem::swap(&mut self.filling, &mut self.outgoing.lock());
+        let outgoing = Arc::clone(&self.outgoing);
+        let write = move || move_to_file(&mut outgoing.lock(), &file, start);
+        let thread = thread::Builder::new().name("stele-sort".into());
+        self.writing = Some(thread.spawn(write)?);
         Ok(())
     }
 
-    /// Discards a quarter of the buffered rows, those with the highest revisions. A later pass
-    /// sorts them.
-    fn drop_highest(&mut self) {
-        self.sort();
-        let kept = self.rows.len() * 3 / 4;
-        self.sorted.until = Some(self.rows[kept].0.order());
-        self.rows.truncate(kept);
-        self.rows.sort_unstable_by_key(|(_, place)| place.start);
-        let mut end = 0;
-        for (_, place) in &mut self.rows {
-            let from = place.start as usize..place.end as usize;
-            self.values.copy_within(from, end as usize);
-            *place = end..end + (place.end - place.start);
-            end = place.end;
+    fn wait_for_run(&mut self) -> io::Result<()> {
+        if let Some(writing) = self.writing.take() {
+            let written = writing.join().expect("writing a run does not panic");
+            self.sorted.runs.push(written?);
         }
-        self.values.truncate(end as usize);
+        Ok(())
     }
+
+    fn stop_spilling(&mut self, error: &io::Error) {
+        self.can_spill = false;
+        let unwritten = std::mem::take(&mut *self.outgoing.lock());
+        self.filling.append(&unwritten);
+        if self.from == 0 {
+            let dir = self.sorted.dir.display();
+            tracing::info!(%error, %dir, "no temporary file; sorting in several slower passes");
+        }
+    }
+}
+
+/// Appends the buffer as a run to the file, which ends at `start`. Clears the buffer on success.
+fn move_to_file(buffer: &mut RunBuffer, file: &File, start: u64) -> io::Result<RunPlace> {
+    let mut file = BufWriter::with_capacity(MAX_IO_BYTES, file);
+    let [heads_len, values_len] = buffer.write_run(&mut file)?;
+    file.flush()?;
+    buffer.clear();
+    let middle = start + heads_len;
+    Ok([start..middle, middle..middle + values_len])
 }
 
 impl Sorted {
@@ -219,17 +199,11 @@ impl Sorted {
     ) -> Result<Option<u128>, E> {
         let failed = |error| StorageError::files(&self.dir, &error);
         let io_bytes = (RUN_BYTES / (2 * self.runs.len() + 1)).clamp(MIN_IO_BYTES, MAX_IO_BYTES);
-        let in_file = |rest| Section {
-            file: self.file.as_ref(),
-            rest,
-            io_bytes,
-            ..Section::default()
-        };
-        let in_memory = self.last_run.each_ref().map(|bytes| Section {
-            rest: 0..bytes.len() as u64,
-            buffer: bytes.into(),
-            ..Section::default()
-        });
+        let in_file = |place| Section::in_file(self.file.as_deref(), place, io_bytes);
+        let in_memory = self
+            .last_run
+            .each_ref()
+            .map(|bytes| Section::in_memory(bytes));
         let sections = self.runs.iter().map(|run| run.clone().map(in_file));
         let (mut runs, mut heap) = (Vec::new(), BinaryHeap::new());
         for [mut heads, values] in sections.chain([in_memory]) {
@@ -256,67 +230,22 @@ impl Sorted {
     }
 }
 
-/// Reads the heads or the values of one run, without copying them out of its buffer.
-#[derive(Default)]
-struct Section<'a> {
-    /// `None` if the buffer holds the whole section.
-    file: Option<&'a File>,
-    /// The byte range that has not been consumed yet. In `buffer`, it starts at `position`.
-    rest: Range<u64>,
-    buffer: Cow<'a, [u8]>,
-    position: usize,
-    io_bytes: usize,
-}
-
-impl Section<'_> {
-    /// The next head and the length of its value.
-    #[inline]
-    fn take_head(&mut self) -> io::Result<Option<(RowHead, usize)>> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let mut bytes = self.take(HEAD_LEN)?;
-        let head = RowHead {
-            main: bytes.get_i64_le(),
-            sub: bytes.get_u32_le(),
-            summary: bytes.get_u64_le(),
-        };
-        Ok(Some((head, bytes.get_u32_le() as usize)))
-    }
-
-    #[inline]
-    fn take(&mut self, len: usize) -> io::Result<&[u8]> {
-        if self.position + len > self.buffer.len() {
-            self.fill(len)?;
-        }
-        self.position += len;
-        self.rest.start += len as u64;
-        Ok(&self.buffer[self.position - len..self.position])
-    }
-
-    #[cold]
-    fn fill(&mut self, min_len: usize) -> io::Result<()> {
-        let left = (self.rest.end - self.rest.start) as usize;
-        let file = self.file.filter(|_| min_len <= left);
-        let file = file.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let buffer = self.buffer.to_mut();
-        buffer.resize(self.io_bytes.clamp(min_len, left), 0);
-        buffer.shrink_to(self.io_bytes);
-        self.position = 0;
-        file.read_exact_at(buffer, self.rest.start)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::os::fd::AsRawFd as _;
+
+    fn read_only(file: &File) -> File {
+        File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap()
+    }
 
     proptest! {
         #[test]
         fn rows_are_sorted_whenever_the_disk_fails(
             rows in prop::collection::hash_map((0..300i64, 0..3u32), prop::collection::vec(any::<u8>(), 0..220), 0..30),
             fails_at in 0..40usize,
+            do_writes_fail: bool,
         ) {
             let dir = tempfile::tempdir().unwrap();
             let rows = rows.into_iter().map(|((main, sub), value)| (RowHead { main, sub, summary: !main as u64 }, value));
@@ -324,7 +253,10 @@ mod tests {
             let mut sorter = Sorter::new(dir.path());
             for (index, (head, value)) in rows.iter().enumerate() {
                 if index == fails_at {
-                    std::fs::remove_dir(dir.path()).unwrap();
+                    match &mut sorter.sorted.file {
+                        Some(file) if do_writes_fail => *file = Arc::new(read_only(file)),
+                        _ => std::fs::remove_dir(dir.path()).unwrap(),
+                    }
                 }
                 sorter.push(*head, value);
             }

@@ -493,8 +493,7 @@ fn errors_name_the_row() {
 /// The tests of costs depend on this count.
 #[test]
 fn steps_and_skipped_tombstones_count_as_touched_rows() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = Engine::open(dir.path(), &Settings::default()).unwrap();
+    let engine = TempEngine::new();
     let mut batch = Batch::new();
     for key in 0..20 {
         batch.put(Column::Meta, &[b'a', key], b"");
