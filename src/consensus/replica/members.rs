@@ -15,9 +15,9 @@ pub(super) struct PendingConf {
     pub(super) decided: Option<Conf>,
 }
 
-/// A removed leader's heartbeat for the only remaining voter. It carries the commit index.
+/// A removed leader's heartbeats for the remaining voters. They carry the commit index.
 pub(super) struct Farewell {
-    heartbeat: Message,
+    heartbeats: Vec<Message>,
     last_tick: u64,
 }
 
@@ -83,11 +83,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
                 self.node.raft.bcast_append();
                 self.node.raft.send_timeout_now(successor);
             }
-            if let [last_voter] = conf.voters[..] {
-                self.begin_farewell(last_voter);
-            }
+            // Raft forgets what each voter has matched when it steps down.
+            self.farewell = Some(self.farewell_to(&conf.voters));
             // Raft panics if its leader is not a member.
             self.step_down();
+            self.send_farewell();
         }
         match self.node.apply_conf_change(&change) {
             Ok(now) => {
@@ -101,32 +101,33 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
     }
 
-    /// The last voter can never lead unless it learns that this leader's removal is committed. An
-    /// append may be lost or rejected, and raft does not repeat it after stepping down. So this
-    /// member repeats a heartbeat on every tick, for one election timeout.
-    fn begin_farewell(&mut self, last_voter: u64) {
+    /// Until the voters learn that this leader's removal is committed, they may need its vote to
+    /// elect a leader. An append may be lost or rejected, and raft does not repeat it after
+    /// stepping down. So this member sends a heartbeat on every tick, for one election timeout.
+    fn farewell_to(&self, voters: &[u64]) -> Farewell {
         let raft = &self.node.raft;
-        let progress = raft.prs().get(last_voter);
-        let matched = progress.map_or(0, |progress| progress.matched);
-        let heartbeat = Message {
-            msg_type: MessageType::MsgHeartbeat,
-            from: self.id,
-            to: last_voter,
-            term: raft.term,
-            commit: matched.min(raft.raft_log.committed),
-            ..Message::default()
+        let heartbeat = |&to| {
+            let matched = raft.prs().get(to).map_or(0, |progress| progress.matched);
+            Message {
+                msg_type: MessageType::MsgHeartbeat,
+                from: self.id,
+                to,
+                term: raft.term,
+                commit: matched.min(raft.raft_log.committed),
+                ..Message::default()
+            }
         };
-        self.farewell = Some(Farewell {
-            heartbeat,
+        Farewell {
+            heartbeats: voters.iter().map(heartbeat).collect(),
             last_tick: self.tick + self.election_ticks,
-        });
+        }
     }
 
-    pub(super) fn repeat_farewell(&mut self) {
+    pub(super) fn send_farewell(&mut self) {
         if let Some(farewell) = &self.farewell
             && self.tick <= farewell.last_tick
         {
-            self.urgent.push(farewell.heartbeat.clone());
+            self.urgent.extend_from_slice(&farewell.heartbeats);
         }
     }
 

@@ -25,7 +25,7 @@
 //!   by itself would forward the proposal to the next leader instead.
 //! - A failed candidate retries within one election timeout. The delay depends on its rank among
 //!   the voters' ids.
-//! - A removed leader that leaves only one voter repeats its commit index for an election timeout.
+//! - A removed leader repeats its commit index for an election timeout.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
 //!   the same term again after a crash, and replace entries that the learners already have.
@@ -286,7 +286,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             self.answer_last_heartbeat();
         }
         self.step_down_if_stalled();
-        self.repeat_farewell();
+        self.send_farewell();
         self.note_transfers();
         is_read_slow
     }

@@ -618,11 +618,13 @@ fn the_leader_of_two_that_is_removed_leaves_the_other_able_to_lead() {
 #[test]
 fn a_request_to_campaign_waits_for_the_commit_of_the_leaders_removal() {
     remove_the_leader_of_two([1, 0]);
+    remove_the_leader_of_two([1, 2]);
 }
 
 #[test]
 fn a_removed_leader_repeats_its_commit_index_to_the_last_voter() {
-    let (mut group, _lost) = last_messages_of_a_removed_leader();
+    let mut group = Group::led(2);
+    let _lost = remove_the_leader(&mut group);
     group.cut = vec![1];
     group.ticks(1, ELECTION_TICKS - 1);
     assert_eq!(group.at(2).voters(), [1, 2]);
@@ -637,9 +639,20 @@ fn a_removed_leader_repeats_its_commit_index_to_the_last_voter() {
     group.elect(2);
 }
 
-/// Removes the leader of two members. Member 2 does not know yet that the removal is committed.
-fn last_messages_of_a_removed_leader() -> (Group, Vec<Message>) {
-    let mut group = Group::led(2);
+/// Member 4 is down. Members 2 and 3 are a quorum only once the removal has reached one of them.
+#[test]
+fn a_removed_leader_repeats_its_commit_index_to_every_voter() {
+    let mut group = Group::led(4);
+    let _lost = remove_the_leader(&mut group);
+    group.cut = vec![4];
+    group.tick(1);
+    group.cut = vec![1, 4];
+    group.elect(2);
+}
+
+/// Removes member 1 and returns its last messages. The other members do not know yet that the
+/// removal is committed.
+fn remove_the_leader(group: &mut Group) -> Vec<Message> {
     group.at(1).is_conf_decided = false;
     group.at(1).propose_conf(7, RemoveNode, 1);
     group.collect();
@@ -650,18 +663,16 @@ fn last_messages_of_a_removed_leader() -> (Group, Vec<Message>) {
     }
     // All messages with the new commit index are lost.
     group.messages.clear();
-    let index = group.at(1).applied;
     group.at(1).decide(true);
-    let last = group.at(1).carry_out();
-    let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
-    assert_eq!(kinds, [MsgAppend, MsgTimeoutNow]);
-    assert_eq!(last[0].commit, index);
-    (group, last)
+    group.at(1).carry_out()
 }
 
-/// The leader's last two messages arrive in the given order.
+/// Two of the leader's last messages arrive, in the given order.
 fn remove_the_leader_of_two(order: [usize; 2]) {
-    let (mut group, last) = last_messages_of_a_removed_leader();
+    let mut group = Group::led(2);
+    let last = remove_the_leader(&mut group);
+    let kinds: Vec<_> = last.iter().map(Message::get_msg_type).collect();
+    assert_eq!(kinds, [MsgAppend, MsgTimeoutNow, MsgHeartbeat]);
     group.cut = vec![1];
     for position in order {
         group.at(2).replica.step(last[position].clone());
