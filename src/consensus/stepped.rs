@@ -89,8 +89,9 @@ impl Stepped {
     }
 
     /// Tells the drive loop that the store is durable up to this index.
-    pub fn flushed(&self, index: u64) {
-        self.send(DriveEvent::Flushed(index));
+    pub fn flushed(&self, applied: u64) {
+        let (pending, _) = tokio::sync::oneshot::channel();
+        self.send(DriveEvent::Flushed { applied, pending });
     }
 
     /// Locks the machine. Drop the returned guard before the next step.

@@ -41,7 +41,11 @@ pub(in crate::consensus) enum DriveEvent {
     /// A received snapshot has durably replaced the store.
     SnapshotInstalled,
     /// The store is durable up to this index, so the log may be trimmed.
-    Flushed(u64),
+    Flushed {
+        applied: u64,
+        /// Dropped once the log has been trimmed.
+        pending: oneshot::Sender<()>,
+    },
     TransferLeadership(u64),
     AskProgress {
         member_id: u64,

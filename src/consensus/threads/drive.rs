@@ -192,10 +192,11 @@ impl Drive {
                 let write = self.snapshot_write.take();
                 self.queue_write(write.expect("each snapshot comes with a write"));
             }
-            DriveEvent::Flushed(applied) => {
+            DriveEvent::Flushed { applied, pending } => {
                 if let Some((index, _)) = replica.trim(applied) {
                     self.parts.log_writer.log.trim(index);
                 }
+                drop(pending);
             }
             DriveEvent::TransferLeadership(to) => {
                 // No reply is needed, because the caller watches for the new leader.

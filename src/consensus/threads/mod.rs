@@ -120,12 +120,13 @@ impl Threads {
             log: self.log.clone(),
             requests: flushes,
             drive: self.drive_inbox.clone(),
-            shared: shared.clone(),
         };
+        let state = shared.clone();
+        let trim = move || trimmer.run(&state);
         let write_log = move || log_writer.run(&writes, &drive_inbox);
         let runtime = tokio::runtime::Handle::try_current().ok();
         self.apply = Some(spawn("stele-apply", &shared, || apply_loop.run(runtime))?);
-        self.trim = Some(spawn("stele-trim", &shared, || trimmer.run())?);
+        self.trim = Some(spawn("stele-trim", &shared, trim)?);
         self.log_writer = Some(spawn("stele-log", &shared, write_log)?);
         self.drive = Some(spawn("stele-drive", &shared, || drive.run())?);
         Ok(self)

@@ -2,8 +2,9 @@
 //!
 //! It flushes the store when the apply thread asks. Entries that were applied before the flush
 //! began are then durable without the log (invariant 9 in ARCHITECTURE.md). The drive loop, which
-//! runs raft, trims these entries unless a peer needs them. This thread deletes their segments the
-//! next time it wakes.
+//! runs raft, trims these entries unless a peer needs them. This thread deletes their segments at
+//! once. Each deletion can delay a sync of the log by milliseconds. If the deletions came some time
+//! after a burst of writes, they would delay the next client.
 //!
 //! A flush writes some tens of megabytes. It blocks neither the apply thread nor log writes.
 
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
+use tokio::sync::oneshot;
 
 use crate::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
 use crate::consensus::queues::inbox::DriveEvent;
@@ -44,7 +46,6 @@ pub(super) struct Trimmer {
     pub(super) log: Arc<Wal>,
     pub(super) requests: Receiver<u64>,
     pub(super) drive: Sender<DriveEvent>,
-    pub(super) shared: Arc<SharedState>,
 }
 
 /// Detects a pause in writing.
@@ -74,21 +75,20 @@ impl IdleChecks {
 
 impl Trimmer {
     /// Runs until the apply thread ends or something fails.
-    pub(super) fn run(self) {
+    pub(super) fn run(self, shared: &SharedState) {
         if let Err(failure) = self.serve() {
-            self.shared.lifecycle.fail(failure);
+            shared.lifecycle.fail(failure);
         }
     }
 
     fn serve(&self) -> Result<(), TrimFailure> {
         let mut checks = IdleChecks::default();
         loop {
-            let request = self.requests.recv_until(Instant::now() + IDLE_CHECK);
             if !self.engine.is_log_held() {
                 self.log.purge()?;
             }
-            match request {
-                Ok(applied) => self.flush(applied)?,
+            match self.requests.recv_until(Instant::now() + IDLE_CHECK) {
+                Ok(applied) => self.flush_and_trim(applied)?,
                 Err(RecvTimeoutError::Timeout) => {
                     self.flush_if_useful(&mut checks)?;
                     self.engine.merge_if_listed()?;
@@ -112,12 +112,15 @@ impl Trimmer {
         Ok(())
     }
 
-    fn flush(&self, applied: u64) -> Result<(), TrimFailure> {
+    fn flush_and_trim(&self, applied: u64) -> Result<(), TrimFailure> {
         self.engine.flush()?;
         tracing::debug!(index = applied, "flushed the store");
+        let (pending, trimmed) = oneshot::channel();
         // Sending fails if the drive loop has ended. The log is then trimmed at shutdown or at the
         // next startup.
-        let _ = self.drive.send(DriveEvent::Flushed(applied));
+        let _ = self.drive.send(DriveEvent::Flushed { applied, pending });
+        // The drive loop sends no value. It drops `pending`, which ends this wait with an error.
+        let _ = trimmed.blocking_recv();
         Ok(())
     }
 }
@@ -125,6 +128,47 @@ impl Trimmer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::queues::channel::bounded;
+    use crate::consensus::tests::fixture::open_engine;
+    use crate::wal::tests::{OWNER, state};
+    use crate::wal::{Entry, WalSettings};
+
+    #[test]
+    fn trimmed_segments_are_deleted_before_the_next_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = WalSettings {
+            segment_bytes: 1024,
+            ..WalSettings::on_disk(&dir.path().join("wal"))
+        };
+        let log = Arc::new(Wal::create(&settings, OWNER, (0, 0), &state(1, 1, 0), &[]).unwrap());
+        for index in 1..=3 {
+            let entry = Entry {
+                index,
+                term: 1,
+                data: vec![1; 1024].into(),
+                ..Entry::default()
+            };
+            log.write(None, &[entry], None).unwrap();
+        }
+        let ((flusher, requests), (drive, events)) = (bounded(2), bounded(1));
+        let trimmer = Trimmer {
+            engine: open_engine(dir.path()),
+            log: log.clone(),
+            requests,
+            drive,
+        };
+        assert!(flusher.send(3).is_ok() && flusher.send(3).is_ok());
+        drop(flusher);
+        let serving = std::thread::spawn(move || trimmer.serve());
+        let mut segments = Vec::new();
+        while let Ok(DriveEvent::Flushed { applied, pending }) = events.recv() {
+            segments.push(settings.dir.list().unwrap().len());
+            log.trim(applied);
+            drop(pending);
+        }
+        assert_eq!(segments, [3, 1]);
+        serving.join().unwrap().unwrap();
+    }
 
     #[test]
     fn the_less_is_unflushed_the_longer_a_pause_must_be() {
