@@ -10,8 +10,12 @@ use crate::measure::{Running, Sample, Timing};
 use crate::points::{Point, VALUE_BYTES, clients};
 use crate::target::Target;
 
+/// stele deletes the compacted files up to two seconds after the call, and the deletion delays
+/// syncs. A shorter interval would include that delay in some runs only.
+const MIN_MEASURED: Duration = Duration::from_secs(3);
+
 /// Compacts the oldest changes; `versions` is their number. Measures puts until the physical
-/// compaction has finished and the usual measuring interval has passed.
+/// compaction has finished and the measuring interval has passed.
 pub async fn run(target: &Target, versions: usize, writers: usize, timing: Timing) -> Sample {
     // An empty store is at revision 1, and each transaction that loaded the data added one
     // revision.
@@ -31,7 +35,7 @@ pub async fn run(target: &Target, versions: usize, writers: usize, timing: Timin
     let answer = target.wire().compact(request).await;
     assert!(answer.header.is_some(), "a compaction is answered");
     let call = began.elapsed();
-    sleep(timing.measured.saturating_sub(call)).await;
+    sleep(timing.measured.max(MIN_MEASURED).saturating_sub(call)).await;
     let ended = interval.end();
     ended
         .sample(&running.finish().await)
