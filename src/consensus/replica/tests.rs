@@ -663,8 +663,11 @@ fn remove_the_leader(group: &mut Group) -> Vec<Message> {
     }
     // All messages with the new commit index are lost.
     group.messages.clear();
+    let index = group.at(1).applied;
     group.at(1).decide(true);
-    group.at(1).carry_out()
+    let last = group.at(1).carry_out();
+    assert_eq!(last[0].commit, index);
+    last
 }
 
 /// Two of the leader's last messages arrive, in the given order.
