@@ -7,7 +7,7 @@
 //! requests the members are compared ([`crate::support::agreement`]), and the next member becomes
 //! the leader.
 //!
-//! Watches and restarts are left out, and so are txns for which [`may_remake_key`] is true.
+//! Watches and restarts are left out, and so are the requests for which [`is_safe`] is false.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -160,9 +160,12 @@ impl Clients {
     }
 }
 
+/// Whether the members can still be compared after this request.
 fn is_safe(request: &Request) -> bool {
     match request {
         Request::Txn(txn) => !may_remake_key(txn),
+        // etcd would cache a hash for revision 0, and return it instead of the latest (MNT-23).
+        Request::Compact(compaction) => compaction.revision != 0,
         Request::Malformed { meaning, .. } => is_safe(meaning),
         _ => true,
     }

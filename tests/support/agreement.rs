@@ -108,7 +108,8 @@ async fn view(client: &Client) -> Result<View> {
     // `MemberList` for this, because an alarm can make a range request fail.
     let list = MemberListRequest { linearizable: true };
     let members = client.insist(list).await?.members;
-    // Ask for revision 0 (the latest), so that etcd does not return a cached hash (MNT-23).
+    // Ask for revision 0 (the latest), so that etcd does not return a cached hash (MNT-23). This
+    // works only if no client has compacted to revision 0.
     let hash = client.insist(HashKvRequest { revision: 0 }).await?;
     let leases = client.insist(LeaseLeasesRequest {}).await?.leases;
     let alarms = client.insist(AlarmRequest::default()).await?.alarms;
