@@ -61,6 +61,9 @@ pub enum Headline {
     /// Operations per second. For a single operation, this is 1 divided by its duration.
     Rate,
     P99,
+    /// The slowest operation. A stall delays only one of a single client's operations, so the p99
+    /// can miss it.
+    Slowest,
     Memory,
     /// There is no main result, because the step only prepares data for later steps.
     None,
@@ -181,9 +184,13 @@ impl Step {
         self
     }
 
-    fn by_p99(mut self) -> Step {
+    fn by_p99(self) -> Step {
+        self.by(Headline::P99)
+    }
+
+    fn by(mut self, headline: Headline) -> Step {
         if let Step::Measure(scenario) = &mut self {
-            scenario.headline = Headline::P99;
+            scenario.headline = headline;
         }
         self
     }

@@ -81,6 +81,7 @@ fn bar(row: &Row) -> Option<Bar> {
         Headline::None => return None,
         Headline::Rate => (stele.operations_per_s / etcd.operations_per_s, ""),
         Headline::P99 => (etcd.p99_us as f64 / stele.p99_us as f64, "p99 of "),
+        Headline::Slowest => (etcd.max_us as f64 / stele.max_us as f64, ""),
         Headline::Memory => (
             etcd.peak_rss_bytes as f64 / stele.peak_rss_bytes as f64,
             "memory, ",
@@ -213,7 +214,7 @@ fn legend() -> Group {
         .add(label(
             48.0,
             y,
-            "operations a second (p99, memory: how many times less)",
+            "operations a second (latency, memory: how many times less)",
             INK,
         ))
         .add(dot(440.0, y - 4.0))

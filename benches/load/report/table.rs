@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use crate::measure::Sample;
 use crate::rounds::Row;
+use crate::scenarios::Headline;
 use crate::target::Kind;
 
 const HEAD: [&str; 14] = [
@@ -67,14 +68,21 @@ fn line(name: &str, row: &Row, kind: Kind, sample: &Sample) -> [String; HEAD.len
 }
 
 /// Formats the scenario's extra values. In stele's row, adds the ratios to an earlier build of
-/// stele, if one was measured.
+/// stele, if one was measured: the rate, the CPU time, and the scenario's main result.
 fn also(row: &Row, kind: Kind, sample: &Sample) -> String {
     let named = |(name, value): (&&str, &f64)| format!("{name} {}", number(*value));
     let mut named: Vec<String> = sample.extra.iter().map(named).collect();
     if let Some(former) = row.of(Kind::Former).filter(|_| kind == Kind::Stele) {
-        let rate = ratio(sample.operations_per_s / former.operations_per_s);
-        let cpu = ratio(sample.cpu_us_per_operation / former.cpu_us_per_operation);
+        let of_former = |figure: fn(&Sample) -> f64| ratio(figure(sample) / figure(former));
+        let rate = of_former(|it| it.operations_per_s);
+        let cpu = of_former(|it| it.cpu_us_per_operation);
         named.push(format!("of former: rate {rate}, CPU {cpu}"));
+        named.extend(match row.headline {
+            Headline::Rate | Headline::None => None,
+            Headline::P99 => Some(format!("p99 {}", of_former(|it| it.p99_us as f64))),
+            Headline::Slowest => Some(format!("slowest {}", of_former(|it| it.max_us as f64))),
+            Headline::Memory => Some(format!("RSS {}", of_former(|it| it.peak_rss_bytes as f64))),
+        });
     }
     named.join(", ")
 }

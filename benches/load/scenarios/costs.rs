@@ -1,7 +1,7 @@
 //! Scenarios at sizes that unit tests do not reach: long histories, scans of the whole store, and
 //! large calls that compete with another client's puts.
 
-use super::{Step, Suite, Work, load, scenario};
+use super::{Headline, Step, Suite, Work, load, scenario};
 use crate::floods::FLOODS;
 use crate::history::Scan;
 use crate::keys::short;
@@ -12,7 +12,7 @@ use crate::sizes::Sizes;
 fn put_beside(name: &str, call: LargeCall) -> Step {
     let name = format!("slowest-put-beside-{CALLERS}-{name}/1");
     scenario(name, Work::BesideLargeCalls(call), 1)
-        .by_p99()
+        .by(Headline::Slowest)
         .once()
 }
 
