@@ -18,6 +18,7 @@ use super::stepped::{MemberParts, Stepped, open_log};
 use super::*;
 use crate::machine::members::Start;
 use crate::machine::{Command, CommandError, LeaseChange, Machine};
+use crate::mvcc::Store;
 use crate::proto::command::Publish;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::{
@@ -315,7 +316,12 @@ async fn after_a_failure_no_write_is_accepted() {
         let later = member.propose(put("k/after", "v")).await;
         assert_eq!(later.unwrap_err(), ProposeError::Stopped, "{point}");
 
-        let member = open(member.stop()).await;
+        let dir = member.stop();
+        // The store has the acknowledged put even without the log.
+        let (store, _) = Store::open(open_engine(dir.path())).unwrap();
+        assert!(store.revision() >= 2, "{point}");
+        drop(store);
+        let member = open(dir).await;
         // The unacknowledged put may or may not have survived.
         let found = member.values("k/").len();
         assert!(found == 1 || found == 2, "{point}: {found}");

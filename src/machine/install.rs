@@ -127,6 +127,7 @@ mod tests {
             let mut receiver = open_at(&ours, 3);
             let error = receiver.install(&copy, (9, 1)).unwrap_err();
             assert!(error.to_string().contains(row), "{error}");
+            receiver.engine.flush().unwrap();
             drop(receiver);
             assert_eq!(open(&ours).applied(), (3, 1));
         }

@@ -11,6 +11,7 @@ use arc_swap::{ArcSwap, Guard};
 use fail::fail_point;
 use parking_lot::Mutex;
 use rocksdb::WriteOptions;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -119,9 +120,15 @@ impl Engine {
     /// files are on disk. Other threads can keep writing meanwhile.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.check_not_failed()?;
-        self.unflushed_bytes.store(0, Ordering::Relaxed);
+        let generation = self.generation();
+        if self.unflushed_bytes.swap(0, Ordering::Relaxed) > 0 {
+            // A removed member's directory is often deleted before the member has stopped. RocksDB
+            // would notice that too, but would then sleep for a second and delay the exit.
+            let dir = generation.db.path();
+            fs::metadata(dir).map_err(|error| self.fail(StorageError::files(dir, &error)))?;
+        }
         let buffered_bytes = self.sizes.buffered_bytes();
-        self.generation()
+        generation
             .flush()
             .map_err(|error| self.fail(error.into()))?;
         self.sizes.flushed(buffered_bytes);
@@ -231,7 +238,7 @@ impl Engine {
     }
 
     /// Cancels all of RocksDB's compactions and waits for them, so that the process can
-    /// exit. No flush is possible afterwards.
+    /// exit. Unflushed writes are lost, as they are when the engine is dropped.
     pub fn close(&self) {
         self.present().db.cancel_all_background_work(true);
         *self.compacting.lock() = true;

@@ -29,9 +29,9 @@ pub struct Settings {
     /// Values of at least this length are stored once, in `Values`. Smaller ones are copied into
     /// both `Current` and `Log`, because that is cheaper than an extra look-up.
     pub large_value_bytes: usize,
-    /// For repeatable simulations: files change only on an explicit flush or compaction,
-    /// and closing loses unflushed writes like a crash. The memtables must have room for
-    /// all writes between two flushes, or RocksDB flushes them at an unpredictable time.
+    /// For repeatable simulations: files change only on an explicit flush or compaction. The
+    /// memtables must have room for all writes between two flushes, or RocksDB flushes them at an
+    /// unpredictable time.
     pub is_stepped: bool,
 }
 
@@ -98,12 +98,14 @@ pub(super) fn database(memory: &Memory) -> Result<Options, rocksdb::Error> {
     let mut options = Options::default();
     #[cfg(test)]
     let mut options = super::work::counting_options();
+    // Callers flush before they close the engine. RocksDB's own flush while closing cannot report
+    // an error, and sleeps for a second after one.
+    options = options.get_options_from_string("avoid_flush_during_shutdown=true")?;
     if settings.is_stepped {
         // A simulation opens thousands of tiny stores. Preallocated manifests, threads that
         // open files, and the text log would take a third of its time.
-        options = options.get_options_from_string(
-            "avoid_flush_during_shutdown=true;allow_fallocate=false;max_file_opening_threads=1",
-        )?;
+        options =
+            options.get_options_from_string("allow_fallocate=false;max_file_opening_threads=1")?;
         options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
     }
     options.create_if_missing(true);

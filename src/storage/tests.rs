@@ -469,16 +469,41 @@ fn a_closed_engine_stops_compacting() {
 
 #[test]
 fn after_a_failed_write_none_is_accepted() {
-    let engine = TempEngine::new();
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("state");
+    let engine = open(&dir);
     put(&engine, Column::Current, b"key", b"value");
-    // Without its directory the engine cannot create the next file.
-    fs::remove_dir_all(engine.dir.path()).unwrap();
+    // With a file in place of its directory, RocksDB cannot create the next file.
+    fs::remove_dir_all(&dir).unwrap();
+    fs::write(&dir, "").unwrap();
     let failure = engine.flush().unwrap_err();
+    assert!(matches!(failure, StorageError::Engine(_)), "{failure}");
     let mut batch = Batch::new();
     batch.put(Column::Current, b"key", b"lost");
     assert_eq!(engine.write(batch), Err(failure.clone()));
     assert_eq!(engine.flush(), Err(failure));
     assert_eq!(get(&engine, Column::Current, b"key"), b"value");
+}
+
+#[test]
+fn a_flush_into_a_deleted_directory_fails_before_it_reaches_rocksdb() {
+    let engine = TempEngine::new();
+    put(&engine, Column::Current, b"key", b"value");
+    fs::remove_dir_all(engine.dir.path()).unwrap();
+    let failure = engine.flush().unwrap_err();
+    assert!(matches!(failure, StorageError::Files { .. }), "{failure}");
+    assert_eq!(engine.flush(), Err(failure));
+}
+
+#[test]
+fn closing_does_not_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    put(&engine, Column::Current, b"key", b"flushed");
+    engine.flush().unwrap();
+    put(&engine, Column::Current, b"key", b"unflushed");
+    drop(engine);
+    assert_eq!(get(&open(dir.path()), Column::Current, b"key"), b"flushed");
 }
 
 #[test]

@@ -147,18 +147,19 @@ impl Threads {
         let applied = join(self.apply.take());
         join(self.trim.take());
         join(self.log_writer.take());
-        if let Some(applied) = applied
-            && !self.shared.lifecycle.has_failed()
-            && let Err(failure) = self.flush(applied)
-        {
-            // Nothing is lost: the next startup applies the entries from the log again.
+        if let Err(failure) = self.flush(applied) {
+            // The next startup applies the entries from the log again.
             tracing::warn!(%failure, "the store was not flushed at the end");
         }
     }
 
-    /// Flushes the store, so that the next startup has no entries to apply again.
-    fn flush(&self, applied: u64) -> Result<(), Box<dyn std::error::Error>> {
+    /// Flushes the store, so that the next startup has no entries to apply again. Does so even
+    /// after a failure: if the log's disk is broken, the store has the only copy of recent writes.
+    fn flush(&self, applied: Option<u64>) -> Result<(), Box<dyn std::error::Error>> {
         self.engine.flush()?;
+        let Some(applied) = applied.filter(|_| !self.shared.lifecycle.has_failed()) else {
+            return Ok(());
+        };
         // Keep the log if there are peers, because they may need its last entries.
         if self.shared.membership.is_alone() {
             self.log.trim(applied);

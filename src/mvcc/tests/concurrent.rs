@@ -265,6 +265,7 @@ fn readers_see_one_state_or_the_other_while_one_is_installed() {
     check_ring(&view.range(&ring(0)).unwrap(), usize::MAX, 2);
     assert_eq!(view.revision(), 2);
     drop(view);
+    target.engine.flush().unwrap();
     drop((target.engine, target.store, target.writer));
     let engine = Engine::open(&target.dir.path().join("state"), &Settings::default()).unwrap();
     let (store, _writer) = Store::open(Arc::new(engine)).unwrap();

@@ -64,8 +64,9 @@ impl Fixture {
         }
     }
 
-    /// Closes everything and opens it again.
+    /// Flushes, closes everything and opens it again, as in a clean restart.
     fn reopen(self) -> Fixture {
+        self.engine.flush().unwrap();
         drop((self.engine, self.store, self.writer));
         Fixture::open(self.dir, self.large_value_bytes)
     }
