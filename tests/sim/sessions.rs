@@ -95,6 +95,8 @@ impl Session {
                 oracle.counts.logins += 1;
                 return None;
             }
+            // Like etcd's client, go on without a token while auth is disabled.
+            Answer::NoLogin => self.needs_login = false,
             Answer::UnknownToken => {
                 self.needs_login = true;
                 let token = self.token.take();
