@@ -11,6 +11,7 @@
 mod batch;
 mod permits;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +23,7 @@ use super::error::ProposeError;
 use super::queues::callers::{CallerQueue, CallerQueues, Refused};
 use super::queues::channel::{Sender, TrySendError};
 use super::queues::inbox::DriveEvent;
-use super::queues::waiter::{Reader, Waiter};
+use super::queues::waiter::{Milestone, Reader, Waiter};
 use super::replica::{Progress, Proposal};
 use super::settings::ConsensusSettings;
 use super::shared::{GroupStatus, SharedState};
@@ -110,14 +111,29 @@ impl Consensus {
         origin: Origin,
         request: R,
     ) -> impl Future<Output = Result<R::Reply, ProposeError>> {
-        self.propose_as(origin, request, Priority::Ordinary)
+        self.propose_as(origin, request, Priority::Ordinary, Milestone::Applied)
     }
 
     /// Like [`Consensus::propose`], but without the overload limits. It is for the member's
     /// own commands, and the caller must bound their number.
     pub async fn propose_first<R: Request>(&self, request: R) -> Result<R::Reply, ProposeError> {
-        self.propose_as(Origin::Member, request, Priority::First)
+        self.propose_as(Origin::Member, request, Priority::First, Milestone::Applied)
             .await
+    }
+
+    /// Like [`Consensus::propose_first`], but returns as soon as the command is committed. The
+    /// caller does not learn whether the machine accepts the command.
+    pub async fn commit_first(
+        &self,
+        request: impl Request<Reply = ()>,
+    ) -> Result<(), ProposeError> {
+        self.propose_as(
+            Origin::Member,
+            request,
+            Priority::First,
+            Milestone::Committed,
+        )
+        .await
     }
 
     async fn propose_as<R: Request>(
@@ -125,10 +141,11 @@ impl Consensus {
         origin: Origin,
         request: R,
         priority: Priority,
+        until: Milestone,
     ) -> Result<R::Reply, ProposeError> {
         let _pending = Pending::begin();
         let began = batch::now();
-        let submitted = pin!(self.submit(origin, request, priority));
+        let submitted = pin!(self.submit(origin, request, priority, until));
         let outcome = match timeout_at(began + self.inner.request_timeout, submitted).await {
             None | Some(Err(ProposeError::Timeout)) => Err(self.cause_of_timeout(began.into_std())),
             Some(outcome) => outcome,
@@ -146,6 +163,7 @@ impl Consensus {
         origin: Origin,
         request: impl Request,
         priority: Priority,
+        until: Milestone,
     ) -> Result<Reply, ProposeError> {
         let inner = &*self.inner;
         if inner.shared.lifecycle.is_stopped() || inner.shared.membership.is_removed() {
@@ -168,7 +186,7 @@ impl Consensus {
             checked => checked?,
         }
         let (reply, outcome) = oneshot::channel();
-        let mut proposal = self.encode(header, body, reply)?;
+        let mut proposal = self.encode(header, body, reply, until)?;
         if priority == Priority::Ordinary {
             let bytes = proposal.entry.data.len();
             proposal.waiter.permit = Some(inner.permits.acquire(bytes).await?);
@@ -199,6 +217,7 @@ impl Consensus {
         header: Header,
         body: Body,
         reply: oneshot::Sender<Result<Reply, ProposeError>>,
+        until: Milestone,
     ) -> Result<Proposal<Waiter>, ProposeError> {
         let inner = &*self.inner;
         if !inner.published.may_propose(&body) {
@@ -208,6 +227,7 @@ impl Consensus {
         let leader_term = body.leader_term();
         let waiter = Waiter {
             reply,
+            until,
             changes_data_only: body.changes_data_only(),
             permit: None,
         };
@@ -277,7 +297,36 @@ impl Consensus {
     ///
     /// # Errors
     /// `LeaderChanged` after an election, `Timeout` after the request timeout.
-    pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+    pub fn read_barrier(&self) -> impl Future<Output = Result<(), ProposeError>> {
+        self.barrier(Milestone::Applied)
+    }
+
+    /// Like [`Consensus::read_barrier`], but does not wait for the apply thread. When it returns, a
+    /// majority has confirmed the leader after the call began. If this member is that leader, its
+    /// commit index covers every write that any member acknowledged before the call.
+    pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ProposeError>> {
+        self.barrier(Milestone::Committed)
+    }
+
+    /// Waits until this member has applied each grant and revocation of the lease that it knows to
+    /// be committed. Usually there is none. The caller must set a timeout.
+    pub async fn lease_entries_applied(&self, id: i64) {
+        let shared = &self.inner.shared;
+        let committed_index = shared.raft.committed_index();
+        shared.lease_entries.wait(id, committed_index).await;
+    }
+
+    /// The leases that unapplied entries try to grant or revoke.
+    pub fn changing_leases(&self) -> BTreeSet<i64> {
+        self.inner.shared.lease_entries.leases()
+    }
+
+    /// The current term, if this member leads it and has applied all entries of earlier terms.
+    pub fn caught_up_leader_term(&self) -> Option<u64> {
+        self.inner.shared.caught_up_leader_term()
+    }
+
+    async fn barrier(&self, until: Milestone) -> Result<(), ProposeError> {
         let shared = &self.inner.shared;
         if shared.lifecycle.has_failed() {
             return Err(ProposeError::Stopped);
@@ -289,7 +338,9 @@ impl Consensus {
             return Err(ProposeError::Stopped);
         }
         let (reply, outcome) = oneshot::channel();
-        batch::add(self, |callers| callers.readers.push(Reader(reply)));
+        batch::add(self, |callers| {
+            callers.readers.push(Reader { reply, until });
+        });
         let answered = async { outcome.await.unwrap_or(Err(ProposeError::Stopped)) };
         let outcome = self.bounded(answered).await;
         if let Err(ProposeError::Timeout) = outcome {

@@ -409,24 +409,41 @@ fn a_full_log_queue_does_not_hold_up_the_drive_loop() {
 }
 
 #[test]
-fn the_apply_queue_is_bounded_in_bytes() {
-    const ENTRIES: usize = 24;
-    let value = vec![0; threads::apply_queue::CAPACITY_BYTES / ENTRIES];
+fn a_full_apply_queue_leaves_committed_entries_in_the_log() {
+    const QUEUED: u64 = 24;
+    let value = vec![0; threads::apply_queue::CAPACITY_BYTES / QUEUED as usize];
     let command = Command {
         header: None,
         body: Some(put("k", value).into()),
     };
     let data = Bytes::from(prost::Message::encode_to_vec(&command));
     let mut follower = SteppedFollower::start();
-    let persisted = (2..).take(ENTRIES + 5).take_while(|index| {
-        follower.follow(*index, data.clone());
-        follower.persist()
-    });
-    // The log has one entry more than the apply queue, because the last entry is not committed yet.
-    assert_eq!(persisted.count(), ENTRIES + 1);
-    follower.stepped.apply();
+    let last = 1 + QUEUED + 5;
+    for index in 2..=last {
+        follower.follow(index, data.clone());
+        assert!(follower.persist(), "entry {index} is appended");
+    }
+    let apply_queued = |follower: &mut SteppedFollower| {
+        while follower.stepped.has_apply_work() {
+            follower.stepped.apply();
+        }
+        follower.stepped.machine().applied().0
+    };
+    assert_eq!(apply_queued(&mut follower), 1 + QUEUED);
     follower.stepped.drive();
-    assert!(follower.persist(), "applying makes room");
+    // The last entry is not committed.
+    assert_eq!(apply_queued(&mut follower), last - 1);
+}
+
+#[test]
+fn many_small_batches_do_not_fill_the_apply_queue() {
+    let mut follower = SteppedFollower::start();
+    for index in 2..1000 {
+        follower.follow(index, Bytes::new());
+        assert!(follower.persist(), "entry {index} is appended");
+    }
+    follower.stepped.apply();
+    assert_eq!(follower.stepped.machine().applied().0, 998);
 }
 
 #[test]

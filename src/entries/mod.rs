@@ -25,6 +25,7 @@ mod decode;
 mod encode;
 mod error;
 mod fields;
+mod lease_id;
 mod messages;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use beside_etcd::check_beside_etcd;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
+pub use lease_id::lease_id;
 
 use crate::machine::command::Body;
 

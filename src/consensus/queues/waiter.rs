@@ -9,10 +9,21 @@ use crate::machine::Reply;
 /// How a proposal ends.
 pub(in crate::consensus) type Outcome = Result<Reply, ProposeError>;
 
+/// How far a caller needs the log to have advanced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::consensus) enum Milestone {
+    /// A majority has responded. Such a caller does not wait for the apply thread.
+    Committed,
+    /// This member has applied the entries.
+    Applied,
+}
+
 /// The caller of a proposal. Until it gets the reply, it holds a permit that counts against the
 /// limit on commands in flight.
 pub(in crate::consensus) struct Waiter {
     pub(in crate::consensus) reply: oneshot::Sender<Outcome>,
+    /// With [`Milestone::Committed`], the reply is always [`Reply::Done`].
+    pub(in crate::consensus) until: Milestone,
     /// See [`changes_data_only`](crate::machine::command::Body::changes_data_only).
     pub(in crate::consensus) changes_data_only: bool,
     pub(in crate::consensus) permit: Option<OwnedSemaphorePermit>,
@@ -24,25 +35,26 @@ impl Cancellable for Waiter {
     }
 }
 
-/// The caller of a linearizable read.
+/// The caller of a linearizable read, or of a confirmation of leadership.
 #[derive(Debug)]
-pub(in crate::consensus) struct Reader(
-    pub(in crate::consensus) oneshot::Sender<Result<(), ProposeError>>,
-);
+pub(in crate::consensus) struct Reader {
+    pub(in crate::consensus) reply: oneshot::Sender<Result<(), ProposeError>>,
+    pub(in crate::consensus) until: Milestone,
+}
 
 impl Reader {
     /// Lets the read proceed. Does nothing if the caller has given up.
     pub(in crate::consensus) fn answer(self) {
-        let _ = self.0.send(Ok(()));
+        let _ = self.reply.send(Ok(()));
     }
 
     pub(in crate::consensus) fn fail(self, error: ProposeError) {
-        let _ = self.0.send(Err(error));
+        let _ = self.reply.send(Err(error));
     }
 }
 
 impl Cancellable for Reader {
     fn has_given_up(&self) -> bool {
-        self.0.is_closed()
+        self.reply.is_closed()
     }
 }

@@ -26,6 +26,9 @@
 //! - A failed candidate retries within one election timeout. The delay depends on its rank among
 //!   the voters' ids.
 //! - A removed leader repeats its commit index for an election timeout.
+//! - Committed entries can be held back while the machine is busy. Heartbeats, votes and appends
+//!   go on meanwhile.
+//! - A read index request that a peer repeats counts as a new request.
 //! - A stale rejection does not lower a follower's progress (raft-rs #557).
 //! - A sole voter sends nothing to its learners until its vote is durable. Otherwise it could lead
 //!   the same term again after a crash, and replace entries that the learners already have.
@@ -56,7 +59,7 @@ pub use log_view::{Recovered, StoredLog};
 pub use members::conf_state;
 use members::{Farewell, PendingConf};
 pub use output::{ApplyWork, ReadyOutput, Role};
-use reads::ReadRounds;
+use reads::{ForwardedReads, ReadRounds};
 use transfers::Transfers;
 pub use writes::LogWrite;
 use writes::WriteNumbers;
@@ -143,6 +146,9 @@ pub struct Replica<L: StoredLog, W, R> {
     farewell: Option<Farewell>,
     /// The index of the last entry that was passed on for the machine to apply.
     last_sent_to_apply: u64,
+    /// See [`Replica::hold_committed`].
+    holds_committed: bool,
+    forwarded_reads: ForwardedReads,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
     /// A changed hard state that needs no sync of its own. It is persisted with a later write.
@@ -201,6 +207,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             pending_confs: VecDeque::new(),
             farewell: None,
             last_sent_to_apply: config.applied,
+            holds_committed: false,
+            forwarded_reads: ForwardedReads::default(),
             urgent: Vec::new(),
             unwritten_hard_state: None,
             writes: WriteNumbers::default(),
@@ -239,17 +247,22 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         self.reads.add(readers);
     }
 
-    /// Tells raft that the machine has applied all entries up to `index`.
+    /// Records that the machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
         let unknown = self.pending_confs.front().map(|pending| pending.index - 1);
-        let index = index
-            .min(log.committed)
-            .min(log.persisted)
-            .min(unknown.unwrap_or(u64::MAX));
-        if index > log.applied {
-            self.node.advance_apply_to(index);
-            let view = self.node.mut_store();
+        let limit = log.committed.min(log.persisted);
+        let limit = limit.min(unknown.unwrap_or(u64::MAX));
+        let index = index.min(limit);
+        // Raft uses its own applied index only to find membership changes that are not in effect
+        // yet. Before each election it reads all later entries at once (raft-rs #530). So it may
+        // skip the queued entries that are known to be no such changes.
+        let checked = index.max(self.last_sent_to_apply.min(limit));
+        if checked > log.applied {
+            self.node.advance_apply_to(checked);
+        }
+        let view = self.node.mut_store();
+        if index > view.applied_index() {
             view.set_applied(index);
             // If this member joined by replaying etcd's log, it still has the log's first entry.
             // Hide that entry, so that this member, as a leader, always sends joining members a
@@ -278,7 +291,12 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         // Skip raft's tick if an election would be unsafe. Raft must not read the log during a
         // snapshot install, and a sole voter must not win before its log is durable.
-        if self.may_campaign() || self.is_leader() {
+        if self.holds_committed && !self.is_leader() {
+            // An election would read all held entries into memory. Count the tick all the same, so
+            // that this member votes for another one when the leader falls silent.
+            let raft = &mut self.node.raft;
+            raft.election_elapsed = raft.election_timeout().min(raft.election_elapsed + 1);
+        } else if self.may_campaign() || self.is_leader() {
             self.node.tick();
             self.hurry_candidate();
         }

@@ -4,6 +4,7 @@ use raft::eraftpb::{Entry, Message, MessageType, Snapshot};
 use raft::{Ready, StateRole};
 
 use super::members::PendingConf;
+use super::reads::ForwardedReads;
 use super::writes::LogWrite;
 use super::{Cancellable, Replica, StoredLog, is_conf_change, proposal_id};
 
@@ -70,20 +71,43 @@ pub struct Role {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
+    /// While `is_held` is true, the output contains no committed entries. They stay in the log, and
+    /// this member starts no election.
+    pub fn hold_committed(&mut self, is_held: bool) {
+        self.holds_committed = is_held;
+    }
+
     /// Returns the next output, if there is one.
     pub fn take_output(&mut self) -> Option<ReadyOutput<W, R>> {
+        let mut output = self.next_output()?;
+        let after_write = output
+            .write
+            .iter_mut()
+            .flat_map(|write| &mut write.messages);
+        let messages = output.messages.iter_mut().chain(after_write);
+        messages.for_each(ForwardedReads::restore_context);
+        Some(output)
+    }
+
+    fn next_output(&mut self) -> Option<ReadyOutput<W, R>> {
         if self.is_installing() {
             let messages = std::mem::take(&mut self.urgent);
             return (!messages.is_empty()).then(|| ReadyOutput::sending(messages));
         }
-        if !self.has_output() {
-            return None;
+        let log = &mut self.node.raft.raft_log;
+        let (persisted, committed) = (log.persisted, log.committed);
+        if self.holds_committed {
+            // Raft 0.7 cannot be told to keep committed entries, but it hands out only persisted
+            // ones. So hide the held entries' persistence while raft builds its `Ready`.
+            log.persisted = persisted.min(self.last_sent_to_apply);
+            self.node.mut_store().forget_to(committed.min(persisted));
         }
-        let ready = self.node.ready();
-        Some(self.take_ready(ready))
+        let ready = self.has_output().then(|| self.node.ready());
+        self.node.raft.raft_log.persisted = persisted;
+        Some(self.take_ready(ready?))
     }
 
-    /// Whether [`Replica::take_output`] would return something.
+    /// Whether [`Replica::take_output`] would return something if no entries were held.
     pub fn has_output(&self) -> bool {
         let has_more = || self.node.has_ready() || !self.deposed.is_empty();
         !self.urgent.is_empty() || (!self.is_installing() && has_more())

@@ -7,6 +7,35 @@
 //! Each request has a unique context, even across retries and restarts. Otherwise raft could treat
 //! the confirmation of an earlier request as confirming a later request (etcd-io/raft #397).
 
+use raft::eraftpb::{Message, MessageType};
+
+/// Makes the contexts of the peers' requests unique, because etcd before its pull request 21399
+/// repeats a context when it retries. The leader appends a counter to each context, and removes the
+/// counter from its response. A counter suffices, since raft ignores confirmations of other terms.
+#[derive(Default)]
+pub(super) struct ForwardedReads {
+    count: u64,
+}
+
+impl ForwardedReads {
+    /// Call this for every `MsgReadIndex` of a peer that this member answers as the leader.
+    pub(super) fn make_unique(&mut self, request: &mut Message) {
+        self.count += 1;
+        if let Some(entry) = request.entries.first_mut() {
+            entry.data = [&entry.data, &self.count.to_be_bytes()[..]].concat().into();
+        }
+    }
+
+    /// Call this for every outgoing message.
+    pub(super) fn restore_context(message: &mut Message) {
+        if message.msg_type == MessageType::MsgReadIndexResp
+            && let Some(entry) = message.entries.first_mut()
+        {
+            entry.data.truncate(entry.data.len() - size_of::<u64>());
+        }
+    }
+}
+
 /// The readers of one member.
 pub(super) struct ReadRounds<R> {
     member_id: u64,

@@ -28,6 +28,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             return;
         }
         match message.get_msg_type() {
+            // Raft would panic on a request without a context.
+            MessageType::MsgReadIndex if message.entries.is_empty() => {}
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTimeoutNow => {
                 self.step_or_hold(self.tick, message);
             }
@@ -103,8 +105,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     }
 
     /// Gives raft a message, or holds it if raft would drop it now.
-    fn step_or_hold(&mut self, came_at: u64, message: Message) {
+    fn step_or_hold(&mut self, came_at: u64, mut message: Message) {
         if !self.must_hold(&message) {
+            if self.is_leader() && message.msg_type == MessageType::MsgReadIndex {
+                self.forwarded_reads.make_unique(&mut message);
+            }
             match self.is_leader() && has_conf_change(&message) {
                 true => self.append_conf_change(message.entries.into_vec()),
                 false => self.step_raft(message),

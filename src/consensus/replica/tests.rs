@@ -976,3 +976,64 @@ fn a_read_without_a_leader_counts_as_slow() {
     lonely.replica.read(vec![Name(1)]);
     assert_eq!(slow_in_ten_ticks(&mut lonely), 2);
 }
+
+#[test]
+fn members_that_hold_committed_entries_still_commit_confirm_and_vote() {
+    let mut group = Group::led(3);
+    for id in [1, 2] {
+        group.at(id).replica.hold_committed(true);
+    }
+    group.at(1).propose(7, "held");
+    group.at(1).replica.read(vec![Name(8)]);
+    group.ticks(1, 3 * ELECTION_TICKS);
+    assert!(group.at(1).replica.is_leader());
+    assert_eq!(group.at(1).reads.len(), 1);
+    assert_eq!(group.at(3).texts(), ["held"]);
+    assert!(group.at(1).texts().is_empty() && group.at(2).texts().is_empty());
+
+    group.cut = vec![1];
+    group.ticks(2, 3 * ELECTION_TICKS);
+    assert_eq!(group.at(2).replica.role().role, StateRole::Follower);
+    group.ticks(3, 2 * ELECTION_TICKS);
+    assert!(group.at(3).replica.is_leader());
+    group.at(2).replica.hold_committed(false);
+    group.settle();
+    assert_eq!(group.at(2).texts(), ["held"]);
+}
+
+/// raft-rs #530: an election reads the entries after raft's applied index all at once.
+#[test]
+fn an_election_does_not_read_the_entries_that_wait_for_the_machine() {
+    let mut group = Group::led(3);
+    let applied = group.at(2).applied;
+    let committed = group.write(20);
+    let replica = &mut group.at(2).replica;
+    replica.tick(applied);
+    assert_eq!(replica.node.raft.raft_log.applied, committed);
+    assert_eq!(replica.node.store().applied_index(), applied);
+}
+
+/// etcd-io/raft #397: older releases of etcd repeat the context when they retry a request.
+#[test]
+fn an_old_heartbeat_response_does_not_confirm_a_repeated_read_request() {
+    let mut group = Group::led(3);
+    let request = with_entry(message(MsgReadIndex, 2, 1, 0), "context");
+    let confirmation = |heartbeats: Vec<Message>| Message {
+        context: heartbeats[0].context.clone(),
+        ..message(MsgHeartbeatResponse, 3, 1, 0)
+    };
+    let leader = group.at(1);
+    let mut step = |message: &Message| {
+        leader.replica.step(message.clone());
+        leader.carry_out()
+    };
+    let first = confirmation(step(&request));
+    let responses = step(&first);
+    assert_eq!(responses[0].msg_type, MsgReadIndexResp);
+    assert_eq!(responses[0].entries[0].data, "context");
+
+    let second = confirmation(step(&request));
+    assert_eq!(step(&first), []);
+    assert_eq!(step(&second), responses);
+    assert_eq!(step(&message(MsgReadIndex, 2, 1, 0)), []);
+}

@@ -5,15 +5,20 @@
 //! | `raft_status` | leader, term, indexes, and when contact was lost |
 //! | `membership` | whether this member is alone, a learner, or removed |
 //! | `lifecycle` | whether it has caught up, is stopping, or has failed |
+//! | `lease_entries` | the grants and revocations that are not applied yet |
 //!
 //! This file has the checks that need state from more than one of those files.
 
+mod lease_entries;
 mod lifecycle;
 mod membership;
 mod raft_status;
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::queues::callers::CallerQueues;
 use crate::machine::Conf;
+use lease_entries::LeaseEntries;
 use lifecycle::Lifecycle;
 use membership::Membership;
 pub use raft_status::GroupStatus;
@@ -24,6 +29,9 @@ pub(super) struct SharedState {
     pub(super) membership: Membership,
     pub(super) lifecycle: Lifecycle,
     pub(super) waiting: CallerQueues,
+    pub(super) lease_entries: LeaseEntries,
+    /// The latest term whose first entry is applied.
+    opened_term: AtomicU64,
 }
 
 impl SharedState {
@@ -33,6 +41,7 @@ impl SharedState {
         member_id: u64,
         term: u64,
         applied_index: u64,
+        last_index: u64,
         conf: &Conf,
         waiting: CallerQueues,
     ) -> SharedState {
@@ -42,6 +51,8 @@ impl SharedState {
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
             waiting,
+            lease_entries: LeaseEntries::new(applied_index, last_index),
+            opened_term: AtomicU64::new(0),
         }
     }
 
@@ -62,8 +73,15 @@ impl SharedState {
         term != 0 && term == self.raft.leading_term()
     }
 
+    /// The current term, if this member leads it and has applied its first entry.
+    pub(super) fn caught_up_leader_term(&self) -> Option<u64> {
+        let term = self.opened_term.load(Ordering::Acquire);
+        (term != 0 && term == self.raft.leading_term()).then_some(term)
+    }
+
     /// Called when the first entry of `term` has been applied.
     pub(super) fn term_opened(&self, term: u64) {
+        self.opened_term.store(term, Ordering::Release);
         if term >= self.raft.term() {
             self.lifecycle.set_caught_up();
         }

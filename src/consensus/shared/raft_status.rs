@@ -63,7 +63,7 @@ impl RaftStatus {
         GroupStatus {
             leader,
             term,
-            committed_index: self.committed_index.load(Ordering::Acquire),
+            committed_index: self.committed_index(),
             applied_index,
             is_leader,
             is_learner,
@@ -74,11 +74,14 @@ impl RaftStatus {
         self.applied_index.load(Ordering::Acquire)
     }
 
+    pub(in crate::consensus) fn committed_index(&self) -> u64 {
+        self.committed_index.load(Ordering::Acquire)
+    }
+
     /// The number of entries that are committed but not applied yet (LIM-7).
     pub(in crate::consensus) fn apply_backlog(&self) -> u64 {
         let applied = self.applied_index();
-        let committed = self.committed_index.load(Ordering::Acquire);
-        committed.saturating_sub(applied)
+        self.committed_index().saturating_sub(applied)
     }
 
     pub(in crate::consensus) fn set_committed_index(&self, index: u64) {

@@ -24,6 +24,7 @@ use super::apply_times::ApplyTimes;
 use crate::consensus::error::ProposeError;
 use crate::consensus::queues::channel::Sender;
 use crate::consensus::queues::inbox::DriveEvent;
+use crate::consensus::queues::readers::WaitingReaders;
 use crate::consensus::queues::waiter::{Outcome, Reader, Waiter};
 use crate::consensus::replica::ApplyWork;
 use crate::consensus::settings::ConsensusSettings;
@@ -87,8 +88,8 @@ pub(super) struct Applier {
     permits: Option<OwnedSemaphorePermit>,
     /// The Tokio runtime on which the callers run. `None` in a simulation.
     pub(super) runtime: Option<Handle>,
-    /// Readers, and the index each waits for.
-    readers: Vec<(u64, Vec<Reader>)>,
+    /// Shared with the drive loop. The readers fail when both loops have ended.
+    pub(super) readers: Arc<WaitingReaders>,
     /// The latest term whose first entry is applied. `has_opened_term` is true if that entry was
     /// applied after the last commit to the store.
     opened_term: u64,
@@ -130,7 +131,7 @@ impl Applier {
             replies: Vec::new(),
             runtime: None,
             permits: None,
-            readers: Vec::new(),
+            readers: Arc::default(),
             opened_term: 0,
             has_opened_term: false,
             confs: Vec::new(),
@@ -160,7 +161,6 @@ impl Applier {
         self.shared.lifecycle.fail(failure);
         self.replies.clear();
         self.permits = None;
-        self.readers.clear();
     }
 
     /// Applies batches until enough changes are staged, and then commits them in one write.
@@ -168,16 +168,11 @@ impl Applier {
         &mut self,
         batches: impl IntoIterator<Item = ApplyBatch>,
     ) -> Result<(), ApplyFailure> {
-        let mut has_changes = false;
         for batch in batches {
-            has_changes |= self.apply_batch(batch)?;
+            self.apply_batch(batch)?;
             if self.machine.staged_bytes() >= MAX_STAGED_BYTES {
                 break;
             }
-        }
-        if !has_changes {
-            self.answer_readers();
-            return Ok(());
         }
         self.commit()?;
         self.batches_since_step += 1;
@@ -200,9 +195,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies one batch. Returns whether there is something to commit.
-    fn apply_batch(&mut self, batch: ApplyBatch) -> Result<bool, ApplyFailure> {
-        let has_changes = !batch.entries.is_empty() || batch.snapshot.is_some();
+    fn apply_batch(&mut self, batch: ApplyBatch) -> Result<(), ApplyFailure> {
+        assert!(batch.reads.is_empty(), "the drive loop takes the readers");
         if let Some(snapshot) = &batch.snapshot {
             self.install(snapshot)?;
         }
@@ -219,8 +213,7 @@ impl Applier {
                 self.times.restart_clock();
             }
         }
-        self.readers.extend(batch.reads);
-        Ok(has_changes)
+        Ok(())
     }
 
     /// Replaces the store with a received snapshot. If the snapshot covers the entry of a waiting
@@ -319,6 +312,7 @@ impl Applier {
                 .set(&self.machine.conf(), self.opened_term);
         }
         self.shared.raft.set_applied_index(applied.0);
+        self.shared.lease_entries.applied(applied.0);
         if std::mem::take(&mut self.has_opened_term) {
             self.shared.term_opened(self.opened_term);
         }
@@ -332,7 +326,7 @@ impl Applier {
         self.permits = None;
         fail_point!("before_reply", |_| std::process::abort());
         self.send_replies();
-        self.answer_readers();
+        self.readers.release(applied.0);
         if self.is_removed {
             self.shared.membership.set_removed();
         }
@@ -351,16 +345,6 @@ impl Applier {
                 runtime.spawn(async move { replies.into_iter().for_each(send) });
             }
             _ => self.replies.drain(..).for_each(send),
-        }
-    }
-
-    /// Releases the readers whose index is applied.
-    fn answer_readers(&mut self) {
-        let applied = self.shared.raft.applied_index();
-        for (_, readers) in self.readers.extract_if(.., |(index, _)| *index <= applied) {
-            for reader in readers {
-                reader.answer();
-            }
         }
     }
 

@@ -15,17 +15,18 @@ use super::apply::{Applier, ApplyBatch, ApplyFailure};
 use crate::consensus::queues::channel::{Receiver, Sender, TryRecvError, bounded};
 use crate::machine::Machine;
 
-/// Limit on the batches that wait for the apply thread.
-const CAPACITY: usize = 256;
-
-/// Limit on the total size of the queued entries. It is needed because a follower can receive
-/// faster than it applies. A member's own clients can have 64 MB in flight. The limit is higher
-/// than that, so that these clients cannot fill the queue. A full queue would delay heartbeats.
+/// Limit on the memory of the queued entries. Further committed entries wait in the raft log, and
+/// must be read from there again. A member's own clients can have 64 MB in flight. The limit is
+/// higher than that, so that these clients alone do not fill the queue.
 pub(in crate::consensus) const CAPACITY_BYTES: usize = 96 << 20;
+
+/// About the memory that a queued entry takes besides its data, if it has a batch to itself.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// Creates the queue that feeds `applier`, and returns its two ends.
 pub(super) fn apply_queue(applier: Applier) -> (ApplyQueue, ApplyLoop) {
-    let (sender, receiver) = bounded(CAPACITY);
+    // The number of batches has no limit of its own, because `CAPACITY_BYTES` bounds it.
+    let (sender, receiver) = bounded(usize::MAX);
     let shared = Arc::new(SharedApplier {
         applier: Mutex::new(applier),
         in_flight: AtomicUsize::new(0),
@@ -57,14 +58,13 @@ pub(super) struct ApplyQueue {
 
 impl ApplyQueue {
     pub(super) fn is_full(&self) -> bool {
-        self.batches.room() == 0
-            || self.shared.in_flight_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
+        self.shared.in_flight_bytes.load(Ordering::Relaxed) >= CAPACITY_BYTES
     }
 
     /// Queues a batch for the apply thread.
     pub(super) fn send(&self, batch: ApplyBatch) {
         self.shared.in_flight.fetch_add(1, Ordering::Relaxed);
-        let bytes = batch.bytes();
+        let bytes = memory_of(&batch);
         self.shared
             .in_flight_bytes
             .fetch_add(bytes, Ordering::Relaxed);
@@ -134,7 +134,7 @@ impl ApplyLoop {
         let batches = std::iter::once(first).chain(self.batches.try_iter());
         let batches = batches.inspect(|batch| {
             taken += 1;
-            bytes += batch.bytes();
+            bytes += memory_of(batch);
         });
         self.shared.applier.lock().apply_group(batches)?;
         self.shared
@@ -168,4 +168,8 @@ impl ApplyLoop {
     pub(in crate::consensus) fn machine(&self) -> MappedMutexGuard<'_, Machine> {
         MutexGuard::map(self.shared.applier.lock(), Applier::machine)
     }
+}
+
+fn memory_of(batch: &ApplyBatch) -> usize {
+    batch.bytes() + batch.entries.len() * ENTRY_OVERHEAD_BYTES
 }

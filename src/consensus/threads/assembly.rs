@@ -103,6 +103,7 @@ pub(in crate::consensus) fn assemble(
         settings.member_id,
         term,
         applied,
+        recovered.last_index,
         &conf,
         queues,
     ));
@@ -127,7 +128,7 @@ pub(in crate::consensus) fn assemble(
     let (log_queue, writes) = bounded(LOG_QUEUE);
     let (flusher, flushes) = bounded(1);
     let log_writer = LogWriter::new(settings, log, shared.clone());
-    let (apply, apply_loop) = apply_queue(Applier::new(
+    let applier = Applier::new(
         settings,
         machine,
         on_effects,
@@ -135,7 +136,9 @@ pub(in crate::consensus) fn assemble(
         links.installer,
         flusher,
         shared.clone(),
-    ));
+    );
+    let readers = applier.readers.clone();
+    let (apply, apply_loop) = apply_queue(applier);
     let drive = Drive::new(DriveParts {
         replica,
         inbox: Inbox {
@@ -145,6 +148,7 @@ pub(in crate::consensus) fn assemble(
         log_writer: log_writer.clone(),
         log_queue,
         apply,
+        readers,
         transport: links.transport,
         published: published.clone(),
         shared: shared.clone(),

@@ -17,8 +17,9 @@
 //! group commit.
 //!
 //! The loop never waits for the log writer or the apply thread, because they may be waiting for it.
-//! While one of their queues is full, the loop takes no output from raft. Proposals then accumulate
-//! up to the limit on commands in flight (`proposer::permits`).
+//! While the apply queue is full, committed entries stay in the log, and everything else goes on.
+//! While the log's queue is full, the loop takes no output from raft. In both cases proposals
+//! accumulate up to the limit on commands in flight (`proposer::permits`).
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -30,11 +31,12 @@ use super::log_writer::LogWriter;
 use crate::consensus::error::ProposeError;
 use crate::consensus::queues::channel::{Receiver, RecvTimeoutError, Sender};
 use crate::consensus::queues::inbox::{DriveEvent, Persisted};
-use crate::consensus::queues::waiter::{Reader, Waiter};
+use crate::consensus::queues::readers::WaitingReaders;
+use crate::consensus::queues::waiter::{Milestone, Reader, Waiter};
 use crate::consensus::replica::{LogWrite, Progress, ReadyOutput, Replica};
 use crate::consensus::shared::SharedState;
 use crate::consensus::transport::{Transport, peers_of};
-use crate::machine::{CommandError, Published};
+use crate::machine::{CommandError, Published, Reply};
 use crate::metrics;
 use crate::wal::Wal;
 
@@ -82,6 +84,7 @@ pub(super) struct DriveParts {
     /// Sends writes to the log writer's thread.
     pub(super) log_queue: Sender<LogWrite>,
     pub(super) apply: ApplyQueue,
+    pub(super) readers: Arc<WaitingReaders>,
     pub(super) transport: Box<dyn Transport>,
     pub(super) published: Arc<Published>,
     pub(super) shared: Arc<SharedState>,
@@ -246,16 +249,18 @@ impl Drive {
     }
 
     /// Feeds raft and dispatches its output until there is no more. Returns false if a full
-    /// queue stops it earlier.
+    /// queue may be holding back some output.
     fn advance(&mut self) -> bool {
-        while self.parts.log_queue.room() > 0 && !self.parts.apply.is_full() {
+        while self.parts.log_queue.room() > 0 {
             let replica = &mut self.parts.replica;
+            let is_apply_full = self.parts.apply.is_full();
+            replica.hold_committed(is_apply_full);
             // Write on this thread only if the log writer is idle, to keep the writes in order.
             let is_inline = self.may_block && replica.is_alone() && replica.is_persisted();
             replica.feed_raft();
             match replica.take_output() {
                 Some(output) => self.dispatch(output, is_inline),
-                None => return true,
+                None => return !is_apply_full,
             }
         }
         false
@@ -265,6 +270,10 @@ impl Drive {
     /// entries itself instead of waking another thread.
     fn dispatch(&mut self, output: ReadyOutput<Waiter, Reader>, is_inline: bool) {
         let shared = &self.parts.shared;
+        if let Some(write) = &output.write {
+            // Note these entries before a peer can receive them and acknowledge them to a client.
+            shared.lease_entries.appended(&write.entries);
+        }
         if let Some(role) = output.role {
             if role.leader != shared.status().leader {
                 let leader = format_args!("{:x}", role.leader);
@@ -325,10 +334,15 @@ impl Drive {
 
     fn apply(&self, mut batch: ApplyBatch, is_inline: bool) {
         let DriveParts { apply, shared, .. } = &self.parts;
-        // Answer readers here if their index is already applied, to avoid waking the apply thread.
-        let is_applied = |(index, _): &mut (u64, _)| *index <= shared.raft.applied_index();
-        for (_, readers) in batch.reads.extract_if(.., is_applied) {
-            readers.into_iter().for_each(Reader::answer);
+        for (index, readers) in batch.reads.drain(..) {
+            let applied = || shared.raft.applied_index();
+            self.parts.readers.add(index, readers, applied);
+        }
+        for (_, waiter) in &mut batch.entries {
+            if let Some(waiter) = waiter.take_if(|waiter| waiter.until == Milestone::Committed) {
+                // Sending fails if the caller has given up.
+                let _ = waiter.reply.send(Ok(Reply::Done(())));
+            }
         }
         let gains_nothing = || self.has_few_processors || shared.waiting.proposals.is_empty();
         if is_inline && gains_nothing() && is_small_change(&batch) {
@@ -353,6 +367,7 @@ impl Drive {
     }
 
     pub(in crate::consensus) fn tick(&mut self, is_late: bool) {
+        self.parts.readers.drop_abandoned();
         let DriveParts {
             replica, shared, ..
         } = &mut self.parts;

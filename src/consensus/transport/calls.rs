@@ -8,8 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tonic::service::Routes;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::etcd::{self, EtcdLink};
 use super::remote::OwnLink;
@@ -22,7 +23,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::peer::peer_client::PeerClient;
 use crate::proto::peer::peer_server::PeerServer;
-use crate::proto::peer::{ProgressRequest, VersionRequest, VersionResponse};
+use crate::proto::peer::{ProgressRequest, RenewLeasesRequest, VersionRequest, VersionResponse};
 
 /// Limit on the size of a peer's response. It is gRPC's maximum, because the response to a
 /// forwarded client request may list all keys of a lease.
@@ -42,6 +43,21 @@ impl Peers {
             OwnLink::Stele(link) => Ok(answered(client(link).lease_keep_alive(request).await)?.ttl),
             OwnLink::Etcd(link) => link.lease_keep_alive(request).await,
         }
+    }
+
+    /// Like [`Peers::lease_keep_alive`] for several leases, in one round trip. etcd and earlier
+    /// releases of stele get a call for each lease, and these calls run concurrently.
+    pub async fn renew_leases(&self, leader: u64, ids: &[i64]) -> Result<Vec<i64>, Status> {
+        if let (OwnLink::Stele(link), 2..) = (self.link(leader)?, ids.len()) {
+            let request = RenewLeasesRequest { ids: ids.to_vec() };
+            match answered(client(link).renew_leases(request).await) {
+                Ok(response) if response.ttls.len() == ids.len() => return Ok(response.ttls),
+                Ok(_) => return Err(Status::internal("the leader did not renew every lease")),
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) => return Err(status),
+            }
+        }
+        try_join_all(ids.iter().map(|&id| self.lease_keep_alive(leader, id))).await
     }
 
     pub async fn lease_time_to_live(

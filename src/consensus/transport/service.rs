@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tokio::sync::mpsc;
@@ -31,7 +31,8 @@ use crate::proto::etcdserverpb::{
 use crate::proto::peer::peer_server::Peer;
 use crate::proto::peer::{
     MembersRequest, MembersResponse, PingRequest, PingResponse, ProgressRequest, ProgressResponse,
-    RaftFrame, SnapshotPart, SnapshotReply, VersionRequest, VersionResponse,
+    RaftFrame, RenewLeasesRequest, RenewLeasesResponse, SnapshotPart, SnapshotReply,
+    VersionRequest, VersionResponse,
 };
 
 /// Capacity of the map that prevents repeated log lines about refusals. It is cleared when full.
@@ -42,6 +43,11 @@ const MAX_REFUSED: usize = 64;
 pub trait PeerCalls: Send + Sync + 'static {
     /// Returns the lease's TTL, or 0 if it does not exist.
     async fn lease_keep_alive(&self, id: i64) -> Result<i64, Status>;
+
+    /// Like [`PeerCalls::lease_keep_alive`], for each of the leases.
+    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Status> {
+        try_join_all(ids.iter().map(|&id| self.lease_keep_alive(id))).await
+    }
 
     async fn lease_time_to_live(
         &self,
@@ -230,6 +236,15 @@ impl Peer for PeerService {
         let ttl = self.calls.lease_keep_alive(id).await?;
         let header = None;
         Ok(Response::new(LeaseKeepAliveResponse { header, id, ttl }))
+    }
+
+    async fn renew_leases(
+        &self,
+        request: Request<RenewLeasesRequest>,
+    ) -> Result<Response<RenewLeasesResponse>, Status> {
+        self.admit(request.metadata())?;
+        let ttls = self.calls.renew_leases(&request.get_ref().ids).await?;
+        Ok(Response::new(RenewLeasesResponse { ttls }))
     }
 
     async fn lease_time_to_live(

@@ -613,6 +613,7 @@ async fn calls_reach_the_leader_and_their_statuses_come_back() {
     let (one, _two) = pair().await;
     let peers = one.transport.peers();
     assert_eq!(peers.lease_keep_alive(2, 6).await.unwrap(), 7);
+    assert_eq!(peers.renew_leases(2, &[6, 1, 3]).await.unwrap(), [7, 2, 4]);
     let refused = peers.lease_keep_alive(2, 0).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
     assert_eq!(refused.message(), "etcdserver: requested lease not found");
