@@ -205,7 +205,8 @@ impl Node {
         peer_listeners.serve_peers(peer_ports, for_peers, &config, peer_runtime.handle());
 
         let unfit = CancellationToken::new();
-        let chores = Chores::start(&config, &member, peer_service, unfit.clone());
+        let (ready, is_ready) = value::channel(false);
+        let chores = Chores::start(&config, &member, peer_service, unfit.clone(), &is_ready);
         let clients = Clients {
             check_first: config
                 .cluster
@@ -218,7 +219,6 @@ impl Node {
             client_http: ports.client_http,
             shutdown: listeners.shutdown.clone(),
         };
-        let (ready, is_ready) = value::channel(false);
         let (consensus, published) = (member.consensus.clone(), member.published.clone());
         let member_id = member.identity.member_id;
         let serving = clients.serve(config, consensus, published, member_id, ready);

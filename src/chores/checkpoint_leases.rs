@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Rounds;
+use super::expire_leases::counting_term;
 use crate::consensus::{Consensus, ProposeError};
 use crate::lease::Lessor;
 use crate::machine::CommandError;
@@ -23,16 +24,14 @@ const LEASES_PER_COMMAND: usize = 1000;
 /// Allows 16,000 checkpoints a second, or nearly five million leases every five minutes.
 const COMMANDS_PER_ROUND: usize = 8;
 
-/// Runs until consensus stops.
+/// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
 pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
     let mut rounds = Rounds::every(INTERVAL);
     while rounds.next(&consensus).await {
         for _ in 0..COMMANDS_PER_ROUND {
-            let status = consensus.status();
-            if !status.is_leader {
+            let Some(term) = counting_term(&consensus, &lessor, Instant::now()) else {
                 break;
-            }
-            lessor.lead(status.term, Instant::now());
+            };
             let due = lessor.due_checkpoints(Instant::now(), LEASES_PER_COMMAND);
             if due.remaining.is_empty() {
                 break;
@@ -43,7 +42,7 @@ pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
             };
             let request = LeaseCheckpoints {
                 checkpoints: due.remaining.into_iter().map(checkpoint).collect(),
-                term: status.term,
+                term,
                 sequence: due.sequence,
             };
             match consensus.propose_first(request).await {

@@ -32,23 +32,31 @@ const REVOCATIONS_PER_ROUND: usize = 500;
 /// gains nothing.
 const CONCURRENT_PROPOSALS: usize = 16;
 
-/// Runs until consensus stops.
+/// Runs until consensus stops. Start it when clients are served, because it starts the countdowns.
 pub async fn run(consensus: Consensus, lessor: Arc<Lessor>) {
     let mut rounds = Rounds::every(INTERVAL);
     while rounds.next(&consensus).await {
-        let status = consensus.status();
-        if !status.is_leader {
-            lessor.follow();
+        let Some(term) = counting_term(&consensus, &lessor, Instant::now()) else {
             continue;
-        }
-        lessor.lead(status.term, Instant::now());
+        };
         let expired = lessor.expired(Instant::now(), REVOCATIONS_PER_ROUND);
         for ids in expired.chunks(CONCURRENT_PROPOSALS) {
-            if revoke(&consensus, status.term, ids).await.is_break() {
+            if revoke(&consensus, term, ids).await.is_break() {
                 return;
             }
         }
     }
+}
+
+/// Returns the term if leases may expire on this member: it leads, and has applied all entries of
+/// earlier terms. The first such call in a term restarts the countdowns.
+pub fn counting_term(consensus: &Consensus, lessor: &Lessor, now: Instant) -> Option<u64> {
+    let term = consensus.caught_up_leader_term();
+    match term {
+        Some(term) => lessor.lead(term, now),
+        None => lessor.follow(),
+    }
+    term
 }
 
 /// Proposes the revocations concurrently. Returns `Break` if consensus has stopped.

@@ -1,9 +1,10 @@
 //! The local half of leases: their deadlines.
 //!
 //! Every member tracks deadlines on its own clock, but only the leader acts on them. A lease gets
-//! its full TTL when it is granted or renewed. Its countdown also restarts when the process starts
-//! or the leader changes (LEA-30). The lessor changes no replicated state. An expired lease cannot
-//! be renewed, but it stays here until its revocation is applied (LEA-19).
+//! its full TTL when it is granted or renewed. A new leader restarts all countdowns once it has
+//! applied its log and serves clients ([`Lessor::lead`], LEA-30). It renews leases even before
+//! that, and no lease expires meanwhile. The lessor changes no replicated state. An expired lease
+//! cannot be renewed, but it stays here until its revocation is applied (LEA-19).
 //!
 //! A new leader does not know when leases were last renewed, so restarting their countdowns could
 //! add hours to a long lease. The leader therefore replicates the remaining time of long leases
@@ -18,6 +19,9 @@
 //! Moving a lease in the trees is the largest cost of a keep-alive. So a renewal that moves the
 //! deadline only a little leaves the lease at its old, earlier position. The lease is moved by a
 //! later renewal, or when the search for due leases reaches that position.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -49,7 +53,7 @@ pub enum Renewal {
     Renewed {
         /// The granted TTL.
         ttl_seconds: i64,
-        /// True if a checkpoint is stored or has been proposed. Before responding, the caller must
+        /// True if a checkpoint is stored or may be in the log. Before responding, the caller must
         /// then clear the checkpoint, using a new sequence number.
         has_checkpoint: bool,
     },
@@ -58,10 +62,18 @@ pub enum Renewal {
     Expired,
 }
 
-/// The remaining time of a lease that has not expired.
+/// A lease that exists, as the leader sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    Live(Remaining),
+    /// The lease is not revoked yet. Its remaining time is 0 or negative.
+    Expired(Remaining),
+}
+
+/// The remaining time of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remaining {
-    /// Whole seconds left, rounded down (LEA-26).
+    /// Whole seconds left, rounded towards zero (LEA-26).
     pub ttl_seconds: i64,
     pub granted_ttl_seconds: i64,
 }
@@ -79,11 +91,12 @@ pub struct Lessor {
 struct Deadlines {
     leases: HashMap<i64, LeaseTimer>,
     order: TimeIndex,
-    /// Keep-alives that are waiting for an expired lease to be revoked.
+    /// The expired leases that keep-alives have met, and the keep-alives that wait for their
+    /// revocation.
     waiting: HashMap<i64, Vec<oneshot::Sender<()>>>,
     /// Holds `(checkpoint_at, id)` of each lease with a scheduled checkpoint.
     checkpoints: TimeIndex,
-    /// The last term in which this member was the leader.
+    /// The last term in which this member, as the leader, has restarted the countdowns.
     term: u64,
     /// Sequence number of the last checkpoint that this member made.
     sequence: u64,
@@ -105,7 +118,8 @@ struct LeaseTimer {
     remaining_seconds: i64,
     /// Sequence number of a checkpoint that was proposed but is not applied yet, or 0.
     proposed: u64,
-    /// Term of the entry that granted the lease, or 0 if the lease was loaded from storage.
+    /// The term of the lease's grant or of its last renewal here. 0 if the lease was loaded from
+    /// storage.
     term: u64,
 }
 
@@ -143,6 +157,15 @@ impl LeaseTimer {
     fn may_stay(&self, end: Instant) -> bool {
         let max_lag = duration(self.ttl_seconds).min(CHECKPOINT_INTERVAL) / 2;
         (self.wake..self.wake + max_lag).contains(&end)
+    }
+
+    fn remaining(&self, now: Instant) -> Remaining {
+        let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        let left = seconds(self.end.saturating_duration_since(now));
+        Remaining {
+            ttl_seconds: left - seconds(now.saturating_duration_since(self.end)),
+            granted_ttl_seconds: self.ttl_seconds,
+        }
     }
 
     fn plan_checkpoint(&mut self, now: Instant) {
@@ -229,27 +252,19 @@ impl Lessor {
         }
     }
 
-    /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader.
+    /// Restarts the lease's TTL unless it has expired. Meaningful only on the leader, after
+    /// [`Lessor::lead`].
     pub fn renew(&self, id: i64, now: Instant) -> Renewal {
         let mut state = self.state.lock();
-        let Some(stored) = state.leases.get_mut(&id) else {
-            return Renewal::NotFound;
-        };
-        if stored.end <= now {
-            return Renewal::Expired;
-        }
-        let mut lease = *stored;
-        lease.start(lease.ttl_seconds, now);
-        if stored.may_stay(lease.end) {
-            stored.end = lease.end;
-        } else {
-            state.set(id, lease);
-        }
-        metrics::DEBUGGING_LEASE_RENEWED_TOTAL.inc();
-        Renewal::Renewed {
-            ttl_seconds: lease.ttl_seconds,
-            has_checkpoint: lease.remaining_seconds != 0 || lease.proposed != 0,
-        }
+        let term = state.term;
+        state.renew(id, term, now)
+    }
+
+    /// Renews leases for the leader of `term`, which need not have called [`Lessor::lead`] yet.
+    /// Returns `None` if this member has led a later term.
+    pub fn renew_all(&self, term: u64, ids: &[i64], now: Instant) -> Option<Vec<Renewal>> {
+        let mut state = self.state.lock();
+        (term >= state.term).then(|| ids.iter().map(|&id| state.renew(id, term, now)).collect())
     }
 
     /// Returns the next sequence number. A checkpoint with it supersedes all earlier checkpoints.
@@ -278,17 +293,15 @@ impl Lessor {
         due
     }
 
-    /// Waits until an expired lease is revoked (LEA-19). The wait also ends if the leader changes,
-    /// because a new leader may revive the lease.
+    /// After [`Renewal::Expired`], waits until the lease is revoked (LEA-19). The wait also ends if
+    /// the leader changes, because a new leader may revive the lease.
     pub async fn revocation(&self, id: i64) {
         let gone = {
             let mut state = self.state.lock();
-            match state.leases.get(&id) {
-                Some(lease) if lease.end <= Instant::now() => {}
-                _ => return,
-            }
+            let Some(waiting) = state.waiting.get_mut(&id) else {
+                return;
+            };
             let (sender, gone) = oneshot::channel();
-            let waiting = state.waiting.entry(id).or_default();
             waiting.retain(|sender| !sender.is_closed());
             waiting.push(sender);
             gone
@@ -297,13 +310,26 @@ impl Lessor {
         let _ = gone.await;
     }
 
-    /// Returns `None` if the lease is unknown or has expired (LEA-25).
+    /// Returns `None` if the lease is unknown or has expired.
     pub fn remaining(&self, id: i64, now: Instant) -> Option<Remaining> {
         let lease = *self.state.lock().leases.get(&id)?;
-        (lease.end > now).then(|| Remaining {
-            ttl_seconds: i64::try_from((lease.end - now).as_secs()).unwrap_or(i64::MAX),
-            granted_ttl_seconds: lease.ttl_seconds,
-        })
+        (lease.end > now).then(|| lease.remaining(now))
+    }
+
+    /// The lease as the leader of `term` sees it, or `None` if it is unknown (LEA-25).
+    pub fn standing(&self, term: u64, id: i64, now: Instant) -> Option<Standing> {
+        let state = self.state.lock();
+        let lease = state.leases.get(&id)?;
+        let mut remaining = lease.remaining(now);
+        if state.has_expired(lease, term, now) {
+            return Some(Standing::Expired(remaining));
+        }
+        if state.term < term && lease.term < term {
+            // The countdown is about to restart.
+            remaining.ttl_seconds = lease.start_seconds();
+        }
+        remaining.ttl_seconds = remaining.ttl_seconds.max(0);
+        Some(Standing::Live(remaining))
     }
 
     /// Returns all lease ids, earliest deadline first (LEA-28).
@@ -329,11 +355,12 @@ impl Lessor {
         ids
     }
 
-    /// Tells the lessor that this member leads in `term`. Only the first call in a term matters.
+    /// Starts the countdowns for the leader of `term`. Only the first call in a term matters. The
+    /// leader must have applied all entries of earlier terms, because they may change checkpoints.
     ///
     /// The previous leader's renewals are unknown. So each lease restarts with its full TTL or its
-    /// checkpointed time, plus one election timeout (LEA-30). Leases granted in this term are not
-    /// restarted, because no other leader can have renewed them.
+    /// checkpointed time, plus one election timeout (LEA-30). Leases that were granted or renewed
+    /// in this term are not restarted, because no other leader can have renewed them since.
     pub fn lead(&self, term: u64, now: Instant) {
         let mut state = self.state.lock();
         if term <= state.term {
@@ -359,6 +386,36 @@ impl Lessor {
 }
 
 impl Deadlines {
+    /// No lease expires until the leader of `term` has restarted the countdowns.
+    fn has_expired(&self, lease: &LeaseTimer, term: u64, now: Instant) -> bool {
+        self.term >= term && lease.end <= now
+    }
+
+    fn renew(&mut self, id: i64, term: u64, now: Instant) -> Renewal {
+        let Some(mut lease) = self.leases.get(&id).copied() else {
+            return Renewal::NotFound;
+        };
+        if self.has_expired(&lease, term, now) {
+            self.waiting.entry(id).or_default();
+            return Renewal::Expired;
+        }
+        lease.term = lease.term.max(term);
+        let end = now + duration(lease.ttl_seconds);
+        if lease.may_stay(end) {
+            self.leases.insert(id, LeaseTimer { end, ..lease });
+        } else {
+            lease.start(lease.ttl_seconds, now);
+            self.set(id, lease);
+        }
+        metrics::DEBUGGING_LEASE_RENEWED_TOTAL.inc();
+        // Before the countdowns restart, the log may have a checkpoint that is not applied yet.
+        let may_get_one = self.term < term && duration(lease.ttl_seconds) > CHECKPOINT_INTERVAL;
+        Renewal::Renewed {
+            ttl_seconds: lease.ttl_seconds,
+            has_checkpoint: lease.remaining_seconds != 0 || lease.proposed != 0 || may_get_one,
+        }
+    }
+
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
@@ -433,266 +490,4 @@ impl Deadlines {
 /// only a damaged table can contain, counts as zero.
 fn duration(ttl_seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl_seconds).unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-    use std::sync::LazyLock;
-
-    use futures_util::FutureExt as _;
-
-    use super::*;
-    use crate::lease::table::GrantedLease;
-
-    /// The instant at the given second of the tests' clock. Second 0 is at least 20 seconds ago.
-    fn at(seconds: f64) -> Instant {
-        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-        *START - Duration::from_secs(20) + Duration::from_secs_f64(seconds)
-    }
-
-    fn time(id: i64, ttl_seconds: i64, remaining_seconds: i64) -> LeaseTime {
-        LeaseTime {
-            id,
-            ttl_seconds,
-            remaining_seconds,
-        }
-    }
-
-    /// Starts leases, given by id and TTL, at second 0. The election timeout is one second.
-    fn lessor(leases: impl IntoIterator<Item = (i64, i64)>) -> Lessor {
-        let leases = leases.into_iter().map(|(id, ttl)| time(id, ttl, 0));
-        Lessor::new(leases, Duration::from_secs(1), at(0.0))
-    }
-
-    fn renewed(ttl_seconds: i64) -> Renewal {
-        Renewal::Renewed {
-            ttl_seconds,
-            has_checkpoint: false,
-        }
-    }
-
-    impl Lessor {
-        fn grant(&self, id: i64, ttl_seconds: i64, term: u64) {
-            let lease = GrantedLease {
-                id,
-                ttl_seconds,
-                term,
-            };
-            self.apply(&LeaseChange::Granted(lease), at(0.0));
-        }
-
-        fn revoke(&self, id: i64) {
-            self.apply(&LeaseChange::Revoked { id }, at(0.0));
-        }
-
-        fn checkpoint(&self, id: i64, remaining_seconds: i64, sequence: u64) {
-            let change = LeaseChange::Checkpointed {
-                id,
-                remaining_seconds,
-                sequence,
-            };
-            self.apply(&change, at(0.0));
-        }
-
-        /// The remaining and the granted seconds.
-        fn ttl(&self, id: i64, seconds: f64) -> Option<(i64, i64)> {
-            let left = self.remaining(id, at(seconds))?;
-            Some((left.ttl_seconds, left.granted_ttl_seconds))
-        }
-    }
-
-    #[test]
-    fn min_ttl_is_one_and_a_half_elections_in_whole_seconds() {
-        for (millis, min_ttl) in [(100, 1), (1000, 2), (10_000, 15)] {
-            let lessor = Lessor::new([], Duration::from_millis(millis), at(0.0));
-            assert_eq!(lessor.min_ttl_seconds(), min_ttl);
-        }
-    }
-
-    #[test]
-    fn a_lease_lives_from_renewal_to_renewal() {
-        let lessor = lessor([]);
-        lessor.grant(1, 10, 1);
-        assert_eq!(lessor.ttl(1, 0.001), Some((9, 10)));
-        assert_eq!(lessor.renew(1, at(9.9)), renewed(10));
-        assert!(lessor.expired(at(19.8), 10).is_empty());
-        assert_eq!(lessor.renew(2, at(1.0)), Renewal::NotFound);
-        assert_eq!(lessor.remaining(2, at(1.0)), None);
-    }
-
-    #[test]
-    fn an_expired_lease_cannot_be_revived_and_is_reported_until_revoked() {
-        let lessor = lessor([(1, 10), (2, 11)]);
-        assert_eq!(lessor.renew(1, at(10.0)), Renewal::Expired);
-        assert_eq!(lessor.remaining(1, at(10.0)), None);
-        assert_eq!(lessor.expired(at(11.5), 1), [1]);
-        assert_eq!(lessor.expired(at(11.5), 10), [2]);
-        assert!(lessor.expired(at(11.6), 10).is_empty(), "being revoked");
-        assert_eq!(lessor.renew(1, at(12.0)), Renewal::Expired);
-        assert_eq!(lessor.expired(at(14.5), 10), [1, 2], "retried");
-        lessor.revoke(1);
-        assert_eq!(lessor.renew(1, at(14.6)), Renewal::NotFound);
-        assert_eq!(lessor.list(), [2]);
-    }
-
-    #[test]
-    fn lists_the_earliest_deadline_first() {
-        let lessor = lessor([(1, 30), (2, 20), (3, 10)]);
-        assert_eq!(lessor.list(), [3, 2, 1]);
-        assert_eq!(lessor.renew(3, at(9.0)), renewed(10));
-        assert_eq!(lessor.renew(2, at(9.0)), renewed(20));
-        assert_eq!(lessor.list(), [3, 2, 1]);
-        assert_eq!(lessor.renew(3, at(18.0)), renewed(10));
-        lessor.grant(4, 1, 1);
-        assert_eq!(lessor.list(), [4, 3, 2, 1]);
-    }
-
-    #[test]
-    fn a_new_leader_gives_the_full_time_again() {
-        let lessor = lessor([(1, 10)]);
-        assert_eq!(lessor.expired(at(11.0), 1), [1]);
-        lessor.lead(1, at(12.0));
-        // A second call in the same term has no effect.
-        lessor.lead(1, at(12.4));
-        assert_eq!(lessor.ttl(1, 12.5), Some((10, 10)));
-        assert!(lessor.expired(at(22.9), 1).is_empty());
-        assert_eq!(lessor.expired(at(23.0), 1), [1]);
-    }
-
-    /// `lead` is called periodically, so a new leader may grant leases before the first call.
-    #[test]
-    fn a_new_leader_does_not_extend_its_own_grants() {
-        let lessor = lessor([]);
-        lessor.grant(1, 10, 1);
-        lessor.grant(2, 10, 2);
-        lessor.lead(2, at(0.4));
-        assert!(lessor.expired(at(9.9), 9).is_empty());
-        assert_eq!(lessor.expired(at(10.0), 9), [2]);
-        assert_eq!(lessor.expired(at(11.4), 9), [1]);
-    }
-
-    #[test]
-    fn a_reset_replaces_all_leases() {
-        let lessor = lessor([(1, 10), (2, 10)]);
-        lessor.reset([time(2, 20, 0), time(3, 30, 0)], at(5.0));
-        assert_eq!(lessor.list(), [2, 3]);
-        assert_eq!(lessor.renew(1, at(5.0)), Renewal::NotFound);
-        assert!(lessor.expired(at(24.9), 9).is_empty());
-        assert_eq!(lessor.expired(at(25.0), 9), [2]);
-    }
-
-    /// Checkpoints also apply after a snapshot was installed (LEA-32).
-    #[test]
-    fn a_reset_uses_the_stored_checkpoints() {
-        let lessor = lessor([(1, 3600)]);
-        lessor.reset([time(1, 3600, 900), time(2, 3600, 0)], at(0.0));
-        assert_eq!(lessor.ttl(1, 0.0), Some((900, 3600)));
-        assert_eq!(lessor.ttl(2, 0.0), Some((3600, 3600)));
-        // The next leader uses the checkpoint too, and a renewal must clear it.
-        lessor.lead(2, at(0.0));
-        assert_eq!(lessor.ttl(1, 1.0), Some((900, 3600)));
-        let renewed = Renewal::Renewed {
-            ttl_seconds: 3600,
-            has_checkpoint: true,
-        };
-        assert_eq!(lessor.renew(1, at(0.0)), renewed);
-    }
-
-    #[test]
-    fn deadlines_are_spread_after_a_start() {
-        let total = 10_000;
-        // Lease -1 expires long before the rest, and lease -2 long after, so neither is postponed.
-        let alone = [(-1, 5), (-2, 500)];
-        let lessor = lessor((0..total).map(|id| (id, 60)).chain(alone));
-        assert_eq!(lessor.expired(at(59.9), 10), [-1]);
-        let mut reported = 0;
-        for second in 0..=14 {
-            let now = at(60.0 + f64::from(second));
-            let expired = lessor.expired(now, usize::MAX);
-            let fresh = expired.iter().filter(|&&id| id >= 0).count();
-            assert!(fresh <= ENDS_PER_SECOND, "{fresh} in second {second}");
-            expired.into_iter().for_each(|id| lessor.revoke(id));
-            reported += fresh;
-        }
-        assert_eq!(reported, total as usize, "all within 10000/750 seconds");
-        assert_eq!(lessor.list(), [-2]);
-        assert!(lessor.expired(at(499.9), 1).is_empty());
-    }
-
-    #[test]
-    fn leases_that_keep_their_position_are_due_at_their_true_time_and_in_order() {
-        let lessor = lessor([(1, 10), (2, 11), (3, 13), (4, 3600), (5, 3600)]);
-        let positions = || lessor.state.lock().order.clone();
-        let before = positions();
-        for id in [1, 4] {
-            lessor.renew(id, at(2.0));
-        }
-        assert_eq!(positions(), before);
-        assert_eq!(lessor.list(), [2, 1, 3, 5, 4]);
-        assert!(lessor.expired(at(10.5), 9).is_empty());
-        lessor.renew(3, at(1.0));
-        assert_eq!(lessor.expired(at(13.9), 9), [2, 1]);
-        assert_eq!(lessor.expired(at(14.0), 9), [3]);
-        assert_eq!(lessor.due_checkpoints(at(301.5), 9).remaining, [(5, 3299)]);
-        assert_eq!(lessor.due_checkpoints(at(302.5), 9).remaining, [(4, 3300)]);
-    }
-
-    #[test]
-    fn a_renewal_takes_back_the_extra_time_of_an_election() {
-        let lessor = lessor([(1, 10)]);
-        lessor.lead(1, at(0.0));
-        assert_eq!(lessor.renew(1, at(0.0)), renewed(10));
-        assert_eq!(lessor.expired(at(10.0), 9), [1]);
-    }
-
-    #[test]
-    fn a_late_keep_alive_waits_for_the_revocation_or_the_loss_of_leadership() {
-        for end_wait in [Lessor::follow, |lessor: &Lessor| lessor.revoke(1)] {
-            let lessor = lessor([(1, 10), (2, 100_000)]);
-            assert_eq!(lessor.renew(1, at(20.0)), Renewal::Expired);
-            assert!(lessor.revocation(2).now_or_never().is_some(), "live");
-            assert!(lessor.revocation(3).now_or_never().is_some(), "unknown");
-            let mut waiter = pin!(lessor.revocation(1));
-            assert!(waiter.as_mut().now_or_never().is_none());
-            end_wait(&lessor);
-            assert!(waiter.now_or_never().is_some());
-        }
-    }
-
-    /// Covers LEA-32.
-    #[test]
-    fn long_leases_get_checkpoints_and_the_next_leader_uses_them() {
-        let first = lessor([(1, 3600), (2, 300), (3, 301)]);
-        assert_eq!(first.due_checkpoints(at(299.0), 10), Checkpoints::default());
-        let due = first.due_checkpoints(at(300.5), 10);
-        assert_eq!(due.remaining, [(1, 3300), (3, 1)]);
-        assert!(first.due_checkpoints(at(301.0), 10).remaining.is_empty());
-        let next = first.due_checkpoints(at(601.0), 10);
-        assert_eq!(next.remaining, [(1, 3000)]);
-        assert!(next.sequence > due.sequence);
-
-        let second = lessor([(1, 3600)]);
-        second.checkpoint(1, 3000, next.sequence);
-        second.lead(2, at(700.0));
-        assert_eq!(second.ttl(1, 701.0), Some((3000, 3600)));
-    }
-
-    #[test]
-    fn a_renewal_says_whether_a_checkpoint_has_to_be_cleared() {
-        let lessor = lessor([(1, 3600)]);
-        let has_checkpoint = |s: f64| match lessor.renew(1, at(s)) {
-            Renewal::Renewed { has_checkpoint, .. } => has_checkpoint,
-            other => panic!("{other:?}"),
-        };
-        assert!(!has_checkpoint(1.0));
-        let due = lessor.due_checkpoints(at(302.0), 10);
-        assert!(has_checkpoint(303.0), "proposed");
-        lessor.checkpoint(1, due.remaining[0].1, due.sequence);
-        assert!(has_checkpoint(304.0), "applied");
-        lessor.checkpoint(1, 0, lessor.next_sequence());
-        assert!(!has_checkpoint(305.0));
-        // A renewal postpones the next checkpoint.
-        assert!(lessor.due_checkpoints(at(604.0), 10).remaining.is_empty());
-    }
 }

@@ -10,5 +10,5 @@
 pub mod lessor;
 pub mod table;
 
-pub use lessor::{Lessor, Remaining, Renewal};
+pub use lessor::{Lessor, Remaining, Renewal, Standing};
 pub use table::{GrantError, LeaseTable};

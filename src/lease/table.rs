@@ -266,6 +266,11 @@ impl StoredLease {
     }
 }
 
+/// Whether the committed state has the lease. Any thread may call this.
+pub fn is_stored(engine: &Engine, id: i64) -> Result<bool, StorageError> {
+    Ok(engine.get(Column::Meta, &lease_row(id))?.is_some())
+}
+
 /// Reads a lease's keys from the committed state, sorted. Any thread may call this. The result is
 /// empty if the lease does not exist.
 pub fn attached_keys(engine: &Engine, id: i64) -> Result<Vec<Bytes>, StorageError> {

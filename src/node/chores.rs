@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch as value;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -25,18 +26,22 @@ pub(super) struct Chores {
 
 impl Chores {
     /// Starts the chores that the options enable. One of them cancels `unfit` if this member's data
-    /// differs from etcd's.
+    /// differs from etcd's. `is_ready` becomes true when clients are served.
     pub(super) fn start(
         config: &Config,
         member: &Participant,
         peer_service: Arc<LocalPeerCalls>,
         unfit: CancellationToken,
+        is_ready: &value::Receiver<bool>,
     ) -> Chores {
         let mut running = JoinSet::new();
         let consensus = || member.consensus.clone();
-        running.spawn(expire_leases::run(consensus(), member.lessor.clone()));
+        // A lease's time must not run while its holder cannot renew it.
+        let expiring = expire_leases::run(consensus(), member.lessor.clone());
+        running.spawn(once_ready(is_ready.clone(), expiring));
         if config.cluster.has_lease_checkpoints {
-            running.spawn(checkpoint_leases::run(consensus(), member.lessor.clone()));
+            let recording = checkpoint_leases::run(consensus(), member.lessor.clone());
+            running.spawn(once_ready(is_ready.clone(), recording));
         }
         running.spawn(auto_compact::run(
             consensus(),
@@ -105,5 +110,12 @@ impl Chores {
         if let Err(error) = self.supervisor.await {
             error!(%error, "the chores did not end cleanly");
         }
+    }
+}
+
+/// Runs `chore` when clients are served. It never runs if the member stops before that.
+async fn once_ready(mut is_ready: value::Receiver<bool>, chore: impl Future<Output = ()>) {
+    if is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+        chore.await;
     }
 }

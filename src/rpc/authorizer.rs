@@ -146,11 +146,17 @@ impl Authorizer {
         let Err(denied) = self.recognise(caller).await?.require(right) else {
             return Ok(());
         };
-        let catch_up = || tokio::time::timeout(CATCH_UP, self.consensus.read_barrier());
-        if !matches!(Box::pin(catch_up()).await, Ok(Ok(()))) {
+        if !Box::pin(self.catch_up()).await {
             return Err(denied.into());
         }
         Ok(self.recognise(caller).await?.require(right)?)
+    }
+
+    /// Waits briefly until this member has applied all acknowledged changes of permissions. Returns
+    /// whether it has.
+    pub(super) async fn catch_up(&self) -> bool {
+        let barrier = tokio::time::timeout(CATCH_UP, self.consensus.read_barrier());
+        matches!(barrier.await, Ok(Ok(())))
     }
 }
 

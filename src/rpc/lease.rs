@@ -1,16 +1,20 @@
 //! The Lease service. Grants and revocations go through the log. Only the leader knows
 //! renewals and remaining times ([`super::lease_time`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use futures_util::future::try_join;
+use futures_util::stream::{self, StreamExt as _};
+use tokio::sync::{Semaphore, mpsc};
 use tonic::{Result, Status};
 
 use super::authorizer::{Authorizer, Principal, Right};
 use super::blocking::{in_turn, run_blocking};
 use super::caller::{Call, Caller};
-use super::grpc::Streaming;
+use super::grpc::{Pipe, Streaming};
 use super::header::HeaderSource;
+use super::keep_alive::{MAX_BATCHES, renew_in_order};
 use super::lease_time::LeaseTimes;
 use super::list::ListResponse;
 use super::memory::MemoryBudget;
@@ -22,7 +26,7 @@ use crate::lease::{Lessor, table};
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use crate::space::StoreLimit;
 use crate::storage::Engine;
@@ -38,6 +42,15 @@ pub(super) struct LeaseService {
     pub(super) memory: Arc<MemoryBudget>,
     /// Limits concurrent `LeaseLeases` calls, which read all leases. Renewals are not limited.
     pub(super) list_turns: Arc<Semaphore>,
+}
+
+/// The outcome of a batch of keep-alives.
+struct Renewed {
+    header: Option<ResponseHeader>,
+    ids: Vec<i64>,
+    ttls: Vec<i64>,
+    /// Why the caller may not renew the lease that came after `ids`.
+    refusal: Option<Status>,
 }
 
 impl LeaseService {
@@ -75,20 +88,72 @@ impl LeaseService {
     pub(super) async fn lease_keep_alive(self: &Arc<Self>, call: Call<()>) -> Result<Streaming> {
         let service = Arc::clone(self);
         Ok(Streaming::new(|pipe| async move {
-            while let Some(LeaseKeepAliveRequest { id }) = pipe.receive().await? {
-                let response = service.keep_alive(&call.caller, id).await?;
-                pipe.send(&response).await?;
-            }
-            Ok(())
+            service.keep_alive(&call.caller, &pipe).await
         }))
     }
 
-    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse> {
+    async fn keep_alive(&self, caller: &Caller, pipe: &Pipe) -> Result<()> {
+        let ids = stream::try_unfold((), |()| async {
+            let request = pipe.receive::<LeaseKeepAliveRequest>().await?;
+            Ok(request.map(|request| (request.id, ())))
+        });
+        let mut batches = renew_in_order(ids.boxed(), |ids| self.renew(caller, ids)).boxed();
+        // The queue lets renewals go on while a slow client does not read its responses.
+        let (finished, mut unsent) = mpsc::channel(MAX_BATCHES);
+        let renewing = async move {
+            while let Some(batch) = batches.next().await
+                && finished.send(batch).await.is_ok()
+            {}
+            Ok(())
+        };
+        let responding = async {
+            while let Some(batch) = unsent.recv().await {
+                batch?.respond(pipe).await?;
+            }
+            Ok(())
+        };
+        try_join(renewing, responding).await.map(drop)
+    }
+
+    /// Renews the leases up to the first one that the caller may not renew.
+    async fn renew(&self, caller: &Caller, mut ids: Vec<i64>) -> Result<Box<Renewed>> {
         // The header shows the revision before the renewal (LEA-20).
         let header = self.header.current();
-        self.check_lease(caller, Access::Write, id).await?;
-        let ttl = self.times.renew(id).await?;
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        let mut refused = self.first_refusal(caller, &ids).await?;
+        if refused.is_some() && Box::pin(self.authorizer.catch_up()).await {
+            refused = self.first_refusal(caller, &ids).await?;
+        }
+        let refusal = refused.map(|(position, refusal)| {
+            ids.truncate(position);
+            refusal
+        });
+        let ttls = match ids.is_empty() {
+            true => Vec::new(),
+            false => self.times.renew(&ids).await?,
+        };
+        Ok(Box::new(Renewed {
+            header,
+            ids,
+            ttls,
+            refusal,
+        }))
+    }
+
+    /// The position of the first lease that the caller may not renew, and the reason. As in etcd,
+    /// this member's own state decides, so that a renewal does not wait for the apply thread.
+    async fn first_refusal(&self, caller: &Caller, ids: &[i64]) -> Result<Option<(usize, Status)>> {
+        let principal = self.authorizer.recognise(caller).await?;
+        principal.require(Right::User)?;
+        if principal.is_unrestricted() {
+            return Ok(None);
+        }
+        let (engine, ids) = (self.engine.clone(), ids.to_vec());
+        run_blocking(move || {
+            let check = |id| check_keys(&engine, &principal, Access::Write, &[id]).err();
+            let mut ids = ids.into_iter().enumerate();
+            Ok(ids.find_map(|(position, id)| Some((position, check(id)?))))
+        })
+        .await
     }
 
     pub(super) async fn lease_time_to_live(
@@ -97,7 +162,7 @@ impl LeaseService {
     ) -> Result<ListResponse<LeaseTimeToLiveResponse>> {
         let Call { caller, message } = call;
         let principal = match message.keys {
-            true => Some(self.check_lease(&caller, Access::Read, message.id).await?),
+            true => Some(self.check_readable(&caller, message.id).await?),
             false => None,
         };
         let ask = || async {
@@ -124,7 +189,15 @@ impl LeaseService {
     }
 
     fn list(&self, principal: &Principal) -> Result<ListResponse<LeaseLeasesResponse>> {
-        let ids = self.lessor.list();
+        // The lessor learns of a revocation after readers have seen the keys disappear.
+        let mut revoked = BTreeSet::new();
+        for id in self.consensus.changing_leases() {
+            if !table::is_stored(&self.engine, id)? {
+                revoked.insert(id);
+            }
+        }
+        let mut ids = self.lessor.list();
+        ids.retain(|id| !revoked.contains(id));
         if !principal.is_unrestricted() {
             check_keys(&self.engine, principal, Access::Read, &ids)?;
         }
@@ -134,15 +207,16 @@ impl LeaseService {
         }))
     }
 
-    /// Requires access to every key attached to a lease.
-    async fn check_lease(&self, caller: &Caller, access: Access, id: i64) -> Result<Principal> {
+    /// Requires read access to every key attached to a lease.
+    async fn check_readable(&self, caller: &Caller, id: i64) -> Result<Principal> {
         let principal = self.recognise(caller).await?;
         if principal.is_unrestricted() {
             return Ok(principal);
         }
         let engine = self.engine.clone();
-        run_blocking(move || check_keys(&engine, &principal, access, &[id]).map(|()| principal))
-            .await
+        let check =
+            move || check_keys(&engine, &principal, Access::Read, &[id]).map(|()| principal);
+        run_blocking(check).await
     }
 
     /// Requires a login. If the user's key permissions must be checked, first waits as a
@@ -159,6 +233,17 @@ impl LeaseService {
             return Ok(self.authorizer.recognise(caller).await?);
         }
         Ok(principal)
+    }
+}
+
+impl Renewed {
+    async fn respond(self, pipe: &Pipe) -> Result<()> {
+        let header = self.header;
+        for (id, ttl) in self.ids.into_iter().zip(self.ttls) {
+            pipe.send(&LeaseKeepAliveResponse { header, id, ttl })
+                .await?;
+        }
+        self.refusal.map_or(Ok(()), Err)
     }
 }
 

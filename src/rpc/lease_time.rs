@@ -1,37 +1,20 @@
 //! Renews leases and reports their remaining time. Only the leader can do this, so followers
-//! forward the request (LEA-22).
-//!
-//! A partitioned leader may not know that it has been replaced and that the new leader has revoked
-//! the lease. So after a renewal we start a read barrier, and respond only when a majority has
-//! confirmed that this member still leads in the same term. Concurrent barriers share one round of
-//! messages, so a thousand keep-alives cost little more than one. A single voter needs no messages.
-//! The barrier has three effects:
-//!
-//! - Any later leader is elected after the confirmation. That leader restarts the lease's TTL, so
-//!   the lease lasts at least as long as the client was told.
-//! - When the barrier ends, this member has applied any revocation that was acknowledged before the
-//!   call. The response then reports the lease as gone.
-//! - This member has also applied any grant that was acknowledged through another member. That is
-//!   why an unknown lease is looked up again after a barrier.
-//!
-//! etcd confirms its leadership only if it has seen no recent heartbeats (`ensureLeadership`).
-//! Otherwise it trusts its clock.
+//! forward the request (LEA-22). [`super::renewal`] has the leader's steps for a renewal.
 
 use std::num::NonZero;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Result, Status};
 
 use super::blocking::in_turn;
+use super::renewal::{confirm_term, leading_term, renew_as_leader};
 use super::status;
-use crate::consensus::{Consensus, Peers, ProposeError, timeout_at};
-use crate::lease::lessor::Renewal;
+use crate::consensus::{Consensus, Peers, ProposeError};
+use crate::lease::lessor::Standing;
 use crate::lease::{Lessor, table};
-use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use crate::storage::Engine;
 
@@ -48,11 +31,12 @@ pub(super) struct LeaseTimes {
 }
 
 impl LeaseTimes {
-    /// Renews a lease. Returns its TTL, or 0 if it does not exist (LEA-18).
-    pub(super) async fn renew(&self, id: i64) -> Result<i64> {
+    /// Renews leases. Returns the TTL of each, or 0 if it does not exist (LEA-18).
+    pub(super) async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>> {
         self.ask_leader(
-            || self.renew_as_leader(id),
-            |leader| self.peers.lease_keep_alive(leader, id),
+            || self.renew_as_leader(ids),
+            // Boxed, to keep the future small on the leader.
+            |leader| Box::pin(self.peers.renew_leases(leader, ids)),
         )
         .await
     }
@@ -95,11 +79,13 @@ impl LeaseTimes {
                     outcome => Some(outcome),
                 }
             };
-            let attempt = async { timeout_at(deadline, pin!(attempt)).await };
+            // This needs a timer of its own. The connection's timer would wake the stream, but not
+            // this one of the stream's batches.
+            let attempt = timeout_at(deadline, attempt);
             tokio::select! {
                 // Poll the attempt first, so that an immediate success registers no wakers.
                 biased;
-                answer = attempt => if let Some(Some(outcome)) = answer {
+                answer = attempt => if let Ok(Some(outcome)) = answer {
                     return outcome;
                 },
                 // Retry when the leader changes, since a call to a dead leader hangs for seconds.
@@ -116,69 +102,33 @@ impl LeaseTimes {
         }
     }
 
-    /// Renews a lease for a local or forwarded request. Fails with `NOT_LEADER` unless this member
+    /// Renews leases for a local or forwarded request. Fails with `NOT_LEADER` unless this member
     /// is the leader for the whole call.
-    pub(super) async fn renew_as_leader(&self, id: i64) -> Result<i64> {
-        let mut is_applied = false;
-        loop {
-            let term = self.lead()?;
-            match self.lessor.renew(id, std::time::Instant::now()) {
-                Renewal::Renewed {
-                    ttl_seconds,
-                    has_checkpoint,
-                } => {
-                    if has_checkpoint {
-                        self.clear_checkpoint(id, term).await.map_err(not_leader)?;
-                    } else {
-                        self.consensus.read_barrier().await.map_err(not_leader)?;
-                    }
-                    self.confirm(term)?;
-                    let now = std::time::Instant::now();
-                    if self.lessor.remaining(id, now).is_some() {
-                        return Ok(ttl_seconds);
-                    }
-                    // The lease was revoked or expired during the wait. Loop to find out which.
-                    is_applied = true;
-                }
-                Renewal::NotFound if is_applied => return Ok(0),
-                Renewal::NotFound => {
-                    self.consensus.read_barrier().await.map_err(not_leader)?;
-                    is_applied = true;
-                }
-                // An expired lease cannot be renewed, but exists until it is revoked (LEA-19).
-                Renewal::Expired => self.lessor.revocation(id).await,
-            }
-        }
+    pub(super) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>> {
+        let now = std::time::Instant::now;
+        let renewing = renew_as_leader(&self.consensus, &self.lessor, now, ids);
+        renewing.await.map_err(not_leader)
     }
 
-    /// Proposes a checkpoint that restores the lease's full TTL. Committing it in this term also
-    /// proves that this member is the leader.
-    async fn clear_checkpoint(&self, id: i64, term: u64) -> Result<(), ProposeError> {
-        let clearing = LeaseCheckpoints {
-            checkpoints: vec![LeaseCheckpoint {
-                id,
-                remaining_seconds: 0,
-            }],
-            term,
-            sequence: self.lessor.next_sequence(),
-        };
-        self.consensus.propose_first(clearing).await
-    }
-
+    /// As in etcd, a lease that has expired is reported with its keys until it is revoked (LEA-25).
     pub(super) async fn time_to_live_as_leader(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let term = self.lead()?;
-        self.consensus.read_barrier().await.map_err(not_leader)?;
-        self.confirm(term)?;
+        let consensus = &self.consensus;
+        let term = leading_term(consensus).map_err(not_leader)?;
+        consensus.read_barrier().await.map_err(not_leader)?;
+        // A sole member skips the barrier, and its keys change just before the lessor does.
+        consensus.lease_entries_applied(id).await;
+        confirm_term(consensus, term).map_err(not_leader)?;
         let mut response = LeaseTimeToLiveResponse {
             id,
             ttl: -1,
             ..LeaseTimeToLiveResponse::default()
         };
-        if let Some(remaining) = self.lessor.remaining(id, std::time::Instant::now()) {
+        let standing = self.lessor.standing(term, id, std::time::Instant::now());
+        if let Some(Standing::Live(remaining) | Standing::Expired(remaining)) = standing {
             response.ttl = remaining.ttl_seconds;
             response.granted_ttl = remaining.granted_ttl_seconds;
             if keys {
@@ -188,25 +138,6 @@ impl LeaseTimes {
             }
         }
         Ok(response)
-    }
-
-    /// Tells the lessor whether this member is the leader, and returns the term if it is.
-    fn lead(&self) -> Result<u64> {
-        let consensus = self.consensus.status();
-        if !consensus.is_leader {
-            self.lessor.follow();
-            return Err(status::NOT_LEADER.into());
-        }
-        self.lessor.lead(consensus.term, std::time::Instant::now());
-        Ok(consensus.term)
-    }
-
-    /// Checks that this member still leads in `term`. Leadership cannot be lost and regained within
-    /// a term, so it has led without interruption.
-    fn confirm(&self, term: u64) -> Result<()> {
-        let consensus = self.consensus.status();
-        let still_leads = consensus.is_leader && consensus.term == term;
-        Ok(status::refuse_if(!still_leads, status::NOT_LEADER)?)
     }
 }
 

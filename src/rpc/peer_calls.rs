@@ -37,7 +37,11 @@ impl LocalPeerCalls {
 #[tonic::async_trait]
 impl PeerCalls for LocalPeerCalls {
     async fn lease_keep_alive(&self, id: i64) -> Result<i64> {
-        self.times.renew_as_leader(id).await
+        Ok(self.times.renew_as_leader(&[id]).await?[0])
+    }
+
+    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>> {
+        self.times.renew_as_leader(ids).await
     }
 
     async fn lease_time_to_live(

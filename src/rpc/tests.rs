@@ -3,6 +3,7 @@
 
 mod interrupted;
 mod large_calls;
+mod leases;
 mod passes;
 mod raw;
 
@@ -17,7 +18,6 @@ use super::status::Refusal;
 use super::*;
 use crate::auth::Passwords;
 use crate::consensus::{self, Links, NoSnapshots, PeerTransport, transport};
-use crate::lease::lessor::Renewal;
 use crate::logging::{AuditClass, AuditSettings, Rotation};
 use crate::machine::Machine;
 use crate::machine::command::{self, Origin};
@@ -40,6 +40,8 @@ pub(super) struct Fixture {
     pub(super) services: GrpcServices,
     consensus: Consensus,
     lessor: Arc<Lessor>,
+    /// While this is locked, a commit stalls after its keys are visible.
+    commits: Arc<tokio::sync::Mutex<()>>,
     published: Arc<Published>,
     shutdown: CancellationToken,
     _threads: consensus::Threads,
@@ -140,7 +142,10 @@ impl Fixture {
         let hub = Hub::new(store.clone(), crate::watch::HubSettings::default());
         let follower = lessor.clone();
         let publisher = hub.clone();
+        let commits = Arc::new(tokio::sync::Mutex::new(()));
+        let stall = commits.clone();
         let on_effects = Box::new(move |effects: &crate::machine::Effects| {
+            drop(stall.blocking_lock());
             publisher.publish(&effects.events);
             for change in &effects.leases {
                 follower.apply(change, Instant::now());
@@ -189,6 +194,7 @@ impl Fixture {
             services,
             consensus,
             lessor,
+            commits,
             published,
             shutdown,
             _threads: threads,
@@ -304,73 +310,6 @@ async fn calls_that_require_a_leader_fail_at_once_without_one() {
     let local = MemberListRequest::default();
     let members = fixture.cluster().member_list(local).await.unwrap();
     assert_eq!(members.into_inner().members.len(), 2);
-}
-
-/// LEA-23.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_keep_alive_waits_for_a_leader_and_then_ends_the_stream() {
-    let fixture = Fixture::new(&[member(1, false), member(2, false)]);
-    let began = Instant::now();
-    assert_refused(fixture.keep_alive(7).await, status::NO_LEADER);
-    assert!(began.elapsed() >= Duration::from_secs(5));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_renewal_clears_the_checkpoint_before_it_is_answered() {
-    let fixture = Fixture::alone();
-    fixture.grant(7, 3600).await;
-    assert_eq!(fixture.keep_alive(7).await.unwrap(), 3600);
-    assert_eq!(fixture.keep_alive(8).await.unwrap(), 0);
-
-    let later = Instant::now() + Duration::from_secs(400);
-    let due = fixture.lessor.due_checkpoints(later, 10);
-    assert_eq!(due.remaining.len(), 1);
-    let (id, remaining_seconds) = due.remaining[0];
-    let checkpoint = command::LeaseCheckpoints {
-        checkpoints: vec![command::LeaseCheckpoint {
-            id,
-            remaining_seconds,
-        }],
-        term: fixture.consensus.status().term,
-        sequence: due.sequence,
-    };
-    let consensus = &fixture.consensus;
-    let propose = || consensus.propose(Origin::Member, checkpoint.clone());
-    let has_checkpoint = || match fixture.lessor.renew(7, Instant::now()) {
-        Renewal::Renewed { has_checkpoint, .. } => has_checkpoint,
-        _ => panic!("the lease is gone"),
-    };
-    propose().await.unwrap();
-    assert!(has_checkpoint());
-    assert_eq!(fixture.keep_alive(7).await.unwrap(), 3600);
-    assert!(!has_checkpoint());
-    // A checkpoint that was measured before the renewal has no effect.
-    propose().await.unwrap();
-    assert!(!has_checkpoint());
-}
-
-/// The lease has expired by the leader's clock, but is not revoked yet (LEA-19).
-#[tokio::test(flavor = "multi_thread")]
-async fn a_late_keep_alive_is_answered_when_the_lease_is_gone() {
-    let fixture = Fixture::alone();
-    fixture.grant(7, 1).await;
-    // Make the lessor the leader before the sleep, because doing so restarts every lease's TTL.
-    let now = Instant::now();
-    fixture.lessor.lead(fixture.consensus.status().term, now);
-    tokio::time::sleep(Duration::from_millis(1300)).await;
-    let keep_alive = fixture.keep_alive(7);
-    let term = fixture.consensus.status().term;
-    let revoke = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        // A revocation from an earlier leader has no effect.
-        for (term, is_applied) in [(term - 1, false), (term, true)] {
-            let expiry = command::LeaseExpiry { id: 7, term };
-            let outcome = fixture.consensus.propose(Origin::Member, expiry).await;
-            assert_eq!(outcome.is_ok(), is_applied);
-        }
-    };
-    let (ttl, ()) = tokio::join!(keep_alive, revoke);
-    assert_eq!(ttl.unwrap(), 0);
 }
 
 /// CLU-6 to CLU-10, MNT-27.
