@@ -14,10 +14,10 @@ use super::host::Life;
 use super::idle_runtime;
 use super::world::{World, member};
 
-const SEEDS: u64 = 4;
+pub const SEEDS: u64 = 4;
 
 /// Simulated time that is enough for several elections.
-const PATIENCE: u64 = 10 * SECOND;
+pub const PATIENCE: u64 = 10 * SECOND;
 
 /// etcd issue 22652: the leader of a two-member cluster removes itself, which leaves a single
 /// voter. With a single voter, raft confirms a read without contacting any peer. The removed leader
@@ -89,8 +89,35 @@ fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
     }
 }
 
+/// Each put becomes a batch of its own in the apply queue.
+#[test]
+fn many_small_writes_behind_a_slow_apply_cause_no_election() {
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    let (mut world, leader) = led(0, 3);
+    let consensus = life(&mut world, leader).consensus.clone();
+    let term = consensus.status().term;
+    for host in &mut world.hosts {
+        host.applies_from = u64::MAX;
+    }
+    let mut writes = Vec::new();
+    for _ in 0..400 {
+        writes.push(Call::put(&mut world, leader));
+        world.run_until(20 * MILLISECOND, |_| false);
+    }
+    world.run_until(4 * SECOND, |_| false);
+    for host in &mut world.hosts {
+        host.applies_from = 0;
+    }
+    for write in &mut writes {
+        assert_eq!(write.wait(&mut world), Some(Ok(())));
+    }
+    world.run_until(SECOND, |_| false);
+    assert_eq!(consensus.caught_up_leader_term(), Some(term));
+}
+
 /// Starts an idle cluster, and returns it with the index of its leader.
-fn led(seed: u64, members: u64) -> (World, usize) {
+pub fn led(seed: u64, members: u64) -> (World, usize) {
     let mut world = World::calm(seed, members);
     assert!(world.run_until(PATIENCE, |world| world.leader().is_some()));
     world.run_until(SECOND, |_| false);
@@ -102,20 +129,20 @@ fn led(seed: u64, members: u64) -> (World, usize) {
     (world, leader)
 }
 
-fn life(world: &mut World, at: usize) -> &mut Life {
+pub fn life(world: &mut World, at: usize) -> &mut Life {
     world.hosts[at].life.as_mut().expect("the member runs")
 }
 
-type Response = Result<(), ProposeError>;
+pub type Response = Result<(), ProposeError>;
 
 /// A request to one member.
-struct Call {
+pub struct Call {
     future: Pin<Box<dyn Future<Output = Response>>>,
     response: Option<Response>,
 }
 
 impl Call {
-    fn begin(
+    pub fn begin(
         world: &mut World,
         at: usize,
         future: impl Future<Output = Response> + 'static,
@@ -129,13 +156,13 @@ impl Call {
         call
     }
 
-    fn propose(world: &mut World, at: usize, request: impl Request + 'static) -> Call {
+    pub fn propose(world: &mut World, at: usize, request: impl Request + 'static) -> Call {
         let consensus = life(world, at).consensus.clone();
         let future = async move { consensus.propose(Origin::Member, request).await.map(drop) };
         Call::begin(world, at, future)
     }
 
-    fn put(world: &mut World, at: usize) -> Call {
+    pub fn put(world: &mut World, at: usize) -> Call {
         let request = PutRequest {
             key: "key".into(),
             // The oracle tells writes apart by their values.
@@ -145,7 +172,7 @@ impl Call {
         Call::propose(world, at, request)
     }
 
-    fn poll(&mut self) -> Option<Response> {
+    pub fn poll(&mut self) -> Option<Response> {
         let mut context = Context::from_waker(Waker::noop());
         if self.response.is_none()
             && let Poll::Ready(response) = self.future.as_mut().poll(&mut context)
@@ -155,7 +182,7 @@ impl Call {
         self.response
     }
 
-    fn wait(&mut self, world: &mut World) -> Option<Response> {
+    pub fn wait(&mut self, world: &mut World) -> Option<Response> {
         world.run_until(PATIENCE, |_| self.poll().is_some());
         self.response
     }

@@ -1,6 +1,6 @@
 //! Serves the simulated clients' operations, in place of the server's `rpc` module.
 //!
-//! It uses the real [`Authorizer`], [`guarded_read`], consensus, store and lessor.
+//! It uses the real [`Authorizer`], [`guarded_read`], [`renew_as_leader`], consensus, store and lessor.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use stele::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op, response_op,
 };
-use stele::rpc::{Authorizer, Caller, ReadRefusal, guarded_read};
+use stele::rpc::{Authorizer, Caller, ReadRefusal, guarded_read, renew_as_leader};
 
 use super::Fault;
 use super::clients::{Answer, Asking, Op};
@@ -192,7 +192,8 @@ impl Op {
                 let Some((consensus, lessor)) = &edge.leader else {
                     return Ok(Answer::Unknown);
                 };
-                Ok(renew(consensus, lessor, &edge.clock, edge.fault, id).await?)
+                let ttls = renew(consensus, lessor, &edge.clock, edge.fault, &[id]).await?;
+                Ok(Answer::Renewed(ttls[0]))
             }
             Op::Revoke { id } => {
                 let reply = edge.propose(LeaseRevokeRequest { id }).await?;
@@ -216,46 +217,27 @@ impl Op {
     }
 }
 
-/// Follows the steps that `rpc` takes to renew a lease on the leader.
-async fn renew(
+/// Renews leases on the leader as `rpc` does, unless a fault is planted.
+pub async fn renew(
     consensus: &Consensus,
     lessor: &Lessor,
     clock: &Clock,
     fault: Option<Fault>,
-    id: i64,
-) -> Result<Answer, ProposeError> {
-    let mut is_applied = false;
-    loop {
-        let status = consensus.status();
-        if !status.is_leader {
-            lessor.follow();
-            return Ok(Answer::Unknown);
-        }
-        lessor.lead(status.term, clock.instant());
-        match lessor.renew(id, clock.instant()) {
-            Renewal::Renewed { ttl_seconds, .. } => {
-                if fault == Some(Fault::RenewUnconfirmed) {
-                    return Ok(Answer::Renewed(ttl_seconds));
-                }
-                consensus.read_barrier().await?;
-                let now = consensus.status();
-                if !now.is_leader || now.term != status.term {
-                    return Ok(Answer::Unknown);
-                }
-                if lessor.remaining(id, clock.instant()).is_some() {
-                    return Ok(Answer::Renewed(ttl_seconds));
-                }
-                is_applied = true;
-            }
-            Renewal::NotFound if is_applied => return Ok(Answer::Renewed(0)),
-            Renewal::NotFound => {
-                consensus.read_barrier().await?;
-                is_applied = true;
-            }
-            // `rpc` would wait for the revocation. This client gives up instead.
-            Renewal::Expired => return Ok(Answer::Unknown),
-        }
+    ids: &[i64],
+) -> Result<Vec<i64>, ProposeError> {
+    let status = consensus.status();
+    if fault == Some(Fault::RenewUnconfirmed)
+        && let (true, &[id]) = (status.is_leader, ids)
+        && let Some(renewals) = lessor.renew_all(status.term, &[id], clock.instant())
+        && let Renewal::Renewed { ttl_seconds, .. } = renewals[0]
+    {
+        return Ok(vec![ttl_seconds]);
     }
+    let ttls = renew_as_leader(consensus, lessor, || clock.instant(), ids).await?;
+    if fault == Some(Fault::RenewAfterApply) {
+        consensus.read_barrier().await?;
+    }
+    Ok(ttls)
 }
 
 fn put(key: Bytes, value: Bytes, lease: i64) -> PutRequest {

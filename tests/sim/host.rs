@@ -51,6 +51,8 @@ pub struct Host {
     /// The longest time that a sync takes.
     pub max_sync: u64,
     pub max_apply: u64,
+    /// The apply thread is busy with one slow entry until this time.
+    pub applies_from: u64,
     pub entries_per_flush: u64,
     pub catch_up_entries: Option<u64>,
     pub election_ticks: usize,
@@ -119,6 +121,7 @@ impl Host {
             paused_until: 0,
             max_sync: 2 * MILLISECOND,
             max_apply: MILLISECOND,
+            applies_from: 0,
             entries_per_flush: 100,
             catch_up_entries: None,
             election_ticks: 10,

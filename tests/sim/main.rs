@@ -5,11 +5,12 @@
 //! pauses, partitions, slow disks, membership changes and snapshots. Then everything is
 //! repaired, and all members must serve again with equal data. In every second run the
 //! clients are users whose permissions keep changing. In half of the runs some members behave like
-//! etcd ([`mixed`]).
+//! etcd ([`mixed`]). Members are up to 50 ms apart. In every sixth run slow applies are the only
+//! fault, and a client with many leases must get each renewal answered in time ([`holder`]).
 //!
 //! [`oracle`] checks each response against the order of revisions. Planted faults
-//! ([`Fault`]) test the checks. [`cases`] plays fixed sequences of events, and [`log`]
-//! tests the raft log alone.
+//! ([`Fault`]) test the checks. [`cases`] and [`lease_cases`] play fixed sequences of events, and
+//! [`log`] tests the raft log alone.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
@@ -29,7 +30,9 @@ mod clock;
 mod disk;
 mod edge;
 mod ending;
+mod holder;
 mod host;
+mod lease_cases;
 mod log;
 mod mixed;
 mod network;
@@ -65,6 +68,10 @@ pub enum Fault {
     ExpireInAnyTerm,
     /// A renewal is acknowledged before the leadership is confirmed (etcd issue 20615).
     RenewUnconfirmed,
+    /// A renewal is acknowledged only when all committed entries are applied.
+    RenewAfterApply,
+    /// Each keep-alive on a stream waits for the response to the one before it.
+    RenewOneByOne,
     /// A progress response reports the store's revision instead of the last revision that was sent
     /// to the watcher (etcd issue 15220).
     ProgressAhead,
@@ -154,16 +161,6 @@ fn a_lagging_member_denies_no_allowed_transaction() {
     }
 }
 
-/// In these seeds, the leader of two members removes itself. In the first, its request to campaign
-/// overtakes the append that reports the removal as committed. In the others, that append arrives
-/// before earlier ones and is rejected.
-#[test]
-fn the_last_member_leads_after_the_leader_has_removed_itself() {
-    for seed in [7311, 51159, 58322] {
-        assert_eq!(run_seed(seed, None, false).violation, None, "seed {seed}");
-    }
-}
-
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in [0, 1, 2, 3, 10113] {
@@ -194,7 +191,7 @@ fn find(fault: Fault, expected: &str, first_seed: u64) {
 fn acknowledging_before_the_sync_is_found() {
     // This fault also makes raft panic when a follower loses acknowledged entries. Skip those runs,
     // and look for a loss that clients can see.
-    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 20);
+    find(Fault::AcknowledgeBeforeSync, "what clients were shown", 58);
 }
 
 #[test]
@@ -204,17 +201,27 @@ fn a_read_without_read_index_is_found() {
 
 #[test]
 fn a_read_by_the_clock_is_found() {
-    find(Fault::LeaseReads, "had been shown", 160);
+    find(Fault::LeaseReads, "had been shown", 236);
 }
 
 #[test]
 fn a_deposed_leaders_revocation_is_found() {
-    find(Fault::ExpireInAnyTerm, "lease", 21);
+    find(Fault::ExpireInAnyTerm, "lease", 73);
 }
 
 #[test]
 fn an_unconfirmed_renewal_is_found() {
-    find(Fault::RenewUnconfirmed, "lease", 402);
+    find(Fault::RenewUnconfirmed, "lease", 669);
+}
+
+#[test]
+fn a_renewal_that_waits_for_the_apply_thread_is_found() {
+    find(Fault::RenewAfterApply, "is unanswered", 0);
+}
+
+#[test]
+fn renewals_that_wait_for_each_other_are_found() {
+    find(Fault::RenewOneByOne, "is unanswered", 0);
 }
 
 #[test]

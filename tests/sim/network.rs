@@ -13,6 +13,8 @@ use super::clock::MILLISECOND;
 pub struct Network {
     /// The blocked directions, as (sender, receiver).
     blocked: BTreeSet<(u64, u64)>,
+    /// The least delay of every message. It is no fault, so healing keeps it.
+    pub latency: u64,
     pub lost_per_mille: u32,
     pub max_delay: u64,
     /// One message in twenty uses this maximum delay instead of `max_delay`.
@@ -23,6 +25,7 @@ impl Network {
     pub fn new() -> Network {
         Network {
             blocked: BTreeSet::new(),
+            latency: 0,
             lost_per_mille: 0,
             max_delay: 5 * MILLISECOND,
             max_late: 5 * MILLISECOND,
@@ -30,7 +33,10 @@ impl Network {
     }
 
     pub fn heal(&mut self) {
-        *self = Network::new();
+        *self = Network {
+            latency: self.latency,
+            ..Network::new()
+        };
     }
 
     pub fn unblock(&mut self) {
@@ -55,6 +61,6 @@ impl Network {
         } else {
             self.max_delay
         };
-        Some(rng.random_range(200..=max))
+        Some(self.latency + rng.random_range(200..=max))
     }
 }

@@ -5,6 +5,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng as _;
+use stele::chores::expire_leases::counting_term;
 use stele::entries::EntryDecoder;
 use stele::machine::command::{AuthChangeKind, Body, LeaseExpiry, Origin, Publish};
 use stele::machine::version::Version;
@@ -34,6 +35,9 @@ impl World {
                 life.is_syncing = false;
                 life.stepped.report_persisted();
                 self.note(|| format!("member {number} has synced"));
+            }
+            Event::Apply(..) if host.applies_from > self.around.clock.now() => {
+                self.plan(50 * MILLISECOND, event);
             }
             Event::Apply(..) => {
                 life.is_apply_planned = false;
@@ -323,11 +327,8 @@ impl World {
                 let _ = consensus.propose(Origin::Member, publish).await;
             }));
         }
-        let status = life.consensus.status();
-        if !status.is_leader {
-            life.lessor.follow();
-        } else if life.chores.is_empty() {
-            life.lessor.lead(status.term, self.around.clock.instant());
+        let term = counting_term(&life.consensus, &life.lessor, self.around.clock.instant());
+        if let Some(term) = term.filter(|_| life.chores.is_empty()) {
             let expired = life.lessor.expired(self.around.clock.instant(), 500);
             for id in expired {
                 let consensus = life.consensus.clone();
@@ -336,7 +337,6 @@ impl World {
                     if fault == Some(Fault::ExpireInAnyTerm) {
                         let _ = consensus.propose_first(LeaseRevokeRequest { id }).await;
                     } else {
-                        let term = status.term;
                         let _ = consensus.propose_first(LeaseExpiry { id, term }).await;
                     }
                 });

@@ -29,6 +29,7 @@ impl World {
         for watch in self.watches.iter_mut().filter(|watch| watch.host == at) {
             watch.receive(&mut self.around.oracle.lock());
         }
+        self.poll_holder(at);
         for number in 0..self.clients.len() {
             let client = &mut self.clients[number];
             let Some(asked) = &mut client.in_flight else {

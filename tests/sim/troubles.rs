@@ -37,6 +37,8 @@ pub struct Troubles {
     mean_gap: u64,
     /// Leaders are sometimes paused for longer than a lease's TTL.
     pub has_pauses: bool,
+    /// Slow applies are the only fault. They must cause no election and delay no renewal.
+    pub is_steady: bool,
     conf_change: Option<Pending>,
     conf_change_until: u64,
     members: u64,
@@ -56,6 +58,7 @@ impl Troubles {
             has_conf_changes: members == 1 || rng.random_ratio(1, 2),
             mean_gap: rng.random_range(300 * MILLISECOND..1500 * MILLISECOND),
             has_pauses: rng.random_ratio(1, 4),
+            is_steady: rng.random_ratio(1, 6),
             conf_change: None,
             conf_change_until: 0,
             members: members.max(3),
@@ -63,7 +66,7 @@ impl Troubles {
     }
 
     pub fn crashes_now(&self, rng: &mut StdRng) -> bool {
-        self.crash_one_in > 0 && rng.random_ratio(1, self.crash_one_in)
+        !self.is_steady && self.crash_one_in > 0 && rng.random_ratio(1, self.crash_one_in)
     }
 }
 
@@ -130,6 +133,9 @@ impl World {
 
     fn choose_trouble(&mut self) {
         self.poll_conf_change();
+        if self.troubles.is_steady || self.rng.random_ratio(1, 16) {
+            return self.stall_applies();
+        }
         if self.troubles.has_conf_changes && self.rng.random_ratio(1, 3) {
             return self.change_members();
         }
@@ -179,6 +185,20 @@ impl World {
             }
             84..90 => self.move_leadership(),
             _ => self.crash_for_a_while(at),
+        }
+    }
+
+    /// A slow entry stalls every member. A slow disk stalls only one.
+    fn stall_applies(&mut self) {
+        let now = self.now();
+        if self.hosts.iter().any(|host| host.applies_from > now) {
+            return;
+        }
+        let until = now + self.rng.random_range(SECOND / 2..6 * SECOND);
+        let (victim, is_entry_slow) = (self.victim(), self.rng.random());
+        for at in (0..self.hosts.len()).filter(|at| is_entry_slow || *at == victim) {
+            self.hosts[at].applies_from = until;
+            self.note(|| format!("member {} applies nothing until {until}", at + 1));
         }
     }
 

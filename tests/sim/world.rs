@@ -21,6 +21,7 @@ use super::accounts::USERS;
 use super::clients::{Answer, Client, Traffic};
 use super::clock::{Clock, MILLISECOND, SECOND};
 use super::ending::Ending;
+use super::holder::Holder;
 use super::host::{Host, Surroundings};
 use super::mixed::MemberList;
 use super::network::Network;
@@ -60,6 +61,7 @@ pub enum Event {
     Client(usize),
     GiveUp(usize, u64),
     Watch(usize),
+    Holder,
     Trouble(Trouble),
     Heal,
 }
@@ -72,6 +74,7 @@ pub struct World {
     pub network: Network,
     pub clients: Vec<Client>,
     pub watches: Vec<Watch>,
+    pub holder: Holder,
     pub troubles: Troubles,
     pub root: PathBuf,
     pub ending: Ending,
@@ -167,7 +170,7 @@ impl World {
         let mut traffic = Traffic {
             has_compactions: rng.random(),
             has_many_leases: rng.random(),
-            has_shared_leases: fault == Some(Fault::RenewUnconfirmed),
+            has_shared_leases: rng.random() || fault == Some(Fault::RenewUnconfirmed),
             has_accounts: match fault {
                 None => seed % 2 == 1,
                 Some(fault) => fault == Fault::SkipPermission,
@@ -183,6 +186,9 @@ impl World {
             traffic.has_many_leases = true;
             troubles.has_pauses = true;
         }
+        if let Some(fault) = fault {
+            troubles.is_steady = matches!(fault, Fault::RenewAfterApply | Fault::RenewOneByOne);
+        }
         around.oracle.lock().members = MemberList::of_founders(count);
         let mut world = World {
             seed,
@@ -191,6 +197,7 @@ impl World {
             network: Network::new(),
             clients: Vec::new(),
             watches: Vec::new(),
+            holder: Holder::default(),
             troubles,
             root,
             ending: Ending::default(),
@@ -231,6 +238,11 @@ impl World {
             let host = self.rng.random_range(0..host_count);
             self.watches.push(Watch::new(host, watch == 0));
             self.plan(SECOND, Event::Watch(watch));
+        }
+        // Members are 0, 10 or 50 ms apart.
+        self.network.latency = [0, 0, 5, 25][self.rng.random_range(0..4)] * MILLISECOND;
+        if self.troubles.is_steady || self.rng.random_ratio(1, 4) {
+            self.plan(3 * SECOND, Event::Holder);
         }
         self.plan(2 * SECOND, Event::Trouble(Trouble::Next));
         self.plan(TROUBLED, Event::Heal);
@@ -347,6 +359,7 @@ impl World {
             Event::Client(client) => return self.client(*client),
             Event::GiveUp(client, number) => return self.give_up(*client, *number),
             Event::Watch(watch) => return self.watch(*watch),
+            Event::Holder => return self.hold_leases(),
             Event::Trouble(trouble) => {
                 let trouble = trouble.clone();
                 return self.trouble(trouble);
@@ -399,6 +412,7 @@ impl World {
             host.paused_until = 0;
             host.max_sync = 2 * MILLISECOND;
             host.max_apply = MILLISECOND;
+            host.applies_from = 0;
             self.start_host(at);
         }
         self.begin_ending();
