@@ -12,7 +12,8 @@
 //! |---|---|
 //! | `client_auth` | verification of client certificates |
 //! | `dialing` | verification of server certificates |
-//! | `authorities` | the CA file, and leaf certificates that it lists directly |
+//! | `authorities` | the CA file, and chains to its certificates |
+//! | `terms` | what a certificate may be used for, and whether it may sign others |
 //! | `purpose` | extended key usage |
 //! | `version1` | X.509 versions that rustls cannot parse |
 //! | `revocation` | revocation lists |
@@ -32,6 +33,7 @@ mod rejection;
 mod revocation;
 mod self_made;
 mod suites;
+mod terms;
 mod version1;
 
 use std::io;
@@ -42,7 +44,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, SignatureScheme};
 use thiserror::Error;
@@ -116,8 +118,6 @@ pub enum TlsError {
         cert_file: PathBuf,
         key_file: PathBuf,
     },
-    #[error("cannot check certificates: {0}")]
-    Verifier(#[from] VerifierBuilderError),
     #[error("none of the cipher suites of --cipher-suites can be offered")]
     NoCipherSuite,
     #[error(transparent)]

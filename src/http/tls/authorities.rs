@@ -1,31 +1,33 @@
-//! The authorities of a CA file, for verifying both clients and servers.
+//! Verifies the certificate of a client or a server against a CA file, by the rules of etcd (Go's
+//! crypto/x509).
 //!
-//! `openssl req -x509` makes a self-signed CA certificate, and two parties may simply trust each
-//! other's certificates. rustls rejects a CA certificate as a leaf. Like etcd (Go's crypto/x509),
-//! we accept such a leaf if it is in the CA file, is currently valid and allows the purpose (client
-//! or server authentication). There is no chain to verify; the handshake proves that the other side
-//! has the key.
+//! A certificate is accepted in two cases:
+//!
+//! - The file lists the certificate itself, so two parties can simply trust each other's
+//!   certificates. There is no chain to verify; the handshake proves that the other side has the key.
+//! - It has a chain to a certificate in the file, and every issuer in that chain may sign it.
+//!
+//! webpki builds the chain, but knows only the name, key and name constraints of its root.
+//! [`Terms`] checks the rest.
 
+use std::cell::Cell;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use rustls::CertificateError::{Expired, InvalidPurposeContext, NotValidYet};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{Error, RootCertStore};
-use webpki::EndEntityCert;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::{CertificateError, Error, RootCertStore};
+use webpki::{EndEntityCert, VerifiedPath};
 
 use super::purpose::Purpose;
-use super::rejection::{Rejection, explain};
-use super::{TlsError, certificates};
+use super::rejection::{self, Rejection};
+use super::terms::Terms;
+use super::{TlsError, certificates, version1};
 
 #[derive(Debug)]
 pub(super) struct Authorities {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) roots: Arc<RootCertStore>,
+    certificates: Vec<CertificateDer<'static>>,
+    /// One for each of `certificates`, in the same order.
+    pub(super) roots: RootCertStore,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -41,56 +43,92 @@ impl Authorities {
         }
         Ok(Authorities {
             certificates,
-            roots: Arc::new(roots),
+            roots,
             algorithms: provider.signature_verification_algorithms,
         })
     }
 
-    /// Takes a chain that rustls rejected with `error`, and accepts it if Go would. Otherwise
-    /// returns a clearer error. Does not check host names.
-    pub(super) fn reconsider(
+    /// Verifies the certificates that the other side has presented. Does not check host names.
+    pub(super) fn verify(
         &self,
-        error: Error,
         purpose: Purpose,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let explain = |error| explain(error, end_entity, intermediates);
-        // webpki's parser rejects unknown critical extensions.
-        let Ok(leaf) = EndEntityCert::try_from(end_entity) else {
-            return Err(explain(error));
-        };
-        let parsed = Certificate::from_der(end_entity);
-        if let Ok(parsed) = &parsed
-            && self.certificates.contains(end_entity)
-            && purpose.is_allowed_by(parsed)
-            && check_validity(parsed, now).is_ok()
-        {
-            return Ok(());
+        rejection::check_key(end_entity)?;
+        if self.certificates.contains(end_entity) {
+            return Ok(Terms::read(end_entity)?.check_use(purpose, now)?);
         }
-        let Error::InvalidCertificate(InvalidPurposeContext { .. }) = error else {
-            return Err(explain(error));
-        };
-        // Verify the chain again, this time accepting `anyExtendedKeyUsage`.
-        let (all, roots) = (self.algorithms.all, &self.roots.roots);
-        let verified = leaf.verify_for_usage(all, roots, intermediates, now, purpose, None, None);
-        match (verified, parsed) {
-            (Ok(_), _) => Ok(()),
-            (Err(webpki::Error::RequiredEkuNotFoundContext(_)), _) | (_, Err(_)) => Err(error),
-            (Err(fault), Ok(parsed)) => {
-                let problem = format!("has no valid chain to a trusted authority: {fault}");
-                Err(explain(Rejection::of(&parsed, &problem).into()))
-            }
+        if let Some(old) = version1::parse(end_entity) {
+            return version1::verify(&old, &self.certificates, &self.algorithms, purpose, now);
         }
+        // webpki passes on only its own errors, so ours is kept here. After a refusal it tries the
+        // next chain, such as one to a renewed authority.
+        let refusal = Cell::new(None);
+        let check_issuers = |path: &VerifiedPath<'_>| {
+            self.check_issuers(path, purpose, now).map_err(|error| {
+                refusal.set(Some(error));
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let verified = EndEntityCert::try_from(end_entity).and_then(|leaf| {
+            let (all, roots) = (self.algorithms.all, &self.roots.roots);
+            let check: Option<&dyn Fn(&VerifiedPath<'_>) -> _> = Some(&check_issuers);
+            let path = leaf.verify_for_usage(all, roots, intermediates, now, purpose, None, check);
+            path.map(drop)
+        });
+        verified.map_err(|fault| {
+            let explain = || explain(fault, purpose, end_entity, intermediates);
+            refusal.take().unwrap_or_else(explain)
+        })
+    }
+
+    fn check_issuers(
+        &self,
+        path: &VerifiedPath<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        // Compare addresses, because a renewed authority and its predecessor have equal anchors.
+        let is_root = |anchor: &TrustAnchor<'_>| std::ptr::eq(anchor, path.anchor());
+        let position = self.roots.roots.iter().position(is_root);
+        let root = &self.certificates[position.ok_or(CertificateError::UnknownIssuer)?];
+        let intermediates = path.intermediate_certificates().map(webpki::Cert::der);
+        for (below, issuer) in intermediates.chain([root.clone()]).enumerate() {
+            Terms::read(&issuer)?.check_signing(purpose, now, below)?;
+        }
+        Ok(())
     }
 }
 
-pub(super) fn check_validity(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
-    let validity = &certificate.tbs_certificate.validity;
-    match Duration::from_secs(now.as_secs()) {
-        now if now < validity.not_before.to_unix_duration() => Err(NotValidYet.into()),
-        now if now > validity.not_after.to_unix_duration() => Err(Expired.into()),
-        _ => Ok(()),
+/// The error for a chain that webpki has rejected. It also selects the TLS alert.
+fn explain(
+    fault: webpki::Error,
+    purpose: Purpose,
+    end_entity: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> Error {
+    use CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
+    let reject = |problem: String| match Terms::read(end_entity) {
+        Ok(terms) => terms.rejection(&problem).into(),
+        Err(error) => error,
+    };
+    let cause = rejection::find_cause(end_entity, intermediates).map(Rejection::into);
+    match fault {
+        webpki::Error::CertExpired { time, not_after } => ExpiredContext { time, not_after }.into(),
+        webpki::Error::CertNotValidYet { time, not_before } => {
+            NotValidYetContext { time, not_before }.into()
+        }
+        webpki::Error::RequiredEkuNotFoundContext(_) => reject(format!(
+            "is not for {purpose}: its extended key usage, or that of an intermediate, lacks {}",
+            purpose.usage_name()
+        )),
+        webpki::Error::UnknownIssuer => cause.unwrap_or(UnknownIssuer.into()),
+        _ => cause.unwrap_or_else(|| {
+            reject(format!(
+                "has no valid chain to a trusted authority: {fault}"
+            ))
+        }),
     }
 }

@@ -10,13 +10,11 @@ use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::authorities::Authorities;
 use super::purpose::Purpose;
-use super::rejection::check_key;
 use super::revocation::RevocationLists;
 use super::{TlsError, names, version1};
 
@@ -35,13 +33,12 @@ pub struct ClientAuth {
 impl ClientAuth {
     pub(super) fn verifier(
         &self,
-        provider: &Arc<CryptoProvider>,
+        provider: &CryptoProvider,
     ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let ca = Authorities::read(&self.ca_file, provider)?;
-        let inner = WebPkiClientVerifier::builder_with_provider(ca.roots.clone(), provider.clone());
         let crl_file = self.crl_file.as_deref();
         Ok(Arc::new(ClientVerifier {
-            inner: inner.build()?,
+            subjects: ca.roots.subjects(),
             ca,
             revoked: crl_file.map(RevocationLists::read).transpose()?,
             settings: self.clone(),
@@ -51,7 +48,8 @@ impl ClientAuth {
 
 #[derive(Debug)]
 struct ClientVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
+    /// Sent to the client, which uses them to choose a certificate.
+    subjects: Vec<DistinguishedName>,
     ca: Authorities,
     revoked: Option<RevocationLists>,
     settings: ClientAuth,
@@ -59,7 +57,7 @@ struct ClientVerifier {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -68,13 +66,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        check_key(end_entity)?;
-        let ClientVerifier { inner, ca, .. } = self;
-        if let Some(old) = version1::parse(end_entity) {
-            version1::verify(&old, ca, now)?;
-        } else if let Err(error) = inner.verify_client_cert(end_entity, intermediates, now) {
-            ca.reconsider(error, Purpose::Client, end_entity, intermediates, now)?;
-        }
+        self.ca
+            .verify(Purpose::Client, end_entity, intermediates, now)?;
         if let Some(revoked) = &self.revoked {
             let mut chain = std::iter::once(end_entity).chain(intermediates);
             chain.try_for_each(|der| revoked.check(der))?;
@@ -103,6 +96,6 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.ca.algorithms.supported_schemes()
     }
 }

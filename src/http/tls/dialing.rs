@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rustls::ProtocolVersion::{TLSv1_2, TLSv1_3};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -22,7 +22,6 @@ use tokio_rustls::client::TlsStream;
 
 use super::authorities::Authorities;
 use super::purpose::Purpose;
-use super::rejection::check_key;
 use super::{TlsError, Version, certified_key, names, provider, version1, versions};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,14 +136,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(authorities) = &self.authorities {
-            check_key(end_entity)?;
-            let (roots, all) = (&authorities.roots, self.algorithms.all);
-            let verified = ParsedCertificate::try_from(end_entity).and_then(|own| {
-                verify_server_cert_signed_by_trust_anchor(&own, roots, intermediates, now, all)
-            });
-            if let Err(error) = verified {
-                authorities.reconsider(error, Purpose::Server, end_entity, intermediates, now)?;
-            }
+            authorities.verify(Purpose::Server, end_entity, intermediates, now)?;
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             let hosts = &self.settings.allowed_hostnames;
             names::check(end_entity, hosts, &self.settings.allowed_common_names)?;

@@ -52,6 +52,10 @@ pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use rustls::pki_types::UnixTime;
+
+    use super::super::purpose::Purpose;
+    use super::super::terms::Terms;
     use rcgen::{DnType, KeyPair};
 
     use super::super::tests::{certificate_of, params};
@@ -104,8 +108,10 @@ mod tests {
             let _ = check(&der, &["a.example".into()], &["member one".into()]);
             let _ = rejection::check_key(&der);
             let _ = version1::parse(&der);
-            let unclear = Error::InvalidCertificate(rustls::CertificateError::BadEncoding);
-            let _ = rejection::explain(unclear, &der, std::slice::from_ref(&der)).to_string();
+            let _ = rejection::find_cause(&der, std::slice::from_ref(&der));
+            if let Ok(terms) = Terms::read(&der) {
+                let _ = terms.check_signing(Purpose::Client, UnixTime::now(), 1);
+            }
             if let Ok(certificate) = Certificate::from_der(&der) {
                 let _ = rejection::alternative_names(&certificate);
             }

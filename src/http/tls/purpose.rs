@@ -1,14 +1,14 @@
 //! Checks the extended key usage of certificates.
 //!
-//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose, but rustls does not
-//! accept that usage. If rustls rejects a chain's key usage, we verify it again with Go's rule.
+//! As in etcd (Go's crypto/x509), `anyExtendedKeyUsage` allows every purpose, which webpki's own
+//! validator does not accept.
+
+use std::fmt;
 
 use webpki::{
     ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext,
 };
-use x509_cert::Certificate;
 use x509_cert::der::asn1::ObjectIdentifier;
-use x509_cert::ext::pkix::ExtendedKeyUsage;
 
 // RFC 5280, section 4.2.1.12.
 const ANY: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
@@ -23,14 +23,16 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// A certificate without the extended key usage extension allows every purpose.
-    pub(super) fn is_allowed_by(self, certificate: &Certificate) -> bool {
-        match certificate.tbs_certificate.get::<ExtendedKeyUsage>() {
-            Ok(Some((_, ExtendedKeyUsage(usages)))) => {
-                usages.iter().any(|usage| self.usages().contains(usage))
-            }
-            Ok(None) => true,
-            Err(_) => false,
+    /// A certificate without extended key usages allows every purpose.
+    pub(super) fn is_allowed_by(self, usages: &[ObjectIdentifier]) -> bool {
+        usages.is_empty() || usages.iter().any(|usage| self.usages().contains(usage))
+    }
+
+    /// The extended key usage, as openssl names it.
+    pub(super) fn usage_name(self) -> &'static str {
+        match self {
+            Purpose::Client => "clientAuth",
+            Purpose::Server => "serverAuth",
         }
     }
 
@@ -39,6 +41,15 @@ impl Purpose {
             Purpose::Client => [CLIENT, ANY],
             Purpose::Server => [SERVER, ANY],
         }
+    }
+}
+
+impl fmt::Display for Purpose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Purpose::Client => "clients",
+            Purpose::Server => "servers",
+        })
     }
 }
 

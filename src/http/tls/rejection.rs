@@ -1,7 +1,7 @@
 //! Error messages that tell the operator why a certificate was rejected.
 //!
-//! rustls often reports only the name of an error. [`explain`] inspects the certificates and
-//! describes the problem. If it finds no problem, rustls's error is kept.
+//! webpki often reports only the name of an error. [`find_cause`] inspects the certificates and
+//! describes the problem.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::asn1::UintRef;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
+use x509_cert::name::Name;
 use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
 use x509_cert::{Certificate, Version};
 
@@ -37,8 +38,12 @@ impl Rejection {
     /// Builds the message "the certificate of {subject} {problem}".
     pub(super) fn of(certificate: &Certificate, problem: &str) -> Rejection {
         let signed = &certificate.tbs_certificate;
-        let subject = match &*signed.subject.to_string() {
-            "" => format!("serial number {}", serial(signed.serial_number.as_bytes())),
+        Rejection::naming(&signed.subject, signed.serial_number.as_bytes(), problem)
+    }
+
+    pub(super) fn naming(subject: &Name, serial_number: &[u8], problem: &str) -> Rejection {
+        let subject = match &*subject.to_string() {
+            "" => format!("serial number {}", cut(&serial(serial_number))),
             subject => format!("{:?}", cut(subject)),
         };
         Rejection(format!("the certificate of {subject} {problem}"))
@@ -67,30 +72,20 @@ pub(super) fn serial(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// Returns a clearer error for a chain that rustls has rejected with `error`.
-pub(super) fn explain(
-    error: Error,
+/// Looks for the reason why webpki has rejected a chain.
+pub(super) fn find_cause(
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
-) -> Error {
-    use CertificateError::*;
-    let Error::InvalidCertificate(reason) = &error else {
-        return error;
-    };
-    let is_clear = matches!(reason, Expired | ExpiredContext { .. })
-        || matches!(reason, NotValidYet | NotValidYetContext { .. })
-        || matches!(reason, NotValidForName | NotValidForNameContext { .. })
-        || matches!(reason, InvalidPurpose | InvalidPurposeContext { .. });
+) -> Option<Rejection> {
     let mut chain = std::iter::once(end_entity).chain(intermediates).enumerate();
-    let clearer = chain.find_map(|(position, der)| {
+    chain.find_map(|(position, der)| {
         let certificate = Certificate::from_der(der).ok()?;
         let problem = role_problem(&certificate, position == 0)
             .map(String::from)
             .or_else(|| key_problem(&certificate.tbs_certificate.subject_public_key_info))
             .or_else(|| signature_problem(&certificate.signature_algorithm))?;
-        Some(Rejection::of(&certificate, &problem).into())
-    });
-    clearer.filter(|_| !is_clear).unwrap_or(error)
+        Some(Rejection::of(&certificate, &problem))
+    })
 }
 
 /// Rejects an unusable key early, with a clear message.

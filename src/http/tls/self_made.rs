@@ -124,7 +124,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
     use x509_cert::Certificate;
     use x509_cert::der::Decode;
-    use x509_cert::ext::pkix::KeyUsage;
+    use x509_cert::ext::pkix::{ExtendedKeyUsage, KeyUsage};
 
     use super::super::purpose::Purpose;
     use super::super::rejection::{alternative_names, is_authority};
@@ -148,8 +148,9 @@ mod tests {
         let usage = own.get::<KeyUsage>().unwrap().unwrap().1;
         assert!(usage.digital_signature() && usage.key_encipherment() && usage.crl_sign());
         assert!(!usage.key_cert_sign());
-        assert!(Purpose::Server.is_allowed_by(&certificate));
-        assert!(!Purpose::Client.is_allowed_by(&certificate));
+        let ExtendedKeyUsage(usages) = own.get().unwrap().unwrap().1;
+        assert!(Purpose::Server.is_allowed_by(&usages));
+        assert!(!Purpose::Client.is_allowed_by(&usages));
         let (addresses, names) = alternative_names(&certificate);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!((&addresses[..], &names[..]), hosts.split_at(2));

@@ -2,6 +2,7 @@
 
 mod clients;
 mod dialing;
+mod issuers;
 mod mutual;
 mod revocations;
 

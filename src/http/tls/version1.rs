@@ -5,8 +5,10 @@
 //! (Go's crypto/x509), a client may present such a certificate if a configured authority has signed
 //! it directly. An intermediate must be version 3, because it needs CA:TRUE.
 //!
-//! This file checks the validity period, the issuer, and the issuer's right to sign client
-//! certificates. webpki verifies the signature with the authority's raw public key.
+//! This file checks the validity period and finds the issuer.
+//! webpki verifies the signature with the authority's raw public key.
+
+use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
@@ -20,12 +22,11 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, Pro
 use webpki::RawPublicKeyEntity;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode, SliceReader};
-use x509_cert::ext::pkix::{KeyUsage, NameConstraints};
 use x509_cert::{Certificate, Version};
 
-use super::authorities::{Authorities, check_validity};
 use super::purpose::Purpose;
-use super::rejection::{self, Rejection};
+use super::rejection::Rejection;
+use super::terms::Terms;
 
 /// Parses a certificate of version 1 or 2, and returns `None` for others.
 pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
@@ -38,38 +39,43 @@ pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
 /// Verifies that the certificate is valid at `now` and signed by one of `authorities`.
 pub(super) fn verify(
     certificate: &Certificate,
-    authorities: &Authorities,
+    authorities: &[CertificateDer<'_>],
+    algorithms: &WebPkiSupportedAlgorithms,
+    purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), Error> {
     check_validity(certificate, now)?;
     let mut error = CertificateError::UnknownIssuer.into();
-    let issuer = &certificate.tbs_certificate.issuer;
-    let parse = |der: &CertificateDer<'_>| Certificate::from_der(der);
-    let authorities_in_file = authorities.certificates.iter().flat_map(parse);
-    for authority in authorities_in_file.filter(|ca| ca.tbs_certificate.subject == *issuer) {
-        let problem = if !may_sign(&authority, now) {
-            "is signed by an authority that may not sign for clients, or not now"
-        } else if !has_signed(&authority, certificate, &authorities.algorithms) {
-            "has a signature that is not its authority's, or of an unknown kind"
+    for der in authorities {
+        let is_issuer =
+            |ca: &Certificate| ca.tbs_certificate.subject == certificate.tbs_certificate.issuer;
+        let Some(authority) = Certificate::from_der(der).ok().filter(is_issuer) else {
+            continue;
+        };
+        let terms = Terms::read(der)?;
+        let rejection = if let Err(rejection) = terms.check_signing(purpose, now, 0) {
+            rejection
+        } else if terms.has_name_constraints {
+            let problem = "has no alternative names, but its authority has name constraints";
+            Rejection::of(certificate, problem)
+        } else if !has_signed(&authority, certificate, algorithms) {
+            let problem = "has a signature that is not its authority's, or of an unknown kind";
+            Rejection::of(certificate, problem)
         } else {
             return Ok(());
         };
-        error = Rejection::of(certificate, problem).into();
+        error = rejection.into();
     }
     Err(error)
 }
 
-/// Whether an authority may sign version 1 or 2 client certificates. It must have no name
-/// constraints, since those certificates have no alternative names to check.
-fn may_sign(authority: &Certificate, now: UnixTime) -> bool {
-    let own = &authority.tbs_certificate;
-    let usage = own.get::<KeyUsage>();
-    // Versions 1 and 2 have no CA flag, so any such certificate in the CA file is an authority.
-    (own.version != Version::V3 || rejection::is_authority(authority))
-        && usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()))
-        && matches!(own.get::<NameConstraints>(), Ok(None))
-        && Purpose::Client.is_allowed_by(authority)
-        && check_validity(authority, now).is_ok()
+fn check_validity(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
+    let validity = &certificate.tbs_certificate.validity;
+    match Duration::from_secs(now.as_secs()) {
+        now if now < validity.not_before.to_unix_duration() => Err(CertificateError::NotValidYet),
+        now if now > validity.not_after.to_unix_duration() => Err(CertificateError::Expired),
+        _ => Ok(()),
+    }
 }
 
 fn has_signed(
