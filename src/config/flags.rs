@@ -348,6 +348,7 @@ flags! {
     STELE_COMPACT_WHEN_FULL: String = flag("stele-compact-when-full", "auto", Stele, "Whether a nearly full member compacts history: always, never, or auto (after keys were deleted to make room, if a prefix has a quota, or if the disk is smaller than the quota).");
     STELE_LARGE_VALUE_BYTES: u64 = flag("stele-large-value-bytes", "1024", Stele, "Values of at least this size are stored once, separately from their key and history.");
     STELE_KEEP_ETCD_FILES: bool = flag("stele-keep-etcd-files", "true", Stele, "When importing etcd's data directory, keep its files in member.before-stele.");
+    STELE_CLIENT_CERT_ALLOWED_CN: Vec<String> = flag("stele-client-cert-allowed-cn", "", Stele, "Common names of which a client's certificate must have one. etcd has this option only in its configuration file.").file("client-transport-security/allowed-cn");
     STELE_CONSOLE: String = flag("stele-console", "off", Stele, "Serve the web console under /console/: off, read or write.");
     STELE_AUDIT_LOG: String = flag("stele-audit-log", "", Stele, "File to log calls in, as lines of JSON: who asked for which keys, and the outcome. Full files are put aside as --log-rotation-config-json says.");
     STELE_AUDIT_LOG_CLASSES: Vec<String> = flag("stele-audit-log-classes", "write,auth,admin", Stele, "Which calls to log there, of: read, write, auth (users, roles, logins), admin (members, maintenance).");

@@ -1,9 +1,9 @@
 //! Parses and validates the server's options into one [`Config`].
 //!
 //! `flags` is the table of all options. `source` collects their values from the command line, the
-//! environment or a file, and `value` parses each one. The other files validate one group of
-//! options each. `node` derives each component's settings from the `Config`, so the components
-//! never see it.
+//! environment or a file (`file`, `yaml`), and `value` parses each one. The other files validate
+//! one group of options each. `node` derives each component's settings from the `Config`, so the
+//! components never see it.
 //!
 //! An option is never ignored silently: it works, causes a warning in [`Config::notices`], or
 //! fails the start. This module does not write to the disk.
@@ -15,6 +15,7 @@ mod command;
 mod discovery;
 mod effect;
 mod features;
+mod file;
 mod flags;
 mod help;
 mod ids;
@@ -29,6 +30,7 @@ pub(crate) mod tests;
 mod tls;
 mod traces;
 mod value;
+mod yaml;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -195,7 +197,7 @@ pub fn read(
                 path.display()
             );
             note_list(&mut notices, &label, overridden_by_file(&values, variables));
-            values = FlagValues::from_file(&path)?;
+            values = FlagValues::from_file(&path, &mut notices)?;
         }
         None => values.add_variables(variables, &mut notices)?,
     }

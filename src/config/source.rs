@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use indexmap::IndexMap;
-use serde_json::Value as Json;
 
 use super::ConfigError::{self, Invalid, Usage};
+use super::file;
 use super::flags::{self, FLAGS, Flag, Key, Support, VARIABLE_PREFIX};
 use super::value::{FlagValue, Typed};
 
@@ -96,31 +96,14 @@ impl FlagValues {
         Ok(())
     }
 
-    /// Reads a YAML or JSON file. Keys are case-insensitive, and unknown keys are ignored.
-    pub(super) fn from_file(path: &Path) -> Result<FlagValues, ConfigError> {
-        let error = |why: String| Invalid(format!("configuration file {}: {why}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|e| error(e.to_string()))?;
-        // Skip the byte order mark that Windows editors add.
-        let text = text.trim_start_matches('\u{feff}');
-        let root: Json = serde_norway::from_str(text).map_err(|e| error(e.to_string()))?;
-        if !matches!(root, Json::Object(_) | Json::Null) {
-            return Err(error("must be a mapping of options".to_owned()));
-        }
-        let mut values = FlagValues {
-            given: HashMap::new(),
+    pub(super) fn from_file(
+        path: &Path,
+        notices: &mut Vec<String>,
+    ) -> Result<FlagValues, ConfigError> {
+        Ok(FlagValues {
+            given: file::read(path, notices)?,
             is_from_file: true,
-        };
-        for flag in FLAGS.iter().filter(|flag| !flag.file_key.is_empty()) {
-            let Some(json) = flag.file_key.split('/').try_fold(&root, entry) else {
-                continue;
-            };
-            let value = flag
-                .kind
-                .read_from_file(json)
-                .map_err(|reason| error(format!("{}: {reason}", flag.file_key)))?;
-            values.given.extend(value.map(|value| (flag.name, value)));
-        }
-        Ok(values)
+        })
     }
 
     /// Moves the value of each renamed flag to the new flag, unless the new flag is also set. Old
@@ -188,14 +171,4 @@ fn unknown_flag(name: &str) -> ConfigError {
 pub(super) fn value_of<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
     let value = variables.get(name).map(String::as_str);
     value.filter(|value| !value.is_empty())
-}
-
-/// Looks up `key` in a mapping: first exactly, then ignoring case.
-fn entry<'a>(json: &'a Json, key: &str) -> Option<&'a Json> {
-    let entries = json.as_object()?;
-    let other_case = || {
-        let mut entries = entries.iter();
-        entries.find(|(name, _)| name.eq_ignore_ascii_case(key))
-    };
-    entries.get(key).or_else(|| Some(other_case()?.1))
 }

@@ -485,8 +485,8 @@ fn a_file_replaces_flags_and_variables() {
         config.access.origins,
         ["https://a.example:443", "https://b.example:443"]
     );
-    // One notice is about the unused certificate, and one about the feature gate.
-    assert_eq!(config.notices.len(), 2, "{:?}", config.notices);
+    // The notices are about the unknown key, the unused certificate and the feature gate.
+    assert_eq!(config.notices.len(), 3, "{:?}", config.notices);
 
     assert_eq!(file(r#"{"name": "json"}"#).unwrap().name, "json");
     assert_eq!(file("").unwrap().name, "default");

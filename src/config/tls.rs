@@ -36,7 +36,7 @@ pub(super) fn settings(
         return invalid("--cipher-suites are for TLS 1.2, which --tls-min-version rules out");
     }
 
-    const TLS_FLAGS: [&Flag; 7] = [
+    const TLS_FLAGS: [&Flag; 8] = [
         flags::CERT_FILE.flag,
         flags::KEY_FILE.flag,
         flags::AUTO_TLS.flag,
@@ -44,6 +44,7 @@ pub(super) fn settings(
         flags::TRUSTED_CA_FILE.flag,
         flags::CLIENT_CRL_FILE.flag,
         flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag,
+        flags::STELE_CLIENT_CERT_ALLOWED_CN.flag,
     ];
     let client_urls = listen.client.iter().chain(&listen.client_http);
     let mut urls = client_urls.chain(&listen.metrics);
@@ -60,7 +61,7 @@ pub(super) fn settings(
         note_unverified(values, "auto-tls", &TLS_FLAGS[3..], notices);
         (made.cert_file(), made.key_file(), None)
     } else if let Some((cert_file, key_file)) = cert_and_key {
-        (cert_file, key_file, client_auth(values)?)
+        (cert_file, key_file, client_auth(values, notices)?)
     } else if listen.metrics.contains(url) {
         return invalid(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
@@ -289,15 +290,19 @@ fn versions(values: &FlagValues) -> Result<(Version, Version), ConfigError> {
 }
 
 /// Client certificates are required if a trusted CA is set, even without `--client-cert-auth`.
-fn client_auth(values: &FlagValues) -> Result<Option<ClientAuth>, ConfigError> {
+fn client_auth(
+    values: &FlagValues,
+    notices: &mut Vec<String>,
+) -> Result<Option<ClientAuth>, ConfigError> {
     let crl_file = path(values, flags::CLIENT_CRL_FILE);
     let allowed_hostnames = values.get(flags::CLIENT_CERT_ALLOWED_HOSTNAME);
+    let allowed_common_names = values.get(flags::STELE_CLIENT_CERT_ALLOWED_CN);
     match path(values, flags::TRUSTED_CA_FILE) {
         Some(ca_file) => Ok(Some(ClientAuth {
             ca_file,
             crl_file,
             allowed_hostnames,
-            allowed_common_names: Vec::new(),
+            allowed_common_names,
             names_users: values.get(flags::CLIENT_CERT_AUTH),
         })),
         // etcd would trust all of the system's CAs here, which is unsafe for a database.
@@ -307,6 +312,13 @@ fn client_auth(values: &FlagValues) -> Result<Option<ClientAuth>, ConfigError> {
         None if crl_file.is_some() || !allowed_hostnames.is_empty() => {
             invalid("--client-crl-file and --client-cert-allowed-hostname need --trusted-ca-file")
         }
-        None => Ok(None),
+        None => {
+            if !allowed_common_names.is_empty() {
+                let notice = "--stele-client-cert-allowed-cn (allowed-cn in a file) is ignored \
+                              without --trusted-ca-file";
+                notices.push(notice.to_owned());
+            }
+            Ok(None)
+        }
     }
 }

@@ -1,11 +1,9 @@
-//! Parses option values from the command line and from configuration files.
+//! The types of option values, and how they are parsed from text.
 //!
 //! The syntax follows Go's `flag`, `strconv` and `time` packages, so existing flags keep working.
 
 use std::fmt;
 use std::time::Duration;
-
-use serde_json::Value as Json;
 
 use crate::http::Url;
 
@@ -120,51 +118,6 @@ impl FlagKind {
             FlagKind::Switch => Ok(FlagValue::Bool(true)),
         }
     }
-
-    /// Converts a value from a configuration file, where durations are integer nanoseconds and
-    /// lists may be arrays. Null counts as unset.
-    pub(super) fn read_from_file(self, json: &Json) -> Result<Option<FlagValue>, String> {
-        let value = match (self, json) {
-            (_, Json::Null) => return Ok(None),
-            // An empty string for a list of URLs or a choice leaves the default in place.
-            (FlagKind::Urls | FlagKind::Choice(_), Json::String(text)) if text.is_empty() => {
-                return Ok(None);
-            }
-            (
-                FlagKind::Text | FlagKind::Choice(_) | FlagKind::Urls | FlagKind::List,
-                Json::String(text),
-            ) => self.parse(text)?,
-            // YAML reads an unquoted 1h as text but 1 as a number.
-            (FlagKind::Text, Json::Number(number)) => FlagValue::Text(number.to_string()),
-            (FlagKind::Text, Json::Bool(value)) => FlagValue::Text(value.to_string()),
-            (FlagKind::List, Json::Array(items)) => {
-                let texts = items.iter().map(|item| item.as_str().map(str::to_owned));
-                let texts: Option<Vec<String>> = texts.collect();
-                FlagValue::List(texts.ok_or("must be a list of strings")?)
-            }
-            (FlagKind::Bool | FlagKind::Switch, Json::Bool(value)) => FlagValue::Bool(*value),
-            (FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int, Json::Number(number)) => {
-                self.parse(&number.to_string())?
-            }
-            (FlagKind::Duration, Json::Number(number)) => match number.as_i64() {
-                Some(nanos) => FlagValue::Duration(Duration::from_nanos(nanos.max(0) as u64)),
-                None => return Err("must be an integer (nanoseconds)".to_owned()),
-            },
-            _ => return Err(format!("must be {}", self.in_file())),
-        };
-        Ok(Some(value))
-    }
-
-    fn in_file(self) -> &'static str {
-        match self {
-            FlagKind::Text | FlagKind::Choice(_) => "a string",
-            FlagKind::Urls => "a string of URLs separated by commas",
-            FlagKind::List => "a list of strings, or a string with commas",
-            FlagKind::Bool | FlagKind::Switch => "true or false",
-            FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => "an integer",
-            FlagKind::Duration => "an integer (nanoseconds)",
-        }
-    }
 }
 
 pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
@@ -177,7 +130,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 
 /// Parses an integer in Go's notation: decimal, or with the prefix 0x, 0o, 0b or 0. Single
 /// underscores are allowed between digits and after the prefix.
-fn parse_uint(text: &str) -> Result<u64, String> {
+pub(super) fn parse_uint(text: &str) -> Result<u64, String> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&text[2..], 16),
         [b'0', b'o' | b'O', ..] => (&text[2..], 8),
