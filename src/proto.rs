@@ -9,6 +9,7 @@
 pub mod codec;
 pub mod cost;
 mod json_member;
+mod methods;
 mod wire_types;
 
 use std::sync::LazyLock;
@@ -16,6 +17,7 @@ use std::sync::LazyLock;
 use prost_reflect::DescriptorPool;
 
 pub use json_member::JsonMember;
+pub(crate) use methods::with_methods;
 
 /// Includes one generated package. `$set` is its output folder, such as `server` or `client`.
 macro_rules! package {

@@ -1,7 +1,6 @@
-//! The table of all methods: their permissions, and the functions that answer them.
+//! Connects each method in the table (`proto/methods.rs`) to the function that answers it.
 //!
-//! Only methods in the table can be called; a test compares it with the protobuf descriptors. Every
-//! request reaches its function through [`Api::run`].
+//! Every request reaches its function through [`Api::run`], which checks the permission.
 
 use std::sync::{Arc, LazyLock};
 
@@ -24,121 +23,28 @@ use super::reflection::ReflectionService;
 use super::space::SpaceService;
 use super::watch::WatchService;
 use crate::consensus::Consensus;
+use crate::proto::with_methods;
 use crate::traces::Tracer;
 
 pub(super) type RunMethod = fn(Arc<Api>, Caller, RawMessage) -> BoxFuture<Result<CallReply>>;
 
 macro_rules! methods {
-    ($($service:literal $field:ident {
-        $($cardinality:ident $name:literal $right:ident => $function:ident;)*
+    ($({
+        $service:literal, $name:literal, $cardinality:ident, $field:ident, $function:ident,
+        $right:ident, $($rest:tt)*
     })*) => {
-        pub(super) static METHODS: LazyLock<Vec<(Method, RunMethod)>> = LazyLock::new(|| vec![$($(
+        pub(super) static METHODS: LazyLock<Vec<(Method, RunMethod)>> = LazyLock::new(|| vec![$(
             (
                 Method::new(concat!("/", $service, "/", $name), Cardinality::$cardinality),
                 |api, caller, request| Box::pin(async move {
                     api.run(Right::$right, caller, request, |call| api.$field.$function(call)).await
                 }),
             ),
-        )*)*]);
+        )*]);
     };
 }
 
-methods! {
-    "etcdserverpb.KV" kv {
-        Unary "Range" Keys => range;
-        ServerStream "RangeStream" Keys => range_stream;
-        Unary "Put" Keys => put;
-        Unary "DeleteRange" Keys => delete_range;
-        Unary "Txn" Keys => txn;
-        Unary "Compact" Root => compact;
-    }
-    "etcdserverpb.Watch" watch {
-        BidiStream "Watch" Keys => watch;
-    }
-    "etcdserverpb.Lease" lease {
-        Unary "LeaseGrant" InMethod => lease_grant; // any user, after the quota check
-        Unary "LeaseRevoke" User => lease_revoke; // and access to the attached keys
-        BidiStream "LeaseKeepAlive" Keys => lease_keep_alive;
-        Unary "LeaseTimeToLive" User => lease_time_to_live; // and access to any keys it returns
-        Unary "LeaseLeases" User => lease_leases; // and access to the attached keys
-    }
-    "etcdserverpb.Cluster" cluster {
-        Unary "MemberAdd" InMethod => member_add; // root, after the URLs are validated
-        Unary "MemberRemove" Root => member_remove;
-        Unary "MemberUpdate" Root => member_update;
-        Unary "MemberList" InMethod => member_list; // any user, after the read barrier
-        Unary "MemberPromote" Root => member_promote;
-    }
-    "etcdserverpb.Maintenance" maintenance {
-        Unary "Alarm" InMethod => alarm; // any user to list, root to change
-        Unary "Status" User => status;
-        Unary "Defragment" Root => defragment;
-        Unary "Hash" Root => hash;
-        Unary "HashKV" Root => hash_kv;
-        ServerStream "Snapshot" Root => snapshot;
-        Unary "MoveLeader" Root => move_leader;
-        Unary "Downgrade" Root => downgrade;
-    }
-    "etcdserverpb.Auth" auth {
-        Unary "AuthEnable" RootAtApply => auth_enable;
-        Unary "AuthDisable" RootAtApply => auth_disable;
-        Unary "AuthStatus" Anybody => auth_status;
-        Unary "Authenticate" Anybody => authenticate;
-        Unary "UserAdd" RootAtApply => user_add;
-        Unary "UserGet" InMethod => user_get; // root, or that user
-        Unary "UserList" InMethod => user_list; // root, after the barrier
-        Unary "UserDelete" RootAtApply => user_delete;
-        Unary "UserChangePassword" RootAtApply => user_change_password;
-        Unary "UserGrantRole" RootAtApply => user_grant_role;
-        Unary "UserRevokeRole" RootAtApply => user_revoke_role;
-        Unary "RoleAdd" RootAtApply => role_add;
-        Unary "RoleGet" InMethod => role_get; // root, or a user with that role
-        Unary "RoleList" InMethod => role_list; // root, after the barrier
-        Unary "RoleDelete" RootAtApply => role_delete;
-        Unary "RoleGrantPermission" RootAtApply => role_grant_permission;
-        Unary "RoleRevokePermission" RootAtApply => role_revoke_permission;
-    }
-    "v3lockpb.Lock" contenders {
-        Unary "Lock" Keys => lock;
-        Unary "Unlock" Keys => unlock;
-    }
-    "v3electionpb.Election" contenders {
-        Unary "Campaign" Keys => campaign;
-        Unary "Proclaim" Keys => proclaim;
-        Unary "Leader" Keys => leader;
-        ServerStream "Observe" Keys => observe;
-        Unary "Resign" Keys => resign;
-    }
-    "stele.space.Space" space {
-        Unary "Usage" Keys => usage;
-        Unary "Children" Keys => children;
-        Unary "QuotaSet" RootAtApply => quota_set;
-        Unary "QuotaRemove" RootAtApply => quota_remove;
-        Unary "QuotaList" InMethod => quota_list; // any user; lists only readable prefixes
-    }
-    "stele.console.Console" console {
-        Unary "Session" Console => session;
-        Unary "Search" Console => search;
-        Unary "Versions" Console => versions;
-        Unary "Differences" Console => differences;
-        Unary "Restore" Console => restore;
-        Unary "Health" Console => health;
-        Unary "Leases" Console => leases;
-        Unary "Locks" Console => locks;
-        Unary "SlowCalls" Console => slow_calls;
-    }
-    "grpc.health.v1.Health" health {
-        Unary "Check" Anybody => check;
-        Unary "List" Anybody => list;
-        ServerStream "Watch" Anybody => watch;
-    }
-    "grpc.reflection.v1.ServerReflection" reflection {
-        BidiStream "ServerReflectionInfo" Anybody => info;
-    }
-    "grpc.reflection.v1alpha.ServerReflection" alpha_reflection {
-        BidiStream "ServerReflectionInfo" Anybody => info;
-    }
-}
+with_methods!(methods);
 
 /// The services of one member, and the state that all calls share.
 // The alignment keeps the fields off the cache line that holds the `Arc`'s reference count.

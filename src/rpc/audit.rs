@@ -22,24 +22,27 @@ use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type as PermissionType;
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::{
-    console, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock,
+    console, etcdserverpb as pb, space, v3electionpb as election, v3lockpb as lock, with_methods,
 };
 
-/// The audit class of a method. `Snapshot` counts as admin and not as a read, because it exports
-/// the whole database.
-fn class(path: &str) -> AuditClass {
-    match path[1..].split_once('/').unwrap_or_default() {
-        ("etcdserverpb.Auth", _) => AuditClass::Auth,
-        (_, "Range" | "RangeStream" | "Watch" | "Leader" | "Observe")
-        | (_, "LeaseTimeToLive" | "LeaseLeases" | "MemberList")
-        | (_, "Usage" | "Children" | "QuotaList")
-        | (_, "Status" | "Hash" | "HashKV") => AuditClass::Read,
-        ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => AuditClass::Admin,
-        ("stele.space.Space", _) => AuditClass::Admin,
-        ("stele.console.Console", method) if method != "Restore" => AuditClass::Read,
-        _ => AuditClass::Write,
-    }
+macro_rules! classes {
+    (@class Never) => { None };
+    (@class $class:ident) => { Some(AuditClass::$class) };
+    ($({
+        $service:literal, $name:literal, $cardinality:ident, $field:ident, $function:ident,
+        $right:ident, $audit:ident, $($rest:tt)*
+    })*) => {
+        /// The audit class of a method, or `None` if it is never audited.
+        fn class(path: &str) -> Option<AuditClass> {
+            match path {
+                $(concat!("/", $service, "/", $name) => classes!(@class $audit),)*
+                _ => unreachable!("{path} has no row, so it cannot be called"),
+            }
+        }
+    };
 }
+
+with_methods!(classes);
 
 #[derive(Clone)]
 pub(super) struct Auditor {
@@ -56,8 +59,7 @@ impl Auditor {
         caller: &Caller,
         message: &dyn Any,
     ) -> Option<Box<AuditEntry>> {
-        // Health and reflection calls expose no stored data, so they are not audited.
-        if path.starts_with("/grpc.") || !self.log.has_class(class(path)) {
+        if !self.log.has_class(class(path)?) {
             return None;
         }
         let mut line = Line::default();
@@ -281,16 +283,28 @@ fn revision(reply: &dyn Any) -> Option<i64> {
 mod tests {
     use super::*;
 
+    /// The default classes leave out reads, so a write in that class would not be logged.
     #[test]
-    fn every_method_has_its_class() {
-        assert_eq!(class("/etcdserverpb.KV/Range"), AuditClass::Read);
-        assert_eq!(class("/etcdserverpb.KV/Txn"), AuditClass::Write);
-        assert_eq!(class("/etcdserverpb.Auth/Authenticate"), AuditClass::Auth);
-        assert_eq!(class("/etcdserverpb.Maintenance/Status"), AuditClass::Read);
-        let snapshot = "/etcdserverpb.Maintenance/Snapshot";
-        assert_eq!(class(snapshot), AuditClass::Admin);
-        assert_eq!(class("/v3lockpb.Lock/Lock"), AuditClass::Write);
-        assert_eq!(class("/v3electionpb.Election/Observe"), AuditClass::Read);
+    fn only_calls_that_change_nothing_are_reads_or_unaudited() {
+        let (mut reads, mut unaudited) = (Vec::new(), Vec::new());
+        for service in crate::proto::POOL.services() {
+            for method in service.methods() {
+                match class(&format!("/{}/{}", service.full_name(), method.name())) {
+                    Some(AuditClass::Read) => reads.push(method.name().to_owned()),
+                    None => unaudited.push(method.full_name().to_owned()),
+                    Some(_) => {}
+                }
+            }
+        }
+        reads.sort();
+        assert_eq!(
+            reads.join(" "),
+            "Children Differences Hash HashKV Health Leader LeaseLeases LeaseTimeToLive Leases \
+             Locks MemberList Observe QuotaList Range RangeStream Search Session SlowCalls Status \
+             Usage Versions Watch"
+        );
+        unaudited.retain(|name| !name.starts_with("grpc.health."));
+        assert_eq!(unaudited, [""; 0]);
     }
 
     #[test]

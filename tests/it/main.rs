@@ -1,5 +1,6 @@
 //! Runs the scripts in `tests/scripts`. The README in that folder describes their format. Behaviour
-//! that scripts cannot express is tested in [`protocols`], [`slow_readers`] and [`watch_rights`].
+//! that scripts cannot express is tested in [`open_methods`], [`protocols`], [`slow_readers`] and
+//! [`watch_rights`].
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
@@ -15,6 +16,7 @@ mod coverage;
 #[allow(dead_code, reason = "other test binaries share the file")]
 mod frames;
 mod gather;
+mod open_methods;
 mod protocols;
 mod requests;
 mod run;

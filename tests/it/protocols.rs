@@ -386,3 +386,15 @@ impl RawClient {
         bytes
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_consoles_watch_tells_nginx_not_to_buffer() {
+    let server = Target::single(&["--stele-console=read"]).await;
+    let mut web = Web::connect(&server.address()).await.unwrap();
+    let headers = [("stele-console".to_owned(), "1".to_owned())];
+    let body = r#"{"create_request":{"key":"YQ=="}}"#;
+    let response = web.send("POST", "/console/api/Watch.Watch", &headers, body);
+    let response = response.await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()["x-accel-buffering"], "no");
+}

@@ -61,7 +61,12 @@ async fn a_watch_gets_events_only_while_its_user_may_read() {
     );
 }
 
-async fn post(server: &Target, token: Option<&str>, path: &str, body: &str) -> serde_json::Value {
+pub(crate) async fn post(
+    server: &Target,
+    token: Option<&str>,
+    path: &str,
+    body: &str,
+) -> serde_json::Value {
     let mut web = Web::connect(&server.address()).await.unwrap();
     let header = token.map(|token| ("authorization".to_owned(), token.to_owned()));
     let path = format!("/v3/{path}");

@@ -1,4 +1,4 @@
-//! The paths of the gateway, and the method that each of them calls.
+//! Finds the method that a path calls. The paths come from the table in `proto/methods.rs`.
 //!
 //! A test compares [`PATHS`] with etcd's API. The message types come from the protobuf descriptors.
 
@@ -8,67 +8,19 @@ use std::sync::LazyLock;
 use http::Uri;
 use prost_reflect::MessageDescriptor;
 
-use crate::proto;
+use crate::proto::{self, with_methods};
 
-/// Each path below `/v3/`, with its service and method.
-pub(super) const PATHS: &[(&str, &str)] = &[
-    ("kv/range", "KV.Range"),
-    ("kv/put", "KV.Put"),
-    ("kv/deleterange", "KV.DeleteRange"),
-    ("kv/txn", "KV.Txn"),
-    ("kv/compaction", "KV.Compact"),
-    ("watch", "Watch.Watch"),
-    ("lease/grant", "Lease.LeaseGrant"),
-    ("lease/revoke", "Lease.LeaseRevoke"),
-    ("kv/lease/revoke", "Lease.LeaseRevoke"),
-    ("lease/keepalive", "Lease.LeaseKeepAlive"),
-    ("lease/timetolive", "Lease.LeaseTimeToLive"),
-    ("kv/lease/timetolive", "Lease.LeaseTimeToLive"),
-    ("lease/leases", "Lease.LeaseLeases"),
-    ("kv/lease/leases", "Lease.LeaseLeases"),
-    ("cluster/member/add", "Cluster.MemberAdd"),
-    ("cluster/member/remove", "Cluster.MemberRemove"),
-    ("cluster/member/update", "Cluster.MemberUpdate"),
-    ("cluster/member/list", "Cluster.MemberList"),
-    ("cluster/member/promote", "Cluster.MemberPromote"),
-    ("maintenance/alarm", "Maintenance.Alarm"),
-    ("maintenance/status", "Maintenance.Status"),
-    ("maintenance/defragment", "Maintenance.Defragment"),
-    ("maintenance/hash", "Maintenance.Hash"),
-    ("maintenance/hashkv", "Maintenance.HashKV"),
-    ("maintenance/snapshot", "Maintenance.Snapshot"),
-    ("maintenance/transfer-leadership", "Maintenance.MoveLeader"),
-    ("maintenance/downgrade", "Maintenance.Downgrade"),
-    ("auth/enable", "Auth.AuthEnable"),
-    ("auth/disable", "Auth.AuthDisable"),
-    ("auth/status", "Auth.AuthStatus"),
-    ("auth/authenticate", "Auth.Authenticate"),
-    ("auth/user/add", "Auth.UserAdd"),
-    ("auth/user/get", "Auth.UserGet"),
-    ("auth/user/list", "Auth.UserList"),
-    ("auth/user/delete", "Auth.UserDelete"),
-    ("auth/user/changepw", "Auth.UserChangePassword"),
-    ("auth/user/grant", "Auth.UserGrantRole"),
-    ("auth/user/revoke", "Auth.UserRevokeRole"),
-    ("auth/role/add", "Auth.RoleAdd"),
-    ("auth/role/get", "Auth.RoleGet"),
-    ("auth/role/list", "Auth.RoleList"),
-    ("auth/role/delete", "Auth.RoleDelete"),
-    ("auth/role/grant", "Auth.RoleGrantPermission"),
-    ("auth/role/revoke", "Auth.RoleRevokePermission"),
-    ("lock/lock", "Lock.Lock"),
-    ("lock/unlock", "Lock.Unlock"),
-    ("election/campaign", "Election.Campaign"),
-    ("election/proclaim", "Election.Proclaim"),
-    ("election/leader", "Election.Leader"),
-    ("election/observe", "Election.Observe"),
-    ("election/resign", "Election.Resign"),
-    ("stele/usage", "Space.Usage"),
-    ("stele/children", "Space.Children"),
-    ("stele/quota/set", "Space.QuotaSet"),
-    ("stele/quota/remove", "Space.QuotaRemove"),
-    ("stele/quota/list", "Space.QuotaList"),
-];
+macro_rules! paths {
+    ($({
+        $service:literal, $name:literal, $cardinality:ident, $field:ident, $function:ident,
+        $right:ident, $audit:ident, $console:ident, [$($path:literal),*]
+    })*) => {
+        /// Each path below `/v3/`, with the full name of its method.
+        pub(super) const PATHS: &[(&str, &str)] = &[$($(($path, concat!($service, ".", $name)),)*)*];
+    };
+}
+
+with_methods!(paths);
 
 pub(in crate::http) struct GatewayMethod {
     /// `/package.Service/Method`.
@@ -80,10 +32,10 @@ pub(in crate::http) struct GatewayMethod {
 }
 
 impl GatewayMethod {
-    /// Looks up `Service.Method` in the descriptors.
+    /// Looks up `package.Service.Method` in the descriptors.
     pub(in crate::http) fn named(name: &str) -> Option<GatewayMethod> {
-        let (service, name) = name.split_once('.')?;
-        let service = proto::POOL.services().find(|each| each.name() == service)?;
+        let (service, name) = name.rsplit_once('.')?;
+        let service = proto::POOL.get_service_by_name(service)?;
         let method = service.methods().find(|each| each.name() == name)?;
         Some(GatewayMethod {
             uri: format!("/{}/{name}", service.full_name()).parse().ok()?,
