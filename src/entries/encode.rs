@@ -201,7 +201,17 @@ fn extended(
         {
             (members(), None)
         }
-        _ => return data.into(),
+        Body::Put(_)
+        | Body::DeleteRange(_)
+        | Body::Txn(_)
+        | Body::Compaction(_)
+        | Body::LeaseRevoke(_)
+        | Body::LeaseCheckpoint(_)
+        | Body::Alarm(_)
+        | Body::AuthChange(_)
+        | Body::MemberChange(_)
+        | Body::ClusterVersion(_)
+        | Body::Downgrade(_) => return data.into(),
     };
     message::encode(field::EXTENSION, &Command { header, body }, &mut data);
     data.into()

@@ -45,16 +45,26 @@ use crate::machine::command::Body;
 pub const MAX_ENTRY_TXN_DEPTH: usize = 5000;
 
 /// Whether the permissions for a command are checked when it is applied. For all other commands,
-/// etcd checks permissions before proposing, and the entry may not even name a user.
+/// etcd checks permissions before proposing, and the entry may not even name a user. The
+/// match has no wildcard, so that a new command cannot go unchecked by default.
 fn is_checked_at_apply(body: &Body) -> bool {
-    matches!(
-        body,
+    match body {
         Body::Put(_)
-            | Body::DeleteRange(_)
-            | Body::Txn(_)
-            | Body::LeaseRevoke(_)
-            | Body::AuthChange(_)
-            | Body::QuotaSet(_)
-            | Body::QuotaRemove(_)
-    )
+        | Body::DeleteRange(_)
+        | Body::Txn(_)
+        | Body::LeaseRevoke(_)
+        | Body::AuthChange(_)
+        | Body::QuotaSet(_)
+        | Body::QuotaRemove(_) => true,
+        // `rpc` checks the caller before it proposes these.
+        Body::Compaction(_)
+        | Body::LeaseGrant(_)
+        | Body::Alarm(_)
+        | Body::MemberChange(_)
+        | Body::Downgrade(_)
+        | Body::ClusterVersion(_)
+        | Body::Login(_) => false,
+        // Only members propose these.
+        Body::Publish(_) | Body::LeaseExpiry(_) | Body::LeaseCheckpoint(_) => false,
+    }
 }

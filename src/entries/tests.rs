@@ -298,13 +298,36 @@ fn every_command_is_read_back_from_both_formats() {
             let read = command.header.unwrap();
             assert_eq!(command.body.as_ref(), Some(&body));
             assert_eq!(read.is_etcd_format, is_etcd_format);
-            assert_eq!(
-                read.is_member,
-                is_etcd_format && !is_checked_at_apply(&body)
-            );
+            assert!(is_etcd_format || !read.is_member, "{body:?}");
             assert!(read.is_member || read.username == "alice", "{body:?}");
         }
     }
+}
+
+/// The exceptions are the commands that etcd authorizes before it proposes them, or that only
+/// members propose.
+#[test]
+fn a_command_without_a_user_is_denied_when_it_is_applied() {
+    let mut fixture = Fixture::new(Start::NewCluster).with_auth();
+    // A revocation is checked against the lease's keys.
+    let (grant, lease) = (pb::LeaseGrantRequest { id: 7, ttl: 60 }, 7);
+    fixture.propose(grant).unwrap();
+    fixture.propose(pb::PutRequest { lease, ..put() }).unwrap();
+    let mut unchecked = Vec::new();
+    for body in every_command() {
+        let name = format!("{body:?}").split('(').next().unwrap().to_owned();
+        let entry = encode(Origin::Anybody.header(1), body, || Some(vec![1, 2]));
+        if !matches!(fixture.apply(entry), Err(CommandError::Denied(_))) {
+            unchecked.push(name);
+        }
+    }
+    unchecked.sort();
+    unchecked.dedup();
+    assert_eq!(
+        unchecked.join(" "),
+        "Alarm ClusterVersion Compaction Downgrade LeaseCheckpoint LeaseExpiry LeaseGrant Login \
+         MemberChange Publish"
+    );
 }
 
 /// etcd stops on an entry that has no request, or a request that it does not know.
