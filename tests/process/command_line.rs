@@ -60,6 +60,18 @@ fn every_command_has_help_and_a_manual_page() {
 }
 
 #[test]
+fn help_shows_no_password_from_the_environment() {
+    for command in COMMANDS.iter().chain(&["check cluster", "healthcheck"]) {
+        let mut help = Command::new(Program::Stele.path());
+        help.args(command.split(' ')).arg("--help");
+        help.env("ETCDCTL_USER", "root:hunter2");
+        help.env("ETCDCTL_PASSWORD", "hunter2");
+        let (code, text) = output_of(&mut help);
+        assert!(code == 0 && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
 fn both_versions_are_printed() {
     for line in ["version", "--version"] {
         let text = stele(line).1.to_lowercase();

@@ -57,7 +57,7 @@ pub(super) struct ClientOptions {
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", action = ArgAction::SetTrue)]
     insecure_skip_tls_verify: bool,
     /// User name, or name:password
-    #[arg(long, env = "ETCDCTL_USER")]
+    #[arg(long, env = "ETCDCTL_USER", hide_env_values = true)]
     user: Option<String>,
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     password: Option<String>,
