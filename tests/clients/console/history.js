@@ -45,6 +45,7 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
   await tab.sees("At least 200 differences");
   await server.put("/a/5", "newer");
   await tab.use(`Restore revision ${revision}`);
+  await tab.sees("undoes at least 200 differences and deletes at least 0 keys created", "dialog");
   await tab.use("Restore");
   await tab.sees("Restored: 1,099 put back, 1 deleted, 1 skipped (lease ended), 1 skipped (changed again).");
   const values = await Promise.all(["/a/999", "/a/5", "/a/leased", "/created"].map((key) => server.get(key)));
@@ -52,6 +53,13 @@ inBothSetups("a deleted prefix is restored, except for newer keys and ended leas
     values.map((kv) => kv && atob(kv.value)),
     ["value 999", "newer", undefined, undefined],
   );
+});
+
+scenario("the dialog counts the keys that a restore deletes", {}, async ({ tab, server }) => {
+  await server.fill(3, (number) => [`/a/${number}`, "x"]);
+  await tab.open("history?from=1");
+  await tab.use("Restore revision 1");
+  await tab.sees("undoes 3 differences and deletes 3 keys", "dialog");
 });
 
 inBothSetups("a watch counts every change and keeps the last hundred", {}, async ({ tab, page, server }) => {

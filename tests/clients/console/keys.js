@@ -99,19 +99,22 @@ inBothSetups("no write overwrites a change unseen", {}, async ({ tab, server }) 
 
 scenario("any bytes are shown as text, and survive links and editing", {}, async ({ tab, page, server }) => {
   const markup = `<img src=x onerror="alert(1)">&amp;?#%41+`;
-  for (const [bytes, shown] of [
-    [markup, markup],
+  for (const [bytes, shown, isText] of [
+    [markup, markup, true],
+    ["b\r\u202e\ufeff", String.raw`b\x0d\xe2\x80\xae\xef\xbb\xbf`, true],
     ["a\0\r\x1b\u202e\ufeff", String.raw`a\x00\x0d\x1b\xe2\x80\xae\xef\xbb\xbf`],
     [Buffer.from("ffc3a9c0afeda080e282", "hex"), String.raw`\xffé\xc0\xaf\xed\xa0\x80\xe2\x82`],
-    ["日本  💀\ufffd", "日本  💀\ufffd"],
+    ["日本  💀\ufffd", "日本  💀\ufffd", true],
   ]) {
     await tab.open("live");
     await tab.sees("Watching");
     await server.put(bytes, bytes);
     await tab.use(shown, "link");
     await tab.sees(shown, "[role=treeitem]");
-    await tab.use("Edit");
+    await tab.sees(shown, "pre");
     assert.deepEqual(await tab.texts("main h2, pre, main img"), [shown, shown]);
+    if (!isText) continue;
+    await tab.use("Edit");
     await tab.use("Save");
     await tab.sees("Version2", "dl");
     assert.equal((await server.get(bytes)).value, base64(bytes));
@@ -122,6 +125,42 @@ scenario("any bytes are shown as text, and survive links and editing", {}, async
     page.evaluate(() => document.body.insertAdjacentHTML("beforeend", "<b>")),
     /TrustedHTML/,
   );
+});
+
+scenario("a value that is not text has no editor, but can be put back", {}, async ({ tab, page, server }) => {
+  const pod = "k8s\0\n\x09\n\x02v1\x12\x03Pod\x12\x07\n\x05\n\x03web";
+  for (const [index, value] of [pod, "k8s:enc:aescbc:v1:key1:abc", "\n\x03web", Buffer.from([0xff])].entries()) {
+    const key = `k${index}`;
+    const revision = await server.put(key, value);
+    await tab.open(`keys?key=${key}`);
+    await tab.sees(key, "h2");
+    await tab.sees("This value is not text");
+    assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
+    await tab.use("Delete");
+    await tab.use("Delete");
+    await tab.sees("This key does not exist.");
+    await tab.expand(`Revision ${revision}`);
+    await tab.use("Use this value");
+    await tab.sees(`Put back ${key}`, "dialog");
+    assert.equal(await page.locator("textarea").count(), 0);
+    await tab.checkAccessibility();
+    await tab.use("Save");
+    await tab.sees("Version1", "dl");
+    assert.equal((await server.get(key)).value, base64(value));
+  }
+});
+
+scenario("an edit that breaks JSON is saved only after a warning", {}, async ({ tab, server }) => {
+  await server.put("a", '{"a":1}');
+  await tab.open("keys?key=a");
+  await tab.use("Edit");
+  await tab.type("Value", '{"a":1,');
+  await tab.use("Save");
+  await tab.sees("no longer a JSON object");
+  assert.equal((await server.get("a")).value, base64('{"a":1}'));
+  await tab.use("Save");
+  await tab.sees("Version2", "dl");
+  assert.equal((await server.get("a")).value, base64('{"a":1,'));
 });
 
 scenario("a key and a value of a megabyte can be read completely", {}, async ({ tab, page, server }) => {

@@ -6,6 +6,7 @@ import { decode, encode, escapeLine, escapeText, isPrintable, parseEscaped } fro
 import { diffOf } from "./diff.js";
 import { ask, el, field, fill, keyInput, note } from "./dom.js";
 import { label } from "./format.js";
+import { indentJson, isText, valueViewer } from "./value.js";
 
 /** @typedef {(key: Bytes) => unknown} OnChange */
 
@@ -21,6 +22,7 @@ export async function createKey(prefix, onChange) {
 }
 
 /**
+ * A value that is not text is saved unchanged: an edit would break its length prefixes or checksums.
  * @param {KeyValue} version The version to start from. If the key has been deleted, it gets this
  *   version's lease, so that the restored key cannot outlive the lease's owner.
  * @param {KeyValue | undefined} seen The current version.
@@ -28,10 +30,17 @@ export async function createKey(prefix, onChange) {
  */
 export async function editKey(version, seen, onChange) {
   const [key, value] = [atob(version.key), atob(version.value ?? "")];
-  const [input, conflict] = [valueInput(value), el("div", "stack")];
-  let expected = seen;
-  const isSaved = await ask(`Edit ${label(key)}`, "Save", [input.element, conflict], async () => {
-    const request_put = { key: btoa(key), value: btoa(input.read()), lease: (expected ?? version).lease };
+  const input = isText(value) ? valueInput(value) : { element: valueViewer(value), read: () => value };
+  const title = `${isText(value) ? "Edit" : "Put back"} ${label(key)}`;
+  const conflict = el("div", "stack");
+  let [expected, confirmed] = [seen, value];
+  const isSaved = await ask(title, "Save", [input.element, conflict], async () => {
+    const edited = input.read();
+    if (edited !== confirmed && indentJson(decode(value)) && !indentJson(decode(edited))) {
+      confirmed = edited;
+      throw new Error("Not saved: the value is no longer a JSON object or array. Save again to keep it as it is.");
+    }
+    const request_put = { key: btoa(key), value: btoa(edited), lease: (expected ?? version).lease };
     if (await writeIfUnchanged(key, expected, { request_put })) return;
     expected = await get(key, 0);
     fill(conflict, el("h3", {}, "The other change"), diffOf(seen, expected));

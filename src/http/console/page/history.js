@@ -75,19 +75,25 @@ const requestFor = ({ prefix, from, to }) => ({ ...prefixRange(prefix), from_rev
 /** @param {Comparison} comparison @param {AbortSignal} signal */
 async function differencesPanel(comparison, signal) {
   const [request, list, title, status] = [requestFor(comparison), el("div", "rows"), el("h2", "grow"), statusLine()];
+  let created = 0;
   async function append() {
     for (const shown = list.children.length; request.key && list.children.length === shown; ) {
       const { differences = [], next = "" } = await call("Console.Differences", request, signal);
       list.append(...differences.map((difference) => differenceRow(difference, comparison, signal)));
+      created += differences.filter((difference) => difference.is_created).length;
       request.key = next;
     }
     title.textContent = `${request.key && "At least "}${plural(list.children.length, "difference")}`;
     return request.key !== "";
   }
   const more = moreButton(list, await append(), append);
+  const extent = () => {
+    const bound = request.key && "at least ";
+    return `This undoes ${bound}${plural(list.children.length, "difference")} and deletes ${bound}${plural(created, "key")}`;
+  };
   const undo = button(
     `Restore revision ${count(comparison.from)}`,
-    () => restore(comparison, status, signal),
+    () => restore(comparison, extent(), status, signal),
     "primary",
   );
   return [el("div", "bar", title, connection.isWritable && list.hasChildNodes() && undo), status, list, more];
@@ -101,11 +107,11 @@ function differenceRow({ key: encoded, is_created, is_deleted }, { from, to }, s
   return disclosure([kind ?? badge("changed", "warn"), el("span", "mono", label(key))], () => later(signal, load));
 }
 
-/** @param {Comparison} comparison @param {HTMLElement} status @param {AbortSignal} signal */
-async function restore(comparison, status, signal) {
+/** @param {Comparison} comparison @param {string} extent @param {HTMLElement} status @param {AbortSignal} signal */
+async function restore(comparison, extent, status, signal) {
   const [scope, from, to] = [label(comparison.prefix) || "all keys", count(comparison.from), count(comparison.to)];
   const warning = [
-    el("p", {}, `This undoes every difference between revisions ${from} and ${to}. Created keys are deleted.`),
+    el("p", {}, `${extent} created between revisions ${from} and ${to}.`),
     note("A key is skipped if it has changed again or its lease has ended. Leaving this view stops the restore."),
   ];
   if (!(await ask(`Restore ${scope} to revision ${from}?`, "Restore", warning))) return;

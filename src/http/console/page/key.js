@@ -7,7 +7,7 @@ import { badge, button, disclosure, el, facts, later, moreButton, note } from ".
 import { deleteKey, editKey } from "./editor.js";
 import { count, hexId, label, size } from "./format.js";
 import { revisionLink } from "./route.js";
-import { textBlock, valueViewer } from "./value.js";
+import { isText, textBlock, valueViewer } from "./value.js";
 
 /** @param {Bytes} key @param {(key: Bytes) => unknown} onChange @param {import("./route.js").Visit} visit */
 export async function keyPanel(key, onChange, { prefix, signal }) {
@@ -56,7 +56,9 @@ export async function keyPanel(key, onChange, { prefix, signal }) {
 /** @param {KeyValue} kv @param {(key: Bytes) => unknown} onChange */
 function currentPanel(kv, onChange) {
   const value = atob(kv.value ?? "");
-  const edit = button("Edit", () => editKey(kv, kv, onChange), "primary");
+  const edit = isText(value)
+    ? button("Edit", () => editKey(kv, kv, onChange), "primary")
+    : note("This value is not text, so it cannot be changed here.");
   const remove = button("Delete", () => deleteKey(kv, onChange));
   const values = {
     "Value size": size(value.length),

@@ -10,6 +10,13 @@ const FIRST_PART_CHARACTERS = 16_384;
 /** Caps JSON indentation. Otherwise the text would grow quadratically with the nesting depth. */
 const MAX_INDENT = 20;
 
+/**
+ * Whether a value is UTF-8 without control characters other than tabs and line ends. Kubernetes'
+ * ciphertext is never text, whatever its bytes are.
+ * @param {Bytes} value
+ */
+export const isText = (value) => !/^k8s:enc:|(?![\t\n\r])[\p{Cc}\p{Cs}]/u.test(decode(value));
+
 /** @param {Bytes} value */
 export function valueViewer(value) {
   if (!value) return note("The value is empty.");
