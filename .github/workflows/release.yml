@@ -15,9 +15,12 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   # Each architecture is built on its own machine: under emulation it would take hours.
   build:
-    needs: ci
+    needs: [ci, advisories]
     strategy:
       matrix:
         # The runner's glibc, 2.35, is the oldest that the binary runs with.
