@@ -12,7 +12,7 @@ use tonic::{Result, Status};
 
 use super::RpcSettings;
 use super::authorizer::{Authorizer, Right};
-use super::caller::Call;
+use super::caller::{Call, Caller};
 use super::header::HeaderSource;
 use super::status::{self, Refusal, refuse_if};
 use crate::consensus::{Consensus, Peers, ProposeError};
@@ -118,8 +118,8 @@ impl ClusterService {
         Ok(MemberUpdateResponse { header, members })
     }
 
-    /// The table in `api.rs` has already checked that the caller is root, so a stele leader does not
-    /// check again.
+    /// `Api::run` has already checked that the caller is root, so a stele leader does not check
+    /// again.
     pub(super) async fn member_promote(
         &self,
         call: Call<MemberPromoteRequest>,
@@ -153,6 +153,12 @@ impl ClusterService {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Checks the token of a promotion that arrives in etcd's peer protocol.
+    pub(super) async fn require_root(&self, token: Option<&[u8]>) -> Result<()> {
+        let caller = token.map(Caller::with_token).unwrap_or_default();
+        Ok(self.authorizer.require(Right::Root, &caller).await?)
     }
 
     /// The leader's part of [`ClusterService::promote`]. Also serves forwarded requests.

@@ -55,6 +55,10 @@ impl PeerCalls for LocalPeerCalls {
         self.cluster.promote_as_leader(id).await
     }
 
+    async fn require_root(&self, token: Option<&[u8]>) -> Result<()> {
+        self.cluster.require_root(token).await
+    }
+
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse> {
         self.hashing.hash_kv(revision).await
     }

@@ -17,6 +17,7 @@ mod coverage;
 mod frames;
 mod gather;
 mod open_methods;
+mod promotion;
 mod protocols;
 mod requests;
 mod run;

@@ -144,6 +144,10 @@ impl Target {
         self.members[0].address()
     }
 
+    pub(crate) fn peer_address(&self) -> String {
+        self.members[0].peer_url().replace("http://", "")
+    }
+
     /// A new channel, which connects on first use.
     pub(crate) fn channel(&self) -> Channel {
         endpoint(&self.address()).connect_lazy()

@@ -56,6 +56,9 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Status>;
 
+    /// While auth is on, fails unless `token` belongs to a user with the root role.
+    async fn require_root(&self, token: Option<&[u8]>) -> Result<(), Status>;
+
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
 
     fn applied_index(&self) -> u64;

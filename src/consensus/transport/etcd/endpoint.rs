@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use prost::Message;
 use prost_types::Timestamp;
@@ -113,7 +113,7 @@ async fn respond(peers: &PeerService, request: Request<Body>) -> Response<Body> 
         }
         PeerPath::KeepAlive => keep_alive(peers, body).await,
         PeerPath::TimeToLive => time_to_live(peers, body).await,
-        PeerPath::Promote(id) => promote(peers, id).await,
+        PeerPath::Promote(id) => promote(peers, headers, id).await,
         PeerPath::Hash => hash(peers, headers, body).await,
         PeerPath::IsDowngrading => Ok(ok(TEXT, peers.calls.is_downgrading().to_string())),
     };
@@ -247,20 +247,23 @@ async fn time_to_live(peers: &PeerService, body: BodyReader) -> Served {
     Ok(ok(PROTOBUF, TimeToLiveAnswer { response }.encode_to_vec()))
 }
 
-/// Promotes a learner. The member that forwarded the request has already checked that the client is
-/// root.
-async fn promote(peers: &PeerService, id: &str) -> Served {
+/// Promotes a learner. The member that forwards the request passes on its client's token.
+async fn promote(peers: &PeerService, headers: &HeaderMap, id: &str) -> Served {
     let unknown = |_| {
         refused(
             StatusCode::NOT_FOUND,
             format!("member {id} not found in cluster"),
         )
     };
-    match peers
+    let id = id.parse().map_err(unknown)?;
+    let token = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    let allowed = peers
         .calls
-        .member_promote(id.parse().map_err(unknown)?)
-        .await
-    {
+        .require_root(token.filter(|token| !token.is_empty()));
+    // etcd responds to a denial with this status too (etcdhttp/peer.go).
+    let denied = |status: Status| refused(StatusCode::INTERNAL_SERVER_ERROR, status.message());
+    allowed.await.map_err(denied)?;
+    match peers.calls.member_promote(id).await {
         Ok(members) => {
             let members: Vec<JsonMember> = members.iter().map(JsonMember::from).collect();
             Ok(ok(JSON, to_json(&members)))
