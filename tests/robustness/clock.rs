@@ -9,34 +9,15 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::compiler::compile;
 
 /// Compiles the preload library and returns its path.
 fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    LIBRARY.get_or_init(|| {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/robustness/clock.c");
-        let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clock.so");
-        // Build under a temporary name, because another run may be using the library.
-        let unfinished = library.with_extension(std::process::id().to_string());
-        let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
-        let result = Command::new(&compiler)
-            .args(["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"])
-            .args([unfinished.as_path(), Path::new(source)])
-            .output();
-        let output = result.unwrap_or_else(|error| {
-            panic!("jumps of clocks need a C compiler, and {compiler:?} cannot be run: {error}")
-        });
-        assert!(
-            output.status.success(),
-            "{compiler:?} cannot compile {source}:\n{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        std::fs::rename(&unfinished, &library).expect("a file of ours can be renamed");
-        library
-    })
+    LIBRARY.get_or_init(|| compile("clock.c", &["-shared", "-fPIC"]))
 }
 
 /// One member's clock, which persists across restarts.

@@ -43,13 +43,21 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all members on empty directories and waits until each serves.
     pub async fn start(plan: &Plan) -> Cluster {
+        Cluster::start_with(plan, |_, settings| settings).await
+    }
+
+    /// Like [`Cluster::start`], but `adapt` may change the settings of each member, by number.
+    pub async fn start_with(
+        plan: &Plan,
+        mut adapt: impl FnMut(usize, Settings) -> Settings,
+    ) -> Cluster {
         let mut cluster = Cluster {
             election_timeout: Duration::from_millis(plan.election_ms),
             network: Network::new(),
             members: Vec::new(),
         };
         for number in 0..plan.members {
-            let mut server = Server::create(settings(plan, number));
+            let mut server = Server::create(adapt(number, settings(plan, number)));
             let target: SocketAddr = server.peer_url().replace("http://", "").parse().unwrap();
             let proxy = Proxy::start(&cluster.network, number, free_port(), target).await;
             let clock = plan
@@ -90,6 +98,19 @@ impl Cluster {
 
     pub fn clients(&self, number: usize) -> Clients {
         self.members[number].server.clients()
+    }
+
+    pub fn address(&self, number: usize) -> String {
+        self.members[number].server.address()
+    }
+
+    /// A number from the member's `/proc/PID/status`, such as `Threads`. A member that has exited
+    /// has no memory figures.
+    pub fn process_status(&self, number: usize, name: &str) -> Option<u64> {
+        let process_id = self.members[number].server.process_id()?;
+        let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).ok()?;
+        let (_, rest) = status.split_once(&format!("\n{name}:"))?;
+        rest.split_whitespace().next()?.parse().ok()
     }
 
     /// Sets the bootstrap flags for a member's first start.

@@ -22,9 +22,6 @@ use crate::support::operation::{Change, Intent};
 use crate::support::read_back::EVERYTHING;
 use crate::support::settings::random;
 
-/// How long a client waits for an answer.
-const TIMEOUT: Duration = Duration::from_millis(1500);
-
 /// Starts all clients. They run until the returned tasks are dropped.
 pub fn start(shared: &Arc<Shared>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
@@ -92,7 +89,7 @@ impl Client {
             let _running = shared.gate.read().await;
             let invoked = shared.start.elapsed();
             let call = request::send(clients, &request, &shared.plan);
-            let outcome = match tokio::time::timeout(TIMEOUT, call).await {
+            let outcome = match tokio::time::timeout(shared.plan.timeout, call).await {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(status)) if request::is_refusal(&status) => {
                     Outcome::Refused(status.to_string())
@@ -133,7 +130,7 @@ impl Client {
         let (key, end) = if self.random.random_bool(0.7) {
             (self.key(), Bytes::new())
         } else {
-            (EVERYTHING, EVERYTHING)
+            (EVERYTHING, self.shared.plan.range_end.clone())
         };
         let newest = self.shared.collected.load(Ordering::Relaxed);
         let is_past = newest > 2 && self.random.random_bool(0.1);

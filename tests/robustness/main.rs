@@ -3,7 +3,8 @@
 //! A *trial* starts a cluster with etcd's flags and a [`proxy`] in front of each peer port. Clients
 //! ([`load`]) and watchers ([`watcher`]) use all members while faults are injected ([`fault`]).
 //! Then every response and event is compared with a single history ([`check`]). [`scenarios`]
-//! reproduces known bugs of etcd, by issue number.
+//! reproduces known bugs of etcd, by issue number. [`conditions`] compares stele with etcd on slow
+//! networks and disks.
 //!
 //! `make test` runs the [`crash`] faults and the checkers' own tests. The other trials take
 //! minutes; `make robustness` runs them, one at a time.
@@ -29,6 +30,8 @@
 mod check;
 mod clock;
 mod cluster;
+mod compiler;
+mod conditions;
 mod crash;
 mod fault;
 mod load;

@@ -4,13 +4,19 @@
 use std::sync::atomic::AtomicI64;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 
 use crate::record::Operation;
 use crate::support::mixed;
 use crate::support::process::Program;
+use crate::support::read_back::EVERYTHING;
 use crate::support::settings::{seed, setting};
+
+/// The prefix for clients that run beside a trial and do not record their requests. It sorts after
+/// all keys of the trial's own clients.
+pub const UNRECORDED: &str = "x/";
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -27,6 +33,10 @@ pub struct Plan {
     pub clients: usize,
     /// A client's mean pause between two requests.
     pub pause: Duration,
+    /// How long a client waits for a response.
+    pub timeout: Duration,
+    /// Lists and watches of all keys end here. The collector's watch has no end.
+    pub range_end: Bytes,
     /// The share of requests that only read.
     pub reads: f64,
     /// Among the requests that are not reads, the share that concerns leases.
@@ -51,6 +61,11 @@ impl Plan {
     /// The defaults, with the overrides from the environment.
     pub fn new(seed: u64) -> Plan {
         println!("STELE_ROBUSTNESS_SEED={seed}");
+        Plan::unannounced(seed)
+    }
+
+    /// Like [`Plan::new`], for a test whose seed has another variable.
+    pub fn unannounced(seed: u64) -> Plan {
         Plan {
             seed,
             programs: programs(seed),
@@ -60,6 +75,8 @@ impl Plan {
             has_clocks: false,
             clients: setting("STELE_ROBUSTNESS_CLIENTS", 8),
             pause: Duration::from_millis(setting("STELE_ROBUSTNESS_PAUSE_MS", 15)),
+            timeout: Duration::from_millis(1500),
+            range_end: EVERYTHING,
             reads: 0.3,
             leases: 0.25,
             compacts: false,

@@ -20,8 +20,9 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::support::ports::{Port, free_port};
 
@@ -30,8 +31,10 @@ use crate::support::ports::{Port, free_port};
 pub enum Mode {
     #[default]
     Pass,
-    /// Each chunk of data is delayed.
+    /// Data arrives this much later. Data that follows does not wait for it, as on a long wire.
     Delay(Duration),
+    /// Each connection carries at most this many bytes per second.
+    Rate(u32),
     /// Data is held until the mode changes. This simulates packet loss with TCP retransmission.
     Hold,
     /// Connections break and new ones are refused.
@@ -180,30 +183,68 @@ async fn connect(
 
 /// Copies bytes in one direction according to the link's mode.
 async fn pump(
-    mut from: OwnedReadHalf,
+    from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     link: Link,
     mut modes: watch::Receiver<Modes>,
 ) -> io::Result<()> {
+    // Enough for a chunk every 100 microseconds on a link with a delay of 100 ms.
+    const CHUNKS_IN_FLIGHT: usize = 1_000;
+    let (sender, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_IN_FLIGHT);
+    let depart = depart(from, sender, link, modes.clone());
+    let arrive = async move {
+        while let Some((due, chunk)) = in_flight.recv().await {
+            // A timer takes up to a millisecond even if it is due.
+            if due > Instant::now() {
+                tokio::time::sleep_until(due).await;
+            }
+            to.write_all(&chunk).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        // An error means that the network was dropped, which also cuts the link.
+        _ = modes.wait_for(|modes| modes.get(&link) == Some(&Mode::Cut)) => Ok(()),
+        (read, written) = async { tokio::join!(depart, arrive) } => read.and(written),
+    }
+}
+
+/// Reads chunks until the sender closes, and queues each with its time of arrival.
+async fn depart(
+    mut from: OwnedReadHalf,
+    in_flight: mpsc::Sender<(Instant, Vec<u8>)>,
+    link: Link,
+    mut modes: watch::Receiver<Modes>,
+) -> io::Result<()> {
+    /// A link with a rate forwards its bytes in this many chunks per second.
+    const CHUNKS_PER_SECOND: u32 = 50;
     let mode = |modes: &Modes| modes.get(&link).copied().unwrap_or_default();
     let mut buffer = vec![0; 64 << 10];
     loop {
-        let length = tokio::select! {
-            length = from.read(&mut buffer) => length?,
-            _ = modes.wait_for(|modes| mode(modes) == Mode::Cut) => return Ok(()),
+        let limit = match mode(&modes.borrow()) {
+            Mode::Rate(rate) => buffer.len().min(rate.div_ceil(CHUNKS_PER_SECOND) as usize),
+            _ => buffer.len(),
         };
+        let length = from.read(&mut buffer[..limit]).await?;
         if length == 0 {
             return Ok(());
         }
         let released = modes.wait_for(|modes| mode(modes) != Mode::Hold);
-        // An error means that the network was dropped, which also cuts the link.
         let released = released.await.map_or(Mode::Cut, |modes| mode(&modes));
+        let mut due = Instant::now();
         match released {
             Mode::Cut => return Ok(()),
-            Mode::Delay(time) => tokio::time::sleep(time).await,
+            Mode::Delay(time) => due += time,
+            Mode::Rate(rate) => {
+                tokio::time::sleep(Duration::from_secs(length as u64) / rate).await;
+            }
             Mode::Pass | Mode::Hold => {}
         }
-        to.write_all(&buffer[..length]).await?;
+        let chunk = buffer[..length].to_vec();
+        if in_flight.send((due, chunk)).await.is_err() {
+            return Ok(());
+        }
     }
 }
 

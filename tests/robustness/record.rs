@@ -66,7 +66,7 @@ pub enum Outcome {
     /// The request definitely had no effect.
     Refused(#[expect(dead_code, reason = "shown when something is wrong")] String),
     /// The request may have been applied, may be applied later, or may be lost.
-    Unknown(#[expect(dead_code, reason = "shown when something is wrong")] String),
+    Unknown(String),
 }
 
 impl Outcome {

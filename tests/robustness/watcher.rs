@@ -72,7 +72,7 @@ impl Watcher {
         let (key, end) = match random.random_range(0..4) {
             0 => (Bytes::from("k/"), Bytes::from("k0")),
             1 => (Bytes::from("k/005"), Bytes::new()),
-            _ => (EVERYTHING, EVERYTHING),
+            _ => (EVERYTHING, shared.plan.range_end.clone()),
         };
         let filter = random.random_range(0..6);
         Watcher {

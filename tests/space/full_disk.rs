@@ -4,7 +4,7 @@ use stele::proto::client::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::client::{Client, LARGE, NO_SPACE, eventually};
 use crate::support::process::{Program, Server, Settings};
-use crate::volume::Volume;
+use crate::support::volume::Volume;
 
 #[tokio::test]
 #[ignore = "mounts a volume"]

@@ -22,7 +22,6 @@ mod memory;
 mod runaway;
 #[path = "../support/mod.rs"]
 mod support;
-mod volume;
 
 use support::process::Program;
 

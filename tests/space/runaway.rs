@@ -17,7 +17,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 use crate::client::{Client, LARGE, NO_SPACE, WRITE_BYTES};
 use crate::support::process::{Server, Settings};
 use crate::support::settings::setting;
-use crate::volume::Volume;
+use crate::support::volume::Volume;
 
 const WRITES_PER_MIB: usize = (1 << 20) / WRITE_BYTES;
 

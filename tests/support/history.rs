@@ -67,6 +67,14 @@ impl History {
         let keys = self.by_key.keys();
         keys.filter_map(move |key| self.get(key, revision))
     }
+
+    /// Like [`History::list`], for the keys that [`is_in_range`] selects.
+    pub fn range(&self, first: &[u8], end: &[u8], revision: i64) -> Vec<&KeyValue> {
+        let keys = self.by_key.range(Bytes::copy_from_slice(first)..);
+        keys.take_while(|(key, _)| is_in_range(key, first, end))
+            .filter_map(|(key, _)| self.get(key, revision))
+            .collect()
+    }
 }
 
 /// The event of a put.

@@ -6,6 +6,8 @@
 pub mod agreement;
 pub mod client;
 pub mod history;
+pub mod keeper;
+pub mod leadership;
 pub mod mixed;
 pub mod operation;
 pub mod ports;
@@ -14,4 +16,5 @@ pub mod read_back;
 pub mod requests;
 pub mod rpc;
 pub mod settings;
+pub mod volume;
 pub mod web;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use stele::proto::client::mvccpb::Event;
 
-use super::history::{History, delete, is_in_range, put};
+use super::history::{History, delete, put};
 
 #[derive(Clone, Debug)]
 pub enum Intent {
@@ -76,8 +76,8 @@ impl Change {
                 vec![put(previous, after + 1, key, value, *lease)]
             }
             Change::Delete { key, end } => history
-                .list(after)
-                .filter(|kv| is_in_range(&kv.key, key, end))
+                .range(key, end, after)
+                .into_iter()
                 .map(|kv| delete(kv.clone(), after + 1))
                 .collect(),
         }

@@ -11,7 +11,8 @@
 //!    strictly later. No revision is seen before its request starts.
 //!
 //! Serializable reads may be stale, so they may be ordered before r. The revisions that they return
-//! still count as seen in rule 3, and so do the revisions of watch events.
+//! still count as seen in rule 3, and so do the revisions of watch events. Revisions that change
+//! only keys below [`UNRECORDED`] need no request, and no recorded request may claim one.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -19,8 +20,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use stele::proto::client::mvccpb::Event;
 
+use crate::plan::UNRECORDED;
 use crate::record::{Operation, Outcome, Request};
-use crate::support::history::{History, is_in_range, is_put, key_of};
+use crate::support::history::{History, is_put, key_of};
 use crate::support::operation::{Change, Intent};
 
 /// A time, and a revision that a client had seen by then.
@@ -54,6 +56,10 @@ pub fn check<'a>(
         ..Found::default()
     };
     for revision in 2..=history.last() {
+        let is_unrecorded = |event| key_of(event).starts_with(UNRECORDED.as_bytes());
+        if history.events(revision).iter().all(is_unrecorded) {
+            continue;
+        }
         let first = found.seen.first(revision);
         let cause = claims.cause(history, revision, first)?;
         if let Cause::Request(operation) = cause {
@@ -233,8 +239,8 @@ fn check_result(history: &History, operation: &Operation) -> Result<(), String> 
     }
     let is_right = match (&operation.request, &operation.outcome) {
         (Request::Read(read), Outcome::Shown { kvs, .. }) => history
-            .list(read.revision.unwrap_or(revision))
-            .filter(|kv| is_in_range(&kv.key, &read.key, &read.end))
+            .range(&read.key, &read.end, read.revision.unwrap_or(revision))
+            .into_iter()
             .eq(kvs),
         (Request::Write(Intent::Increment { key, seen, .. }), Outcome::Shown { kvs, .. }) => {
             let current = history.get(key, revision);

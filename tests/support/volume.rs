@@ -1,4 +1,4 @@
-//! A small file system for one member.
+//! A small file system for one member. Mounting it needs root, or a mount namespace.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::settings::is_set;
+use super::settings::is_set;
 
 /// Unmounted when dropped.
 pub struct Volume(TempDir);

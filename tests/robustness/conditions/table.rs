@@ -1,0 +1,179 @@
+//! The counts of each row, their verdict, and the table that shows both.
+
+use std::collections::BTreeMap;
+
+use super::condition::{self, Condition};
+
+/// What happened to one server in one row.
+#[derive(Clone, Debug, Default)]
+pub struct Tally {
+    pub lost_leases: usize,
+    /// How far the term has risen.
+    pub elections: u64,
+    /// The error of each call.
+    pub failed_calls: Vec<String>,
+    /// The reason of each break.
+    pub broken_watches: Vec<String>,
+    /// The resident memory of the largest member.
+    pub peak_mib: u64,
+    /// Broken guarantees, such as a lost write or a lock that was held twice.
+    pub violations: Vec<String>,
+    /// The measured effect of each condition.
+    pub effects: Vec<String>,
+    /// A condition was so much harsher than planned that calls had to time out.
+    pub are_timeouts_excused: bool,
+    pub locks: usize,
+    pub renewals: usize,
+}
+
+/// A tally is `None` if its run has panicked.
+pub struct Row {
+    pub conditions: Vec<Condition>,
+    pub etcd: Option<Tally>,
+    pub stele: Option<Tally>,
+}
+
+impl Row {
+    pub fn has_failed(&self) -> bool {
+        match (&self.etcd, &self.stele) {
+            (Some(etcd), Some(stele)) => !self.is_known_gap() && !faults(etcd, stele).is_empty(),
+            _ => true,
+        }
+    }
+
+    fn is_known_gap(&self) -> bool {
+        let mut conditions = self.conditions.iter();
+        conditions.any(|condition| condition.is_known_gap())
+    }
+
+    fn verdict(&self) -> String {
+        let (Some(etcd), Some(stele)) = (&self.etcd, &self.stele) else {
+            return "FAILED: see the panic above".to_owned();
+        };
+        match (self.is_known_gap(), faults(etcd, stele).join(", ")) {
+            (false, faults) if faults.is_empty() => "ok".to_owned(),
+            (false, faults) => format!("FAILED: {faults}"),
+            (true, faults) if faults.is_empty() => "known gap, not judged".to_owned(),
+            (true, faults) => format!("known gap, not judged: {faults}"),
+        }
+    }
+}
+
+/// What stele suffered and etcd did not. A broken guarantee counts whatever etcd did.
+fn faults(etcd: &Tally, stele: &Tally) -> Vec<&'static str> {
+    let is_judged = |error: &&String| !(stele.are_timeouts_excused && error.contains("timed out"));
+    let has_failed_calls = stele.failed_calls.iter().any(|error| is_judged(&error));
+    let has_broken_watches = !stele.broken_watches.is_empty();
+    let columns = [
+        ("lost leases", stele.lost_leases > 0, etcd.lost_leases > 0),
+        ("elections", stele.elections > 0, etcd.elections > 0),
+        (
+            "failed calls",
+            has_failed_calls,
+            !etcd.failed_calls.is_empty(),
+        ),
+        (
+            "broken watches",
+            has_broken_watches,
+            !etcd.broken_watches.is_empty(),
+        ),
+        ("a broken guarantee", !stele.violations.is_empty(), false),
+    ];
+    let is_fault =
+        |(name, on_stele, on_etcd): (_, bool, bool)| (on_stele && !on_etcd).then_some(name);
+    columns.into_iter().filter_map(is_fault).collect()
+}
+
+/// The table, followed by the errors behind its counts.
+pub fn render(rows: &[Row]) -> String {
+    const HEADINGS: &str =
+        "row|server|lost leases|elections|failed calls|broken watches|peak MiB|effect|verdict";
+    let mut lines: Vec<Vec<String>> = vec![HEADINGS.split('|').map(str::to_owned).collect()];
+    let mut notes = String::new();
+    for row in rows {
+        let name = condition::name(&row.conditions);
+        for (server, tally, label, verdict) in [
+            ("etcd", &row.etcd, name.clone(), String::new()),
+            ("stele", &row.stele, String::new(), row.verdict()),
+        ] {
+            let counts = tally.as_ref().map(cells).unwrap_or_default();
+            lines.push([&[label, server.to_owned()][..], &counts, &[verdict]].concat());
+            for (error, times) in tally.iter().flat_map(errors) {
+                notes += &format!("\n{name}, {server}, {times} times: {error:.600}");
+            }
+        }
+    }
+    let width = |column: usize| lines.iter().map(|line| line[column].len()).max();
+    let widths: Vec<usize> = (0..lines[0].len()).filter_map(width).collect();
+    let mut text = String::new();
+    for line in &lines {
+        let pad = |(cell, width): (&String, &usize)| format!("{cell:<width$}  ");
+        let padded: String = line.iter().zip(&widths).map(pad).collect();
+        text += padded.trim_end();
+        text.push('\n');
+    }
+    text + &notes
+}
+
+fn cells(tally: &Tally) -> [String; 6] {
+    [
+        tally.lost_leases.to_string(),
+        tally.elections.to_string(),
+        tally.failed_calls.len().to_string(),
+        tally.broken_watches.len().to_string(),
+        tally.peak_mib.to_string(),
+        tally.effects.join("; "),
+    ]
+}
+
+/// Each distinct error, and how often it occurred.
+fn errors(tally: &Tally) -> BTreeMap<&String, usize> {
+    let mut errors = BTreeMap::new();
+    let lists = [
+        &tally.violations,
+        &tally.failed_calls,
+        &tally.broken_watches,
+    ];
+    for error in lists.into_iter().flatten() {
+        *errors.entry(error).or_default() += 1;
+    }
+    errors
+}
+
+#[test]
+fn a_row_fails_if_only_stele_suffers_or_if_it_breaks_a_guarantee() {
+    let has_failed = |condition, etcd: &Tally, stele: &Tally| {
+        let (etcd, stele) = (Some(etcd.clone()), Some(stele.clone()));
+        let conditions = vec![condition];
+        Row {
+            conditions,
+            etcd,
+            stele,
+        }
+        .has_failed()
+    };
+    let with = |change: fn(&mut Tally)| {
+        let mut tally = Tally::default();
+        change(&mut tally);
+        tally
+    };
+    let (clean, judged) = (Tally::default(), Condition::SlowApply);
+    let mut timed_out = with(|tally| tally.failed_calls.push("request timed out".to_owned()));
+    for harmed in [
+        with(|tally| tally.lost_leases = 1),
+        with(|tally| tally.elections = 1),
+        with(|tally| tally.broken_watches.push("reset".to_owned())),
+        timed_out.clone(),
+    ] {
+        assert!(has_failed(judged, &clean, &harmed), "{harmed:?}");
+        assert!(!has_failed(judged, &harmed, &harmed), "{harmed:?}");
+        assert!(!has_failed(judged, &harmed, &clean), "{harmed:?}");
+        assert!(!has_failed(Condition::FullDisk, &clean, &harmed));
+    }
+    let wrong = with(|tally| tally.violations.push("a lock is held twice".to_owned()));
+    assert!(has_failed(judged, &wrong, &wrong));
+    timed_out.are_timeouts_excused = true;
+    assert!(!has_failed(judged, &clean, &timed_out));
+    timed_out.failed_calls.push("leader changed".to_owned());
+    assert!(has_failed(judged, &clean, &timed_out));
+}
