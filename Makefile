@@ -31,11 +31,14 @@ server := $(target)/release/stele
 real_servers := STELE_BINARY=$${STELE_BINARY:-$(server)} STELE_REFERENCE_ETCD=$(reference)/etcd
 # Like the second of them, but the caller may choose another release.
 chosen_etcd := STELE_REFERENCE_ETCD=$${STELE_REFERENCE_ETCD:-$(reference)/etcd}
+# Lets a test mount file systems that no other process sees.
+own_mounts := unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) env
+conditions := $(real_servers) $(own_mounts) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1
 load := $(real_servers) $(cargo) bench $(cargo_flags) $(test_features) --bench load
 
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 18
 
 .PHONY: run
 run: prerequisites ## build, then serve on 127.0.0.1:2379 with the data in ./default.etcd
@@ -113,8 +116,7 @@ crash: server ## kill the optimised server under load; STELE_CRASH_ROUNDS=500 fo
 
 .PHONY: space
 space: server etcd ## small volumes, full disks and little memory; tests/space/main.rs lists the settings
-	$(real_servers) unshare --mount $$([[ $$EUID == 0 ]] || echo --map-root-user) \
-	    env $(cargo_test) --test space -- --ignored --nocapture $(OPTIONS)
+	$(real_servers) $(own_mounts) $(cargo_test) --test space -- --ignored --nocapture $(OPTIONS)
 
 .PHONY: sim
 sim: prerequisites ## simulated clusters; STELE_SIM_SEEDS=10000 for more
@@ -152,7 +154,8 @@ kubernetes: etcd ## replace etcd's members with stele and back under kube-apiser
 
 .PHONY: robustness
 robustness: prerequisites etcd ## clusters of real processes under faults; STELE_ROBUSTNESS_ROUNDS=100 for more
-	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 --skip crash::
+	$(chosen_etcd) $(cargo_test) --test robustness -- --ignored --nocapture --test-threads 1 \
+	    --skip crash:: --skip conditions::
 	STELE_ROBUSTNESS_SUBJECT=mixed STELE_ROBUSTNESS_ROUNDS=$${STELE_ROBUSTNESS_ROUNDS:-16} $(chosen_etcd) \
 	    $(cargo_test) --test robustness -- --ignored --nocapture random_faults
 
@@ -160,6 +163,21 @@ robustness: prerequisites etcd ## clusters of real processes under faults; STELE
 robustness-short: prerequisites ## six robustness trials, in about two minutes
 	STELE_ROBUSTNESS=short $(cargo_test) --test robustness -- --ignored --test-threads 1 \
 	    random_faults stale_reads issue_14370 issue_15271 issue_18089 issue_21375
+
+.PHONY: conditions
+conditions: server etcd ## etcd and stele on slow networks and disks, in ten minutes; tests/robustness/conditions/mod.rs lists the settings
+	@scripts/install-fuse.sh
+	$(conditions) conditions::$(OPTIONS)
+
+.PHONY: conditions-short
+conditions-short: server etcd ## three combinations of these conditions, with generous timeouts
+	@scripts/install-fuse.sh
+	STELE_CONDITIONS_SHORT=1 $(conditions) conditions::side_by_side
+
+.PHONY: upgrade
+upgrade: prerequisites ## a rolling upgrade from the former release, which is built from git's history
+	former=$${STELE_FORMER_BINARY:-$$(scripts/build-former.sh '$(target)')}; \
+	STELE_FORMER_BINARY=$$former $(cargo_test) --test formats -- --ignored --nocapture upgrade::
 
 .PHONY: bench
 bench: server etcd ## a load on etcd, on stele and on a server that stores nothing, side by side: under an hour

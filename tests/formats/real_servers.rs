@@ -1,4 +1,4 @@
-//! Tests that stele takes over from real etcd servers, and from an earlier release of stele.
+//! Tests that stele takes over from real etcd servers.
 
 use std::fs;
 use std::process::Command;
@@ -29,7 +29,7 @@ async fn kill_under_load(members: &mut [Server]) -> Acknowledged {
     writers.acknowledged()
 }
 
-async fn restart_as(program: Program, members: &mut [Server]) {
+pub async fn restart_as(program: Program, members: &mut [Server]) {
     for member in &mut *members {
         member.kill();
         member.settings_mut().program = program;
@@ -37,7 +37,7 @@ async fn restart_as(program: Program, members: &mut [Server]) {
     Server::restart_all(members).await.unwrap();
 }
 
-async fn check_agreement(members: &[Server], acknowledged: &Acknowledged) {
+pub async fn check_agreement(members: &[Server], acknowledged: &Acknowledged) {
     let first = summary(&members[0], 0).await;
     for member in members {
         check_acknowledged(member, acknowledged).await;
@@ -93,31 +93,6 @@ async fn steles_directory_is_refused_by_etcd() {
     refusal(&mut server).await;
     let log = fs::read_to_string(server.log_path()).unwrap();
     assert!(log.contains("invalid database"), "{log}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "needs an earlier release in STELE_FORMER_BINARY"]
-async fn a_rolling_upgrade_loses_nothing() {
-    let settings = Settings::new(Program::FormerStele)
-        .argument("--snapshot-count=100")
-        .argument("--snapshot-catchup-entries=10");
-    let mut members = Server::start_cluster(&settings, 3).await;
-    let writers = Writers::start(&members, 2000);
-    // While it is down, each member misses enough writes to need a snapshot. The last member first
-    // restarts on the old release, so that the old release also receives a snapshot.
-    let (old, new) = (Program::FormerStele, Program::Stele);
-    for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
-        writers.wait_for(50).await;
-        members[number].terminate().await;
-        writers.wait_for(400).await;
-        restart_as(program, &mut members[number..=number]).await;
-    }
-    let acknowledged = writers.acknowledged();
-    drop(writers);
-    check_agreement(&members, &acknowledged).await;
-    members[0].kill();
-    members[0].settings_mut().program = old;
-    refusal(&mut members[0]).await;
 }
 
 /// Prints how long a large import takes, and checks the hash and the memory use.

@@ -1,0 +1,93 @@
+//! Replaces the members of the former release one at a time, while clients write and keep leases
+//! alive. `make upgrade` builds that release and runs the test.
+
+use std::fs;
+
+use crate::real_servers::{check_agreement, restart_as};
+use crate::refusal;
+use crate::support::keeper::Keeper;
+use crate::support::leadership::move_leader;
+use crate::support::process::{Program, Server, Settings};
+use crate::support::rpc::{Client, PATIENCE};
+use crate::writers::{Writers, check_acknowledged};
+
+/// Long enough for a renewal to be repeated on another member, on a busy machine.
+const TTL_SECONDS: i64 = 15;
+
+const LEASES_PER_STREAM: usize = 50;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs the former release: make upgrade"]
+async fn a_rolling_upgrade_loses_nothing() {
+    let (old, new) = (Program::FormerStele, Program::Stele);
+    let settings = Settings::new(old)
+        .argument("--snapshot-count=100")
+        .argument("--snapshot-catchup-entries=10");
+    let mut members = Server::start_cluster(&settings, 3).await;
+    let old_format = format_of(&members[0]);
+    let keepers = keep_leases_through_each(&members).await;
+    let mut acknowledged = Vec::new();
+    // While it is down, each member misses enough writes to need a snapshot. The last member first
+    // restarts on the old release, so that the old release also receives a snapshot.
+    for (number, program) in [(0, new), (1, new), (2, old), (2, new)] {
+        let writers = Writers::start(&members, 2000);
+        writers.wait_for(50).await;
+        members[number].terminate().await;
+        writers.wait_for(400).await;
+        restart_as(program, &mut members[number..=number]).await;
+        acknowledged.extend(writers.acknowledged());
+        drop(writers);
+        check_forwarded_renewals(&members).await;
+    }
+    for keeper in keepers {
+        let kept = keeper.confirm(PATIENCE).await;
+        assert_eq!(kept.lost, 0, "{kept:?}");
+    }
+    check_agreement(&members, &acknowledged).await;
+
+    // The way back is open only if the data format is the same.
+    members[0].kill();
+    members[0].settings_mut().program = old;
+    if format_of(&members[0]) == old_format {
+        members[0].restart().await;
+        check_acknowledged(&members[0], &acknowledged).await;
+    } else {
+        refusal(&mut members[0]).await;
+    }
+}
+
+fn format_of(member: &Server) -> String {
+    let marker = fs::read_to_string(member.data_dir().join("member/FORMAT")).unwrap();
+    marker.lines().last().unwrap().to_owned()
+}
+
+/// Starts one stream of renewals on each member.
+async fn keep_leases_through_each(members: &[Server]) -> Vec<Keeper> {
+    let urls: Vec<String> = members.iter().map(Server::url).collect();
+    let mut keepers = Vec::new();
+    for (number, url) in urls.iter().enumerate() {
+        let keeper = Keeper::start(&urls, number, TTL_SECONDS);
+        let mut client = Client::new(url);
+        client.timeout = PATIENCE;
+        keeper.grant_many(&client, LEASES_PER_STREAM).await.unwrap();
+        keepers.push(keeper);
+    }
+    keepers
+}
+
+/// Each member leads in turn, and every member must then answer renewals on its own stream. This
+/// covers forwarding in both directions between the releases.
+async fn check_forwarded_renewals(members: &[Server]) {
+    let programs: Vec<Program> = members.iter().map(Server::program).collect();
+    let urls: Vec<String> = members.iter().map(Server::url).collect();
+    for leader in 0..members.len() {
+        move_leader(&urls, leader).await;
+        for (number, keeper) in keep_leases_through_each(members).await.iter().enumerate() {
+            let kept = keeper.confirm(PATIENCE).await;
+            assert!(
+                kept.lost == 0 && kept.breaks.is_empty(),
+                "through member {number} to leader {leader} of {programs:?}: {kept:?}"
+            );
+        }
+    }
+}
