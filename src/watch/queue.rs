@@ -38,7 +38,7 @@ struct QueueState {
     sender: Option<Waker>,
     /// Wakes the task that reads requests when a control response is removed.
     reader: Option<Waker>,
-    /// At least one watcher is parked.
+    /// At least one watcher is parked, or a round of periodic progress waits for room.
     has_parked: bool,
     end: Option<StreamEnd>,
 }
@@ -103,6 +103,18 @@ impl ResponseQueue {
             queue.has_parked = true;
         }
         fits
+    }
+
+    /// How many periodic progress notifications may be offered now. They use at most three quarters
+    /// of the queue, to leave room for events. After a result of zero, [`Self::poll_pop`] reports
+    /// when there is room again.
+    pub(super) fn room_for_progress(&self) -> usize {
+        let mut queue = self.queue.lock();
+        if self.has_room(&queue, 2) {
+            return self.limit_responses.div_ceil(4);
+        }
+        queue.has_parked = true;
+        0
     }
 
     /// Ends the stream and drops the queued responses.

@@ -75,6 +75,8 @@ struct StreamWatchers {
     slots: BTreeMap<i64, u32>,
     /// The watchers that have `progress_notify` set.
     notified: BTreeMap<i64, u32>,
+    /// The id at which an unfinished round of periodic progress continues.
+    tick_from: Option<i64>,
     parked: BTreeSet<u32>,
     behind: usize,
     /// The start revision and slot of each watcher that was created with a future start revision.
@@ -105,6 +107,7 @@ impl HubState {
             next_id: 0,
             slots: BTreeMap::new(),
             notified: BTreeMap::new(),
+            tick_from: None,
             parked: BTreeSet::new(),
             behind: 0,
             future: BTreeSet::new(),
@@ -232,23 +235,37 @@ impl HubState {
         }
     }
 
+    pub(super) fn begin_tick(&mut self, number: u64) {
+        if let Some(stream) = self.streams.get_mut(&number) {
+            stream.tick_from.get_or_insert(i64::MIN);
+        }
+    }
+
     /// Sends progress to each watcher that has `progress_notify` set and got no events since the
-    /// last tick (WAT-37). Visits at most `max_watchers` watchers, starting at id `from`, and
-    /// returns the id at which to continue.
-    pub(super) fn tick(&mut self, number: u64, from: i64, max_watchers: usize) -> Option<i64> {
-        let stream = self.streams.get(&number)?;
+    /// last tick (WAT-37). Visits at most `max_watchers` watchers. Returns false once the round is
+    /// finished or must wait for room in the queue.
+    pub(super) fn continue_tick(&mut self, number: u64, max_watchers: usize) -> bool {
+        let Some(stream) = self.streams.get_mut(&number) else {
+            return false;
+        };
+        let Some(from) = stream.tick_from else {
+            return false;
+        };
+        let count = stream.queue.room_for_progress().min(max_watchers);
         let mut rest = stream.notified.range(from..);
-        for (id, slot) in rest.by_ref().take(max_watchers) {
+        for (id, slot) in rest.by_ref().take(count) {
             let watcher = &mut self.watchers[*slot as usize];
             let is_due = !mem::take(&mut watcher.has_had_events)
                 && watcher.phase == Phase::Synced
                 && watcher.progress_from <= self.published;
-            if is_due {
-                let progress = Response::new(*id, self.published, Body::Progress);
-                stream.queue.offer(progress);
+            let progress = || Response::new(*id, self.published, Body::Progress);
+            if is_due && !stream.queue.offer(progress()) {
+                stream.tick_from = Some(*id);
+                return true;
             }
         }
-        rest.next().map(|(id, _)| *id)
+        stream.tick_from = rest.next().map(|(id, _)| *id);
+        count > 0 && stream.tick_from.is_some()
     }
 
     /// Removes a watcher from all indexes and frees its slot.

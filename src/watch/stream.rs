@@ -52,13 +52,11 @@ impl StreamHandle {
         self.update(|state, _| state.progress(self.stream));
     }
 
-    /// Sends periodic progress notifications. Call it once per progress interval.
+    /// Begins a round of periodic progress notifications, unless the last one is unfinished. Call it
+    /// once per progress interval. The round continues whenever the queue has room.
     pub fn tick(&self) {
-        let mut from = Some(i64::MIN);
-        while let Some(id) = from {
-            let next = self.update(|state, _| state.tick(self.stream, id, WATCHERS_PER_LOCK));
-            from = next.flatten();
-        }
+        self.update(|state, _| state.begin_tick(self.stream));
+        self.continue_tick();
     }
 
     /// Waits until the queue can take the response to another request. Call this before reading
@@ -66,6 +64,11 @@ impl StreamHandle {
     /// task may wait at a time.
     pub async fn room(&self) {
         poll_fn(|context| self.queue.poll_room(context)).await;
+    }
+
+    fn continue_tick(&self) {
+        let step = |state: &mut HubState, _| state.continue_tick(self.stream, WATCHERS_PER_LOCK);
+        while self.update(step) == Some(true) {}
     }
 
     /// Calls `change` under the hub's lock, passing it the store's revision. Returns `None` if the
@@ -86,6 +89,7 @@ impl Responses {
         let (response, unparks) = ready!(self.0.queue.poll_pop(context))?;
         if unparks {
             self.0.update(|state, _| state.unpark(self.0.stream));
+            self.0.continue_tick();
         }
         Poll::Ready(Ok(response))
     }

@@ -353,6 +353,28 @@ fn a_start_in_the_future_waits() {
 }
 
 #[test]
+fn periodic_progress_reaches_more_watchers_than_the_queue_holds() {
+    for settings in [tiny(), HubSettings::default()] {
+        let (script, hub, handle, mut responses) = start(settings);
+        for _ in 0..3000 {
+            let mut request = watch("idle", 0);
+            request.progress_notify = true;
+            handle.create(request);
+        }
+        handle.create(watch("busy", 0));
+        responses.all();
+        // The second tick finds the round unfinished, and must not restart it.
+        handle.tick();
+        handle.tick();
+        script.put(&hub, "busy");
+        let all = responses.all().into_iter();
+        let (progress, events): (Vec<_>, Vec<_>) = all.partition(|one| one.body == Body::Progress);
+        assert!(progress.iter().map(|one| one.watch_id).eq(0..3000));
+        assert_eq!(events.len(), 1);
+    }
+}
+
+#[test]
 fn a_stream_without_watchers_has_no_progress() {
     let (_, _hub, handle, mut responses) = start(HubSettings::default());
     handle.progress();
