@@ -1,10 +1,18 @@
 //! The open calls of a connection: which one runs next, their memory and their timers.
 //!
-//! Ready calls run first. A call is ready if it has new data, was woken, or has an expired
-//! timer. Next, the partly sent responses take turns to send, so a large response cannot
-//! hold up a small one.
+//! A call is *ready* if it has new data, was woken, or has an expired timer.
+//!
+//! Responses send in rounds, one turn each. A pass begins with the responses that are already
+//! waiting, and the ready calls follow them. So a new call cannot overtake a waiting response, and
+//! a large response holds up a small one by only one turn.
+//!
+//! A call *stalls* only if the client holds it up, and never while it waits for other calls:
+//!
+//! - A response stalls if a window that it needs stays closed.
+//! - A half-received message stalls if no such message of the connection makes progress.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -13,9 +21,10 @@ use tokio::time::Instant;
 
 use super::frame::{ErrorCode, MAX_WINDOW, Violation};
 use super::head::Head;
+use super::intake::Intake;
 use super::limits::{
-    HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_GRANTED_BYTES,
-    MAX_REQUEST_BYTES, REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE,
+    HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_REQUEST_BYTES,
+    REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE,
 };
 use super::output::Output;
 use super::service::{End, Service};
@@ -26,12 +35,19 @@ use super::wakes::{CallWaker, WakeList};
 /// flight for those streams are ignored.
 const REMEMBERED_RESETS: usize = 128;
 
+const REQUESTS_TOO_LARGE: &str = "the connection's open requests exceed 256 MiB";
+const BACKLOG_TOO_LARGE: &str = "the client has left 256 MiB of responses unread";
+const RESPONSE_STALLED: &str = "the client has stopped reading the response";
+const REQUEST_STALLED: &str = "the client has stopped sending in the middle of a message";
+
 pub(super) struct Calls<S: Service> {
-    service: S,
+    pub(super) service: S,
     pub(super) output: Output,
     open: HashMap<u32, Box<OpenCall<S::Call>>>,
-    stream_window_bytes: usize,
+    intake: Intake,
     memory: MemoryUse,
+    /// When a half-received message last made progress.
+    last_upload: Instant,
     /// The earliest timer of each call that has one.
     timers: BTreeSet<(Instant, u32)>,
     recent_resets: VecDeque<u32>,
@@ -58,20 +74,23 @@ struct OpenCall<C> {
 /// Memory use in bytes. Each field counts against a different limit.
 #[derive(Default)]
 struct MemoryUse {
-    /// Header fields and stream overhead. The connection's total also includes unread request data.
+    /// Header fields and stream overhead.
     request: usize,
+    /// Request data. Only the connection's total is tracked here.
+    data: usize,
     granted: usize,
     backlog: usize,
 }
 
 impl<S: Service> Calls<S> {
-    pub(super) fn new(service: S, stream_window_bytes: usize) -> Calls<S> {
+    pub(super) fn new(service: S, stream_window_bytes: usize, now: Instant) -> Calls<S> {
         Calls {
+            intake: Intake::new(service.request_budget(), stream_window_bytes),
             service,
             output: Output::new(),
             open: HashMap::default(),
-            stream_window_bytes,
             memory: MemoryUse::default(),
+            last_upload: now,
             timers: BTreeSet::new(),
             recent_resets: VecDeque::new(),
             wakes: WakeList::default(),
@@ -102,20 +121,22 @@ impl<S: Service> Calls<S> {
         now: Instant,
     ) -> Result<(), ErrorCode> {
         let request = head.size_bytes + STREAM_BYTES;
-        if self.memory.request + request > MAX_REQUEST_BYTES {
+        if self.memory.request + self.memory.data + request > MAX_REQUEST_BYTES {
+            self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::RefusedStream);
         }
-        self.memory.request += request;
         let mut stream = StreamState::default();
         stream.id = id;
         stream.send_window = send_window;
-        stream.receive_window = self.stream_window_bytes;
+        stream.receive_window = self.intake.full_window_bytes;
         stream.missing_bytes = head.content_length;
+        let mut handle = Stream::new(&mut stream, &mut self.output, now);
+        let call = contain(|| self.service.open(head, &mut handle)).ok_or(ErrorCode::Internal)?;
+        self.memory.request += request;
+        self.memory.data += stream.data_bytes();
         let schedule = self.wakes.waker(id);
         let open = Box::new(OpenCall {
-            call: self
-                .service
-                .open(head, &mut Stream::new(&mut stream, &mut self.output, now)),
+            call,
             stream,
             waker: Arc::clone(&schedule).into(),
             schedule,
@@ -141,19 +162,21 @@ impl<S: Service> Calls<S> {
         is_last: bool,
     ) -> Result<(), ErrorCode> {
         let open = self.open.get_mut(&id).ok_or(ErrorCode::StreamClosed)?;
-        let request_bytes = self.memory.request + data.len();
+        let request_bytes = self.memory.request + self.memory.data + data.len();
         if request_bytes > MAX_REQUEST_BYTES
             && open.stream.is_untouched()
             && open.memory.granted == 0
         {
-            // Refusing the stream is safe: the call has had no effect, and gRPC clients retry it.
+            // Refusing the stream is safe: the call has had no effect.
+            self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::RefusedStream);
         }
         if request_bytes > MAX_REQUEST_BYTES + REQUEST_RESERVE_BYTES {
+            self.service.report_limit(REQUESTS_TOO_LARGE);
             return Err(ErrorCode::EnhanceYourCalm);
         }
         open.stream.receive(data, padded_len, is_last)?;
-        self.memory.request += data.len();
+        self.memory.data += data.len();
         open.schedule(&mut self.ready);
         Ok(())
     }
@@ -169,6 +192,23 @@ impl<S: Service> Calls<S> {
         let mut all = self.open.values_mut();
         all.try_for_each(|open| open.change_window(change, &mut self.ready))
             .map_err(|code| code.because("a stream window exceeds 2^31 - 1"))
+    }
+
+    /// Adapts the intake to the memory in use. Returns the stream window if it has changed.
+    pub(super) fn adapt_intake(&mut self) -> Option<usize> {
+        let MemoryUse { data, granted, .. } = self.memory;
+        let has_waiting_message = !self.awaiting_grant.is_empty();
+        if !self.intake.adapt(data, granted, has_waiting_message) {
+            return None;
+        }
+        if self.intake.withheld_bytes() > 0 {
+            // Unfinished requests may now need a grant or a window update. The oldest go first.
+            let mut all: Vec<_> = self.open.values().collect();
+            all.retain(|open| !open.stream.is_request_complete);
+            all.sort_unstable_by_key(|open| open.stream.id);
+            all.iter().for_each(|open| open.schedule(&mut self.ready));
+        }
+        Some(self.intake.window_bytes)
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -196,24 +236,34 @@ impl<S: Service> Calls<S> {
         }
     }
 
-    /// Runs calls until none is left, the output fills up or the time slice ends.
+    /// Gives each waiting response a turn, then runs the ready calls and further turns. Each step
+    /// has its own time slice, so neither can starve the other.
     pub(super) fn run_pass(&mut self, clock: impl Fn() -> Instant) {
+        if self.may_give_turn() {
+            let mut round = 0..self.awaiting_turn.len();
+            self.run_slice(&clock, |calls| round.next().and_then(|_| calls.next_turn()));
+        }
+        self.run_slice(&clock, Self::next_call);
+        self.service.end_pass();
+    }
+
+    /// Runs calls until `next` has none, the output fills up or the time slice ends.
+    fn run_slice(
+        &mut self,
+        clock: &impl Fn() -> Instant,
+        mut next: impl FnMut(&mut Self) -> Option<u32>,
+    ) {
         // If the output is already full, calls still run, and their responses are queued.
         let was_full = self.output.is_full();
         let mut now = clock();
         let until = now + TIME_SLICE;
-        while let Some(id) = self.next_call() {
+        while let Some(id) = next(self) {
             self.run(id, now);
             now = clock();
             if now >= until || self.output.is_full() != was_full {
                 break;
             }
         }
-        // Give one waiting response a turn in every pass, so busy calls cannot starve responses.
-        if let Some(id) = self.next_turn() {
-            self.run(id, now);
-        }
-        self.service.end_pass();
     }
 
     /// Sends RST_STREAM, and closes the call if the stream has one.
@@ -228,7 +278,8 @@ impl<S: Service> Calls<S> {
         let Some(open) = self.open.remove(&id) else {
             return;
         };
-        self.memory.request -= open.memory.request + open.stream.received.len();
+        self.memory.request -= open.memory.request;
+        self.memory.data -= open.stream.data_bytes();
         self.memory.granted -= open.memory.granted;
         self.memory.backlog -= open.memory.backlog;
         if let Some(time) = open.timer {
@@ -244,7 +295,7 @@ impl<S: Service> Calls<S> {
                 queue.retain(|id| self.open.contains_key(id));
             }
         }
-        self.service.close(open.call, end);
+        contain(|| self.service.close(open.call, end));
     }
 
     pub(super) fn shrink(&mut self) {
@@ -257,7 +308,7 @@ impl<S: Service> Calls<S> {
     }
 
     fn may_grant(&self) -> bool {
-        !self.awaiting_grant.is_empty() && self.memory.granted < MAX_GRANTED_BYTES
+        !self.awaiting_grant.is_empty() && self.memory.granted < self.intake.allowance_bytes
     }
 
     fn may_give_turn(&self) -> bool {
@@ -304,19 +355,18 @@ impl<S: Service> Calls<S> {
     fn run(&mut self, id: u32, now: Instant) {
         let open = self.open.get_mut(&id).expect("only open calls are chosen");
         open.stream.wake_at.take_if(|time| *time <= now);
-        let received_bytes = open.stream.received.len();
+        let data_bytes = open.stream.data_bytes();
         let mut stream = Stream::new(&mut open.stream, &mut self.output, now);
         stream.send_queued();
-        if !stream.is_finished() {
-            let mut cx = Context::from_waker(&open.waker);
-            self.service.poll(&mut open.call, &mut stream, &mut cx);
-        }
+        let mut cx = Context::from_waker(&open.waker);
+        let has_panicked = !stream.is_finished()
+            && contain(|| self.service.poll(&mut open.call, &mut stream, &mut cx)).is_none();
         let is_writable = stream.is_writable();
         let stream = &mut open.stream;
-        self.memory.request -= received_bytes - stream.received.len();
+        self.memory.data = self.memory.data - data_bytes + stream.data_bytes();
 
-        let has_passed = |time: Option<Instant>| time.is_some_and(|time| time <= now);
         let (code, end) = match stream.phase {
+            _ if has_panicked => (ErrorCode::Internal, End::Panicked),
             ResponsePhase::Sent if stream.is_request_complete => {
                 return self.close(id, End::Finished);
             }
@@ -326,28 +376,39 @@ impl<S: Service> Calls<S> {
             ResponsePhase::Draining(_)
                 if open.memory.backlog == 0 && self.memory.backlog >= HARD_BACKLOG_BYTES =>
             {
+                self.service.report_limit(BACKLOG_TOO_LARGE);
                 (ErrorCode::EnhanceYourCalm, End::Stalled)
             }
-            _ if has_passed(stream.deadline) => (ErrorCode::Cancel, End::Deadline),
-            _ if has_passed(stream.stalls_at) => (ErrorCode::Cancel, End::Stalled),
+            _ if stream.deadline.is_some_and(|time| time <= now) => {
+                (ErrorCode::Cancel, End::Deadline)
+            }
             _ => {
                 if !is_writable && stream.send_window > 0 && !stream.awaits_turn {
                     stream.awaits_turn = true;
                     self.awaiting_turn.push_back(id);
                 }
                 open.count_backlog(&mut self.memory);
-                open.grant(
-                    self.stream_window_bytes,
-                    &mut self.memory,
-                    &mut self.awaiting_grant,
-                );
-                let window_bytes = self.stream_window_bytes.max(open.memory.granted);
-                open.stream.refill_window(window_bytes, &mut self.output);
-                return open.set_timer(is_writable, now, &mut self.timers);
+                open.grant(&self.intake, &mut self.memory, &mut self.awaiting_grant);
+                open.stream
+                    .refill_window(&self.intake, open.memory.granted, &mut self.output);
+                let upload = open.upload_stall(&mut self.last_upload, now);
+                match open
+                    .response_stall(is_writable, &self.output, now)
+                    .or(upload)
+                {
+                    Some((time, reason)) if time <= now => self.service.report_limit(reason),
+                    stall => return open.set_timer(stall.map(|stall| stall.0), &mut self.timers),
+                }
+                (ErrorCode::Cancel, End::Stalled)
             }
         };
         self.reset(id, code, end);
     }
+}
+
+/// Runs code of the service. Returns `None` if it panics; the panic hook logs the cause.
+fn contain<T>(work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(work)).ok()
 }
 
 impl<S: Service> Drop for Calls<S> {
@@ -358,10 +419,11 @@ impl<S: Service> Drop for Calls<S> {
         }
         let MemoryUse {
             request,
+            data,
             granted,
             backlog,
         } = self.memory;
-        let is_balanced = request + granted + backlog + self.timers.len() == 0;
+        let is_balanced = request + data + granted + backlog + self.timers.len() == 0;
         debug_assert!(is_balanced || std::thread::panicking());
     }
 }
@@ -376,6 +438,9 @@ impl<C> OpenCall<C> {
     fn change_window(&mut self, change: i64, ready: &mut VecDeque<u32>) -> Result<(), ErrorCode> {
         if self.stream.send_window <= 0 {
             self.schedule(ready);
+        } else if self.stream.send_window + change <= 0 {
+            // Until now the stream has waited only for its turn.
+            self.stream.blocked_since = None;
         }
         self.stream.send_window += change;
         if self.stream.send_window > MAX_WINDOW {
@@ -394,17 +459,19 @@ impl<C> OpenCall<C> {
     }
 
     /// Reserves memory for an incoming message that exceeds the stream window. The whole message is
-    /// reserved at once, so that half-received messages never wait for each other's memory.
-    fn grant(&mut self, window_bytes: usize, total: &mut MemoryUse, queue: &mut VecDeque<u32>) {
+    /// reserved at once, so that half-received messages never wait for each other's memory. The
+    /// grant lasts while the service keeps the message.
+    fn grant(&mut self, intake: &Intake, total: &mut MemoryUse, queue: &mut VecDeque<u32>) {
         let wanted = self.stream.wanted_bytes;
-        if wanted == self.memory.granted {
+        if wanted == self.memory.granted || (wanted == 0 && self.stream.kept_bytes > 0) {
             return;
         }
         total.granted -= std::mem::take(&mut self.memory.granted);
-        if wanted <= window_bytes || self.awaits_grant {
+        if wanted <= intake.window_bytes || self.awaits_grant {
             return;
         }
-        if total.granted < MAX_GRANTED_BYTES {
+        // A message may be granted beyond the allowance, so that any size can be received.
+        if total.granted < intake.allowance_bytes {
             total.granted += wanted;
             self.memory.granted = wanted;
             let received = &mut self.stream.received;
@@ -415,23 +482,51 @@ impl<C> OpenCall<C> {
         }
     }
 
-    /// Moves the call's timer to an earlier time if needed, but never to a later one. A timer that
-    /// fires before anything is due is simply set again.
-    fn set_timer(
+    /// When and why the response stalls, unless the client opens a window before then.
+    fn response_stall(
         &mut self,
         is_writable: bool,
+        output: &Output,
         now: Instant,
-        timers: &mut BTreeSet<(Instant, u32)>,
-    ) {
+    ) -> Option<(Instant, &'static str)> {
         let stream = &mut self.stream;
-        let limit = if !is_writable && stream.stall_limit.is_some() {
-            stream.stall_limit
-        } else {
-            (stream.wanted_bytes > stream.received.len() && !self.awaits_grant)
-                .then_some(STALL_LIMIT)
+        let Some(limit) = stream.stall_limit.filter(|_| !is_writable) else {
+            stream.blocked_since = None;
+            return None;
         };
-        stream.stalls_at = limit.map(|limit| stream.stalls_at.unwrap_or(now + limit));
-        let times = [stream.deadline, stream.wake_at, stream.stalls_at];
+        let blocked_since = *stream.blocked_since.get_or_insert(now);
+        let closed_since = if stream.send_window <= 0 {
+            blocked_since
+        } else if output.window <= 0 {
+            blocked_since.max(output.last_data_at.unwrap_or(blocked_since))
+        } else {
+            // The response waits for the socket, which has the connection's stall clock.
+            return Some((now + STALL_LIMIT, RESPONSE_STALLED));
+        };
+        Some((closed_since + limit, RESPONSE_STALLED))
+    }
+
+    /// When and why a half-received message stalls, unless the client sends more before then. The
+    /// client chooses which message to continue, so all of them share the clock `last_upload`.
+    fn upload_stall(
+        &mut self,
+        last_upload: &mut Instant,
+        now: Instant,
+    ) -> Option<(Instant, &'static str)> {
+        let stream = &mut self.stream;
+        let is_awaited = stream.wanted_bytes > stream.received.len() && !self.awaits_grant;
+        if is_awaited && !stream.is_upload_idle {
+            *last_upload = now;
+        }
+        stream.is_upload_idle = is_awaited;
+        is_awaited.then(|| (*last_upload + STALL_LIMIT, REQUEST_STALLED))
+    }
+
+    /// Moves the call's timer to an earlier time if needed, but never to a later one. A timer that
+    /// fires before anything is due is simply set again.
+    fn set_timer(&mut self, stalls_at: Option<Instant>, timers: &mut BTreeSet<(Instant, u32)>) {
+        let stream = &self.stream;
+        let times = [stream.deadline, stream.wake_at, stalls_at];
         if let Some(next) = times.into_iter().flatten().min()
             && self.timer.is_none_or(|timer| next < timer)
         {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, Sleep};
+use tracing::info;
 
 use super::frame::{self, Violation};
-use super::limits::{Limits, STALL_LIMIT, TIME_SLICE};
+use super::limits::{Limits, STALL_LIMIT, TIME_SLICE, TLS_RECORD_BYTES};
 use super::service::Service;
 use super::session::Session;
 
@@ -60,6 +61,7 @@ pub async fn serve<S: Service>(
         input: already_read.to_vec(),
         is_input_closed: false,
         needs_flush: false,
+        records: 0,
         timer: Box::pin(tokio::time::sleep_until(now + IDLE_AFTER)),
         last_read: now,
         last_traffic: Some(now),
@@ -120,11 +122,14 @@ struct ConnectionTask<T, S: Service> {
     is_input_closed: bool,
     /// TLS may hold written bytes until a flush.
     needs_flush: bool,
+    /// How many TLS records the writes so far have needed.
+    records: u64,
     timer: Pin<Box<Sleep>>,
     last_read: Instant,
     /// The time of the last read or write. `None` once the idle buffers are freed.
     last_traffic: Option<Instant>,
     ping_sent: Option<Instant>,
+    /// The connection's stall clock: since when the socket has accepted nothing of the output.
     blocked_since: Option<Instant>,
     stopped: Option<Instant>,
 }
@@ -183,7 +188,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
         while !self.session.output().is_empty() {
             match ready!(Pin::new(&mut self.socket).poll_write(cx, self.session.output()))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                len => self.session.advance_output(len),
+                len => {
+                    self.session.advance_output(len);
+                    self.records += len.div_ceil(TLS_RECORD_BYTES) as u64;
+                }
+            }
+            if self.records >= self.session.limits.max_records {
+                // Each connection gets here once, after millions of writes.
+                info!("asked a client to reconnect, because TLS 1.2 cannot renew its keys");
+                self.session.limits.max_records = u64::MAX;
+                self.session.begin_drain();
             }
             self.needs_flush = true;
             self.blocked_since = Some(now);

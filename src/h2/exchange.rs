@@ -112,7 +112,7 @@ fn send_head(response: Response<BoxBody>, stream: &mut Stream<'_>) -> ExchangeSt
 
 fn send_body(body: &mut BoxBody, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
     while !stream.is_finished()
-        && (stream.is_writable() || body.is_end_stream())
+        && (stream.is_flushed() || body.is_end_stream())
         && let Poll::Ready(next) = Pin::new(&mut *body).poll_frame(cx)
     {
         match next.map(|frame| frame.map(Frame::into_data)) {

@@ -7,7 +7,8 @@
 //! | pings too often | sends GOAWAY `too_many_pings` ([`PingPolicy`]) |
 //! | never ends a header block, or resizes the table over and over in one | sends GOAWAY |
 //! | sends too many or too large header fields | answers 431 |
-//! | leaves requests unfinished | refuses streams beyond [`MAX_REQUEST_BYTES`] |
+//! | sends requests faster than they are answered | makes them wait ([`super::intake`]) |
+//! | ignores that, or opens streams without end | refuses streams beyond [`MAX_REQUEST_BYTES`] |
 //! | keeps its windows closed | postpones new calls, resets old ones after [`STALL_LIMIT`] |
 //! | does not read the socket | stops reading too, disconnects after [`STALL_LIMIT`] |
 
@@ -26,16 +27,12 @@ pub const MAX_HEADER_BYTES: usize = 1 << 20;
 /// connection stays open.
 pub(super) const MAX_BLOCK_BYTES: usize = 2 * MAX_HEADER_BYTES;
 
-/// Limit on the memory of all open requests: header fields, unread data, and [`STREAM_BYTES`] each.
-/// Enough for 150,000 watch streams, or for 1,500 large puts at once.
+/// Limit on the memory of all open requests: header fields, data, and [`STREAM_BYTES`] each.
+/// Enough for 150,000 watch streams, or for 30,000 large puts at once.
 pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 pub(super) const STREAM_BYTES: usize = 1 << 10;
 /// Extra memory beyond `MAX_REQUEST_BYTES`, reserved for calls that a client cannot safely retry.
 pub(super) const REQUEST_RESERVE_BYTES: usize = 64 << 20;
-
-/// Memory is reserved (granted) for each incoming message that is larger than the stream window.
-/// Once the grants add up to this size, further large messages wait.
-pub(super) const MAX_GRANTED_BYTES: usize = 32 << 20;
 
 /// The connection's receive window. It is refilled as data arrives, even if no call has read the
 /// data yet, so that one stream's unread data cannot block the other streams.
@@ -66,7 +63,10 @@ pub(super) const TIME_SLICE: Duration = Duration::from_micros(500);
 /// How long a client may hold memory without reading or sending anything.
 pub const STALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// The limits that differ between ports.
+/// The most data in one TLS record (RFC 5246, 6.2.1).
+pub const TLS_RECORD_BYTES: usize = 16 << 10;
+
+/// The limits that differ between ports or connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub max_concurrent_streams: u32,
@@ -79,6 +79,9 @@ pub struct Limits {
     pub min_ping_interval: Duration,
     /// How long open calls may keep running after shutdown begins.
     pub drain_limit: Duration,
+    /// Once it has written this many TLS records, the server asks the client to move to a new
+    /// connection. Open calls continue.
+    pub max_records: u64,
 }
 
 impl Default for Limits {
@@ -90,6 +93,7 @@ impl Default for Limits {
             ping_timeout: Duration::from_secs(20),
             min_ping_interval: Duration::from_secs(5),
             drain_limit: Duration::from_secs(5),
+            max_records: u64::MAX,
         }
     }
 }

@@ -8,6 +8,7 @@
 //! connection   the task: socket, timer, stop
 //! session      the protocol without I/O: what each frame of the client means
 //! calls        the open calls: which one runs next, their memory and their timers
+//! intake       slows down a client whose requests use too much memory
 //! stream       one request and its response, with flow control
 //! output       the frames that wait for the socket
 //! service      the trait that answers calls; exchange adapts tower services to it
@@ -21,6 +22,7 @@ mod frame;
 mod head;
 mod hpack;
 mod huffman;
+mod intake;
 mod limits;
 mod output;
 mod service;
@@ -33,7 +35,8 @@ pub use exchange::{Exchange, RequestBody, ResponseTimers};
 pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;
 pub use hpack::HeaderDecoder;
-pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT};
+pub use intake::RequestBudget;
+pub use limits::{Limits, MAX_HEADER_BYTES, STALL_LIMIT, TLS_RECORD_BYTES};
 pub use service::{End, Service};
 pub use session::Session;
 pub use stream::Stream;

@@ -1,5 +1,7 @@
 //! Buffers outgoing frames until the socket accepts them, and tracks the connection's send window.
 
+use tokio::time::Instant;
+
 use super::frame::{self, ErrorCode, HEADER_BYTES, MAX_PAYLOAD_BYTES};
 use super::hpack::HeaderEncoder;
 use super::limits::OUTPUT_BYTES;
@@ -10,6 +12,8 @@ pub(super) struct Output {
     /// The stream id and offset of the last frame, if it is a DATA frame that can still grow.
     last_data: Option<(u32, usize)>,
     pub(super) window: i64,
+    /// When data was last appended. If the window is closed, it has been closed since then.
+    pub(super) last_data_at: Option<Instant>,
     pub(super) encoder: HeaderEncoder,
     /// Whether HEADERS or DATA were sent since the client's last ping.
     pub(super) has_responded: bool,
@@ -22,6 +26,7 @@ impl Output {
             written: 0,
             last_data: None,
             window: frame::DEFAULT_WINDOW,
+            last_data_at: None,
             encoder: HeaderEncoder::default(),
             has_responded: false,
         }
@@ -78,7 +83,8 @@ impl Output {
     }
 
     /// Appends data, which must fit the send windows. Consecutive pieces of a stream share a frame.
-    pub(super) fn data(&mut self, id: u32, mut data: &[u8]) {
+    pub(super) fn data(&mut self, id: u32, mut data: &[u8], now: Instant) {
+        self.last_data_at = Some(now);
         self.window -= data.len() as i64;
         while !data.is_empty() {
             let start = match self.last_data {

@@ -1,12 +1,15 @@
 //! The interface between a connection and the code that answers its calls.
 
+use std::sync::Arc;
 use std::task::Context;
 
 use super::head::Head;
+use super::intake::RequestBudget;
 use super::stream::Stream;
 
 /// Answers the calls of one connection. All methods run in the connection's task and must
-/// return quickly. Tokio's cooperative budget is off there.
+/// return quickly. Tokio's cooperative budget is off there. A panic in `open`, `poll` or `close`
+/// ends only that call.
 pub trait Service {
     type Call;
 
@@ -26,6 +29,14 @@ pub trait Service {
     /// writes. A pass reads all its input before it polls the first call, so no request arrives
     /// between its polls.
     fn end_pass(&mut self) {}
+
+    /// Runs when the connection has refused or reset a call because of a limit.
+    fn report_limit(&mut self, _reason: &'static str) {}
+
+    /// The budget that this connection's request data shares with other connections.
+    fn request_budget(&self) -> Option<Arc<RequestBudget>> {
+        None
+    }
 }
 
 /// Why a call ended.
@@ -39,5 +50,7 @@ pub enum End {
     Deadline,
     /// The client stopped reading the response, or stopped sending in the middle of a message.
     Stalled,
+    /// The service has panicked while it polled the call.
+    Panicked,
     Disconnected,
 }

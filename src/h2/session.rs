@@ -77,7 +77,7 @@ enum Drain {
 
 impl<S: Service> Session<S> {
     pub fn new(service: S, limits: Limits, now: Instant) -> Session<S> {
-        let mut calls = Calls::new(service, limits.stream_window_bytes);
+        let mut calls = Calls::new(service, limits.stream_window_bytes, now);
         let mut settings = Vec::new();
         for (name, value) in [
             (frame::MAX_CONCURRENT_STREAMS, limits.max_concurrent_streams),
@@ -131,7 +131,9 @@ impl<S: Service> Session<S> {
             self.go_away(violation.code, violation.reason);
             return Err(violation);
         }
+        self.adapt_intake();
         self.calls.run_pass(clock);
+        self.adapt_intake();
         Ok(input.len() - rest.len())
     }
 
@@ -196,6 +198,16 @@ impl<S: Service> Session<S> {
         self.calls.shrink();
     }
 
+    /// Announces the stream window if the memory of requests has changed it.
+    fn adapt_intake(&mut self) {
+        if let Some(window_bytes) = self.calls.adapt_intake() {
+            self.charge_for_all_streams();
+            let mut setting = frame::INITIAL_WINDOW_SIZE.to_be_bytes().to_vec();
+            setting.extend((window_bytes as u32).to_be_bytes());
+            self.calls.output.frame(frame::SETTINGS, 0, 0, &setting);
+        }
+    }
+
     fn go_away(&mut self, code: ErrorCode, reason: &str) {
         // A second GOAWAY must not carry a higher last stream id than the first.
         let last_id = match self.drain {
@@ -236,6 +248,11 @@ impl<S: Service> Session<S> {
     fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
         let is_unopened = frame.id > self.last_id || (frame.id != 0 && frame.id.is_multiple_of(2));
         match frame.kind {
+            // gRPC's C core cancels calls whose headers it has not written yet (grpc issue 19655).
+            // RFC 9113 calls for GOAWAY, but grpc-go ignores the frame.
+            frame::RST_STREAM if is_unopened && !frame.id.is_multiple_of(2) => {
+                self.charge(Throttle::COSTLY);
+            }
             frame::DATA | frame::RST_STREAM | frame::WINDOW_UPDATE if is_unopened => {
                 return Err(ErrorCode::Protocol.because("the stream was never opened"));
             }
@@ -325,11 +342,17 @@ impl<S: Service> Session<S> {
     }
 
     fn on_request(&mut self, start: BlockStart) -> Result<(), ErrorCode> {
-        if self.calls.count() >= self.limits.max_concurrent_streams as usize || !self.takes_calls()
-        {
+        if !self.takes_calls() {
+            return Err(ErrorCode::RefusedStream);
+        }
+        if self.calls.count() >= self.limits.max_concurrent_streams as usize {
+            let reason = "the connection has too many concurrent streams";
+            self.calls.service.report_limit(reason);
             return Err(ErrorCode::RefusedStream);
         }
         if self.head.size_bytes > MAX_HEADER_BYTES {
+            let reason = "the request's header fields exceed 1 MiB";
+            self.calls.service.report_limit(reason);
             let output = &mut self.calls.output;
             output.headers(start.id, frame::END_STREAM, Some(431), [("", ""); 0]);
             return if start.ends_stream {
@@ -418,9 +441,8 @@ impl<S: Service> Session<S> {
             }
         }
         if self.initial_send_window != old_window {
-            // A new window size must be applied to every stream, so charge the throttle in
-            // proportion to the number of streams, and handle no more input in this pass.
-            self.charge(Throttle::CHEAP * (self.calls.count() / 4) as u32);
+            self.charge_for_all_streams();
+            // Handle no more input in this pass.
             self.pass_head_bytes = PASS_HEAD_BYTES;
             self.calls
                 .change_all_windows(self.initial_send_window - old_window)?;
@@ -460,6 +482,11 @@ impl<S: Service> Session<S> {
                 self.calls.reset(id, code, End::Cancelled);
             }
         }
+    }
+
+    /// Charges for a new window size, which must be applied to every stream.
+    fn charge_for_all_streams(&mut self) {
+        self.charge(Throttle::CHEAP * (self.calls.count() / 4) as u32);
     }
 
     fn charge(&mut self, cost: Duration) {

@@ -1,7 +1,7 @@
 //! One request and its response, as a service sees them.
 //!
 //! Sending never fails and never waits. Data that does not fit the client's windows is
-//! queued, so a long response must send only while [`Stream::is_writable`].
+//! queued, so a long response must produce more only while [`Stream::is_flushed`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
+use super::intake::Intake;
 use super::limits::{STALL_LIMIT, TURN_BYTES};
 use super::output::Output;
 
@@ -31,6 +32,10 @@ pub(super) struct StreamState {
     /// The number of bytes that the service needs in `received` before it can continue.
     pub(super) wanted_bytes: usize,
     has_taken: bool,
+    /// The size of taken data that the service still has in memory.
+    pub(super) kept_bytes: usize,
+    /// Whether the wait for the rest of a message has begun, and nothing has arrived since.
+    pub(super) is_upload_idle: bool,
     /// The part of `content-length` that has not arrived.
     pub(super) missing_bytes: Option<usize>,
     pub(super) is_request_complete: bool,
@@ -47,8 +52,8 @@ pub(super) struct StreamState {
     pub(super) deadline: Option<Instant>,
     pub(super) wake_at: Option<Instant>,
     pub(super) stall_limit: Option<Duration>,
-    /// The time at which the stream will be reset, unless the client reads or sends before then.
-    pub(super) stalls_at: Option<Instant>,
+    /// Since when the stream has been unable to send.
+    pub(super) blocked_since: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -103,6 +108,13 @@ impl<'a> Stream<'a> {
         self.state.wanted_bytes = len;
     }
 
+    /// Declares that the service has `len` bytes of taken data in memory. They count against the
+    /// connection's limits until the next use of this method. Other large requests may wait for
+    /// them, so the call must not wait for another call meanwhile.
+    pub fn keep(&mut self, len: usize) {
+        self.state.kept_bytes = len;
+    }
+
     pub fn has_sent_headers(&self) -> bool {
         !matches!(self.state.phase, ResponsePhase::Headers)
     }
@@ -142,7 +154,13 @@ impl<'a> Stream<'a> {
     /// Whether more data can be sent without queueing. If not, the call is polled again when the
     /// stream becomes writable.
     pub fn is_writable(&self) -> bool {
-        self.state.queued_bytes == 0 && self.room() > 0
+        self.is_flushed() && self.room() > 0
+    }
+
+    /// Whether all data sent so far has left the stream's queue. If not, the call is polled again
+    /// when it has. Trailers need no window, so a response can end as soon as this is true.
+    pub fn is_flushed(&self) -> bool {
+        self.state.queued_bytes == 0
     }
 
     /// Sends as much of the data as fits, and queues the rest without copying it.
@@ -199,8 +217,8 @@ impl<'a> Stream<'a> {
         self.state.wake_at = Some(self.state.wake_at.map_or(time, |other| other.min(time)));
     }
 
-    /// Resets the stream if the client reads nothing for `limit`. By default there is no limit
-    /// until the service finishes the response, and [`STALL_LIMIT`] applies after that.
+    /// Resets the stream if a window that it needs stays closed for `limit`. By default there is no
+    /// limit until the service finishes the response, and [`STALL_LIMIT`] applies after that.
     pub fn set_stall_limit(&mut self, limit: Duration) {
         self.state.stall_limit = Some(limit);
     }
@@ -228,9 +246,9 @@ impl<'a> Stream<'a> {
     fn send_what_fits(&mut self, data: &[u8]) -> usize {
         let len = data.len().min(self.room());
         if len > 0 {
-            self.output.data(self.state.id, &data[..len]);
+            self.output.data(self.state.id, &data[..len], self.now);
             self.state.send_window -= len as i64;
-            self.state.stalls_at = None;
+            self.state.blocked_since = None;
             self.turn_bytes -= len;
         }
         len
@@ -246,6 +264,11 @@ impl<'a> Stream<'a> {
 }
 
 impl StreamState {
+    /// The request data that is in memory.
+    pub(super) fn data_bytes(&self) -> usize {
+        self.received.len() + self.kept_bytes
+    }
+
     /// Whether the service is still waiting for its first message. Such a call has had no effect.
     pub(super) fn is_untouched(&self) -> bool {
         self.wanted_bytes > 0 && !self.has_taken && matches!(self.phase, ResponsePhase::Headers)
@@ -268,25 +291,28 @@ impl StreamState {
                 .filter(|rest| *rest == 0 || !is_last)
                 .ok_or(ErrorCode::Protocol)?;
         }
-        if !data.is_empty() && self.wanted_bytes > self.received.len() {
-            self.stalls_at = None;
-        }
+        self.is_upload_idle &= data.is_empty();
         self.received.extend_from_slice(data);
         self.is_request_complete = is_last;
         Ok(())
     }
 
-    /// Lets the client fill `received` up to `window_bytes`. To save frames, the window is refilled
-    /// only when half of it is used, or when it is too small for `wanted_bytes`.
-    pub(super) fn refill_window(&mut self, window_bytes: usize, output: &mut Output) {
-        let allowed = self.received.len() + self.receive_window;
-        let increment = window_bytes
-            .min(MAX_WINDOW as usize)
-            .saturating_sub(allowed);
-        let is_due = increment > self.receive_window || self.wanted_bytes > allowed;
-        if is_due && increment > 0 && !self.is_request_complete {
-            self.receive_window += increment;
-            output.window_update(self.id, increment);
+    /// Lets the client fill `received` up to the stream window, or up to the grant of the wanted
+    /// message. To save frames, the window is refilled only when half of it is used, or when it is
+    /// too small for `wanted_bytes`.
+    pub(super) fn refill_window(&mut self, intake: &Intake, granted: usize, output: &mut Output) {
+        if self.is_request_complete {
+            return;
+        }
+        let withheld = intake.withheld_bytes() as i64;
+        let target = intake.window_bytes.max(granted.min(self.wanted_bytes)) as i64;
+        // The window as the client sees it. Announcing a narrow window can make it negative.
+        let window = self.receive_window as i64 - withheld;
+        let allowed = self.received.len() as i64 + window;
+        let increment = target.min(MAX_WINDOW - withheld) - allowed;
+        if increment > 0 && (increment > window || self.wanted_bytes as i64 > allowed) {
+            self.receive_window += increment as usize;
+            output.window_update(self.id, increment as usize);
         }
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! The HTTP version is detected from the first bytes, even over TLS, so clients need no ALPN.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::BoxError;
 use bytes::Bytes;
+use rustls::SupportedCipherSuite;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,7 +19,7 @@ use super::drain::ConnectionGuard;
 use super::http2::Dispatcher;
 use super::services::{GrpcServer, PortServices};
 use super::socket::Accepted;
-use super::{ClientInfo, Url, http1, tls};
+use super::{ClientInfo, Url, http1, limit_log, tls};
 use crate::h2;
 
 /// How long a TLS handshake may take. A healthy client needs only milliseconds.
@@ -56,22 +58,26 @@ impl<G: GrpcServer> Port<G> {
             secured = Box::pin(self.secure(accepted)) => secured,
             () = guard.stopping() => None,
         };
-        let Some((stream, client)) = secured else {
+        let Some((stream, client, limits)) = secured else {
             return;
         };
-        let peer = remote_name(&client);
-        if let Err(error) = serve_http(stream, client, &self.services, self.limits, guard).await {
-            match error.downcast_ref() {
-                Some(h2::ConnectionError::DrainTimeout) => {
-                    info!(peer, "closed a connection that had calls running");
-                }
-                _ => debug!(peer, error, "a connection broke"),
-            }
+        let served = serve_http(stream, client.clone(), &self.services, limits, guard).await;
+        let Err(error) = served else { return };
+        let peer = client.remote_name();
+        if let Some(reason) = exceeded_limit(&*error) {
+            limit_log::closed_connection(&client, reason);
+        } else if let Some(h2::ConnectionError::DrainTimeout) = error.downcast_ref() {
+            info!(peer, "closed a connection that had calls running");
+        } else {
+            debug!(peer, error, "a connection broke");
         }
     }
 
     /// Performs the TLS handshake if the connection needs one. Logs a failure.
-    async fn secure(&self, accepted: Accepted) -> Option<(Box<dyn ByteStream>, ClientInfo)> {
+    async fn secure(
+        &self,
+        accepted: Accepted,
+    ) -> Option<(Box<dyn ByteStream>, ClientInfo, h2::Limits)> {
         let mut tls = self.tls.as_ref();
         let mut client = ClientInfo::default();
         let stream: Box<dyn ByteStream> = match accepted {
@@ -85,16 +91,17 @@ impl<G: GrpcServer> Port<G> {
             }
         };
         let Some(tls) = tls else {
-            return Some((stream, client));
+            return Some((stream, client, self.limits));
         };
-        let peer = remote_name(&client);
+        let peer = client.remote_name();
         let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
         let handshake = Arc::clone(tls).accept(stream, client.remote.map(|remote| remote.ip()));
         let error = match timeout(HANDSHAKE_LIMIT, handshake).await {
             Ok(Ok(stream)) => {
                 client.is_tls = true;
                 client.common_name = tls.common_name(&stream);
-                return Some((Box::new(stream), client));
+                let limits = self.tls_limits(stream.get_ref().1.negotiated_cipher_suite());
+                return Some((Box::new(stream), client, limits));
             }
             // Load balancers and kubelet probe a port by connecting and closing.
             Ok(Err(error)) if error.is_disconnect() => {
@@ -107,6 +114,46 @@ impl<G: GrpcServer> Port<G> {
         // The wording matches etcd's, because operators search logs for it.
         warn!(url = %self.url, "remote-addr" = peer, error, "rejected connection on {} endpoint", self.kind);
         None
+    }
+
+    fn tls_limits(&self, suite: Option<SupportedCipherSuite>) -> h2::Limits {
+        let mut limits = self.limits;
+        // If HTTP shares a TLS port, etcd serves gRPC through Go's HTTP server, which has no rule
+        // for pings (LIM-8).
+        if !self.services.is_grpc_only {
+            limits.min_ping_interval = Duration::ZERO;
+        }
+        limits.max_records = max_records(suite);
+        limits
+    }
+}
+
+/// TLS 1.2 cannot renew its keys, so rustls closes a connection after 2^24 records of AES-GCM. The
+/// client is asked to reconnect after three quarters, which leaves the rest to its open calls.
+fn max_records(suite: Option<SupportedCipherSuite>) -> u64 {
+    match suite {
+        Some(SupportedCipherSuite::Tls12(suite)) => suite.common.confidentiality_limit / 4 * 3,
+        _ => u64::MAX,
+    }
+}
+
+/// Why the server has closed the connection, if that was for a limit or a broken rule.
+pub(super) fn exceeded_limit(error: &(dyn Error + 'static)) -> Option<&'static str> {
+    const UNREAD: &str = "the client did not read in time, or is unreachable";
+    // The kernel's timeout for unread data is as long as ours, so either may fire first.
+    let timed_out = |error: &io::Error| (error.kind() == io::ErrorKind::TimedOut).then_some(UNREAD);
+    if let Some(error) = error.downcast_ref::<hyper::Error>() {
+        return match error.is_parse_too_large() {
+            true => Some("the request's head is too large"),
+            false => timed_out(error.source()?.downcast_ref()?),
+        };
+    }
+    match error.downcast_ref()? {
+        h2::ConnectionError::Violation(violation) => Some(violation.reason),
+        h2::ConnectionError::PingTimeout => Some("the client did not answer a ping"),
+        h2::ConnectionError::Stalled => Some(UNREAD),
+        h2::ConnectionError::Io(error) => timed_out(error),
+        h2::ConnectionError::DrainTimeout => None,
     }
 }
 
@@ -127,7 +174,8 @@ pub(super) async fn serve_http<G: GrpcServer>(
         let service = Dispatcher::new(services, client);
         Ok(h2::serve(stream, &first, service, limits, guard.stopping()).await?)
     } else {
-        http1::serve(stream, first, services.http.clone(), client, guard).await
+        let services = services.http.clone();
+        http1::serve(stream, first, services, client, limits.max_records, guard).await
     }
 }
 
@@ -148,8 +196,17 @@ async fn begins_with_tls(stream: &TcpStream) -> bool {
     matches!(peeked, Ok(Ok(1))) && byte == [TLS_HANDSHAKE]
 }
 
-fn remote_name(client: &ClientInfo) -> String {
-    client
-        .remote
-        .map_or("unix".to_owned(), |remote| remote.to_string())
+#[cfg(test)]
+mod tests {
+    use rustls::crypto::aws_lc_rs::cipher_suite;
+
+    use super::*;
+
+    #[test]
+    fn only_tls_1_2_limits_the_records_of_a_connection() {
+        let old = cipher_suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256;
+        assert!((1 << 23..1 << 24).contains(&max_records(Some(old))));
+        let new = cipher_suite::TLS13_AES_128_GCM_SHA256;
+        assert_eq!(max_records(Some(new)), u64::MAX);
+    }
 }

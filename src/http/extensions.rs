@@ -19,6 +19,13 @@ pub struct ClientInfo {
     pub is_console: bool,
 }
 
+impl ClientInfo {
+    pub(super) fn remote_name(&self) -> String {
+        self.remote
+            .map_or("unix".to_owned(), |remote| remote.to_string())
+    }
+}
+
 /// The timeout of a call from the gateway. It replaces the header `grpc-timeout`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallTimeout(pub Duration);

@@ -2,10 +2,14 @@
 //!
 //! hyper has no write timeout and does not poll a body while the socket is full. Clients that stop
 //! reading are therefore timed out by a socket wrapper, [`TimedStream`]. It covers WebSockets too.
+//!
+//! hyper drops a request when its client closes the sending side. That is how a watch or a lock
+//! learns that its client is gone. But probes such as `nc -N` close that side and then read, so the
+//! wrapper hides the end of the input until a GET or HEAD is answered.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -15,48 +19,58 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use http::{Request, header};
+use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
-use tracing::info;
 
 use super::drain::{ConnectionGuard, DRAIN_LIMIT};
 use super::services::HttpServices;
 use super::{ClientInfo, ResponseMemory};
-use crate::h2::{ConnectionError, MAX_HEADER_BYTES};
+use crate::h2::{ConnectionError, MAX_HEADER_BYTES, TLS_RECORD_BYTES};
 
 /// How long a client may take to send the headers of a request, as in etcd.
 pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(5 * 60);
 
 /// The most header lines in a request. A higher limit would cost memory, because hyper reserves 64
 /// bytes per allowed line when it parses a request.
-const MAX_HEADER_LINES: usize = 4096;
+pub(super) const MAX_HEADER_LINES: usize = 4096;
 
 /// How long to wait for the client to close its side. grpc-go uses the same limit.
 pub(super) const LINGER_LIMIT: Duration = Duration::from_secs(1);
 
-/// The memory reservation, if any, of the response that the connection is currently sending.
-type CurrentReservation = Arc<Mutex<Weak<ResponseMemory>>>;
+/// The state that a connection's requests share with its socket.
+#[derive(Default)]
+struct Responding {
+    /// The memory reservation, if any, of the response that is being sent.
+    reservation: Mutex<Weak<ResponseMemory>>,
+    /// Resolves when the latest GET or HEAD has its response.
+    answered: Mutex<Option<oneshot::Receiver<()>>>,
+    /// How many TLS records the writes so far have needed.
+    records: AtomicU64,
+}
 
+/// Serves a connection. After `max_records` TLS records, the next response is its last.
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     already_read: Bytes,
     services: HttpServices,
     client: Arc<ClientInfo>,
+    max_records: u64,
     guard: ConnectionGuard,
 ) -> Result<(), BoxError> {
-    let reservation = CurrentReservation::default();
+    let responding = Arc::<Responding>::default();
     let stream = TimedStream {
         stream,
         already_read,
         bytes_read: Arc::clone(&guard.bytes_read),
         stall_limit: services.stall_limit,
-        reservation: Arc::clone(&reservation),
+        responding: Arc::clone(&responding),
         timer: None,
     };
     let for_upgrades = guard.clone();
@@ -64,9 +78,19 @@ pub(super) async fn serve(
         if request.headers().contains_key(header::UPGRADE) {
             request.extensions_mut().insert(for_upgrades.clone());
         }
-        let reservation = Arc::clone(&reservation);
+        let responding = Arc::clone(&responding);
+        let is_probe = matches!(*request.method(), Method::GET | Method::HEAD);
+        let (answering, answered) = is_probe.then(oneshot::channel).unzip();
+        *responding.answered.lock() = answered;
         let response = services.call(request.map(Body::new), &client);
-        response.map_ok(move |response| hold_reservation(response, &reservation))
+        response.map_ok(move |mut response| {
+            drop(answering);
+            if responding.records.load(Ordering::Relaxed) >= max_records {
+                let connection = response.headers_mut().entry(header::CONNECTION);
+                connection.or_insert(HeaderValue::from_static("close"));
+            }
+            hold_reservation(response, &responding.reservation)
+        })
     });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -110,7 +134,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 
 /// Ties a response's memory reservation to its chunks, which stay in hyper's queue after the body
 /// ends.
-fn hold_reservation(mut response: Response, current: &CurrentReservation) -> Response {
+fn hold_reservation(mut response: Response, current: &Mutex<Weak<ResponseMemory>>) -> Response {
     let Some(reservation) = response.extensions_mut().remove().map(Arc::new) else {
         return response;
     };
@@ -142,7 +166,7 @@ struct TimedStream<S> {
     already_read: Bytes,
     bytes_read: Arc<AtomicUsize>,
     stall_limit: Duration,
-    reservation: CurrentReservation,
+    responding: Arc<Responding>,
     /// Runs while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -154,18 +178,43 @@ impl<S: Unpin> TimedStream<S> {
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if let Poll::Ready(result) = write(Pin::new(&mut self.stream), cx) {
-            self.timer = None;
+            if self.timer.take().is_some() {
+                // The blocked write may have hidden the end of the input.
+                cx.waker().wake_by_ref();
+            }
             return Poll::Ready(result);
         }
         let timer = self.timer.get_or_insert_with(|| {
             let stalled = Instant::now() + self.stall_limit;
-            let reservation = self.reservation.lock().upgrade();
+            let reservation = self.responding.reservation.lock().upgrade();
             let deadline = reservation.and_then(|reservation| reservation.deadline);
             Box::pin(sleep_until(deadline.unwrap_or(stalled).min(stalled)))
         });
         ready!(timer.as_mut().poll(cx));
-        info!("dropped a response that its client did not read in time");
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Ready unless a GET or HEAD is waiting for its response, or a write is blocked.
+    fn poll_answered(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut answered = self.responding.answered.lock();
+        if answered
+            .as_mut()
+            .is_some_and(|answered| Pin::new(answered).poll(cx).is_pending())
+        {
+            return Poll::Pending;
+        }
+        *answered = None;
+        match self.timer {
+            Some(_) => Poll::Pending,
+            None => Poll::Ready(()),
+        }
+    }
+
+    fn count_records(&self, written_bytes: usize) {
+        let records = written_bytes.div_ceil(TLS_RECORD_BYTES) as u64;
+        self.responding
+            .records
+            .fetch_add(records, Ordering::Relaxed);
     }
 }
 
@@ -177,10 +226,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimedStream<S> {
     ) -> Poll<io::Result<()>> {
         if self.already_read.is_empty() {
             let room = buffer.remaining();
-            let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+            let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
             let len = room - buffer.remaining();
             self.bytes_read.fetch_add(len, Ordering::Relaxed);
-            return polled;
+            // TLS reports the end as an error if the client has not announced it.
+            let is_end = match &result {
+                Ok(()) => len == 0,
+                Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+            };
+            if is_end {
+                ready!(self.poll_answered(cx));
+            }
+            return Poll::Ready(result);
         }
         let len = self.already_read.len().min(buffer.remaining());
         buffer.put_slice(&self.already_read.split_to(len));
@@ -194,7 +251,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.timed(cx, |stream, cx| stream.poll_write(cx, data))
+        let len = ready!(self.timed(cx, |stream, cx| stream.poll_write(cx, data)))?;
+        self.count_records(len);
+        Poll::Ready(Ok(len))
     }
 
     fn poll_write_vectored(
@@ -202,7 +261,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimedStream<S> {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.timed(cx, |stream, cx| stream.poll_write_vectored(cx, data))
+        let len = ready!(self.timed(cx, |stream, cx| stream.poll_write_vectored(cx, data)))?;
+        self.count_records(len);
+        Poll::Ready(Ok(len))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -16,9 +16,10 @@ use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Request, StatusCode, header};
 
 use super::access::GRPC_WEB;
+use super::http1::MAX_HEADER_LINES;
 use super::services::{GrpcServer, HttpServices, PortServices};
-use super::{ClientInfo, ResponseMemory, response};
-use crate::h2::{self, End, Exchange, Head, ResponseTimers, Stream};
+use super::{ClientInfo, ResponseMemory, limit_log, response};
+use crate::h2::{self, End, Exchange, Head, RequestBudget, ResponseTimers, Stream};
 
 const GRPC: &[u8] = b"application/grpc";
 
@@ -86,6 +87,14 @@ impl<S: h2::Service> h2::Service for Dispatcher<S> {
     fn end_pass(&mut self) {
         self.grpc.end_pass();
     }
+
+    fn report_limit(&mut self, reason: &'static str) {
+        limit_log::ended_call(&self.http.client, reason);
+    }
+
+    fn request_budget(&self) -> Option<Arc<RequestBudget>> {
+        self.grpc.request_budget()
+    }
 }
 
 pub struct RouterBridge {
@@ -109,6 +118,12 @@ impl h2::Service for RouterBridge {
     type Call = Exchange;
 
     fn open(&mut self, head: &Head, _: &mut Stream<'_>) -> Exchange {
+        // A `HeaderMap` panics if it grows too large, and the services add fields of their own.
+        if head.fields().count() > MAX_HEADER_LINES {
+            let reason = "the request has more than 4096 header fields";
+            limit_log::ended_call(&self.client, reason);
+            return refuse(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, reason);
+        }
         let (stall_limit, is_tls) = (self.services.stall_limit, self.client.is_tls);
         let complete = move |mut response: Response| {
             if let Some(&ResponseMemory { deadline, .. }) = response.extensions().get() {
@@ -128,16 +143,18 @@ impl h2::Service for RouterBridge {
                 let request = request.map(Body::new);
                 self.services.call(request, &self.client).map_ok(complete)
             }),
-            Err(error) => {
-                let refusal = response::error(StatusCode::BAD_REQUEST, &error.to_string());
-                Exchange::start(Request::new(()), |_| ready(Ok(refusal)))
-            }
+            Err(error) => refuse(StatusCode::BAD_REQUEST, &error.to_string()),
         }
     }
 
     fn poll(&mut self, call: &mut Exchange, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
         call.poll(stream, cx);
     }
+}
+
+fn refuse(status: StatusCode, text: &str) -> Exchange {
+    let refusal = response::error(status, text);
+    Exchange::start(Request::new(()), |_| ready(Ok(refusal)))
 }
 
 fn date() -> HeaderValue {

@@ -70,6 +70,7 @@ impl PortSettings {
             ping_timeout: self.ping_timeout,
             min_ping_interval: self.min_ping_interval,
             drain_limit: DRAIN_LIMIT,
+            ..h2::Limits::default()
         }
     }
 }

@@ -7,6 +7,7 @@
 //! http1          runs hyper and sends all requests to `services`
 //! services       translates gRPC-Web, and sends the rest to `routes`
 //! routes         checks `access`, normalises `paths`; `gateway`, `console`, `health`, metrics
+//! limit_log      logs why a call or a connection was ended
 //! ```
 //!
 //! This module knows the member only through [`MemberProbe`] and [`GrpcServer`]. It follows etcd's
@@ -23,6 +24,7 @@ mod gateway;
 mod health;
 mod http1;
 mod http2;
+mod limit_log;
 pub mod listener;
 mod member;
 mod paths;

@@ -33,6 +33,8 @@ pub type GrpcChannel =
 pub struct PortServices<G> {
     pub(super) grpc: G,
     pub(super) http: HttpServices,
+    /// Whether plain HTTP has been moved to other ports.
+    pub(super) is_grpc_only: bool,
 }
 
 impl<G: GrpcServer> PortServices<G> {
@@ -40,6 +42,7 @@ impl<G: GrpcServer> PortServices<G> {
         PortServices {
             grpc,
             http: HttpServices::new(routes),
+            is_grpc_only: false,
         }
     }
 
@@ -52,7 +55,9 @@ impl<G: GrpcServer> PortServices<G> {
         routes: Option<Router>,
     ) -> PortServices<G> {
         let translator = Router::new().fallback_service(GrpcWebLayer::new().layer(channel));
+        let is_grpc_only = routes.is_none();
         let mut services = PortServices::new(grpc, routes.unwrap_or_else(|| translator.clone()));
+        services.is_grpc_only = is_grpc_only;
         services.http.grpc_web = Some(access::guard(access, translator));
         services
     }

@@ -20,6 +20,10 @@ const BACKLOG: u32 = 4096;
 /// Idle time before the kernel probes whether the other side is alive.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
+/// The most unsent data in an accepted socket. By default Linux queues megabytes, and reports room
+/// only when a third of them are sent. A slow client would then look like one that reads nothing.
+const MAX_UNSENT_BYTES: u32 = 256 << 10;
+
 /// The kernel drops a connection whose sent data stays unacknowledged for this long.
 const UNREAD_LIMIT: Duration = Duration::from_secs(60);
 
@@ -61,6 +65,10 @@ impl Accepted {
         // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
         remote.set_ip(remote.ip().to_canonical());
         tune(&stream);
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)
+        {
+            debug!(%error, "cannot tune a connection");
+        }
         Accepted::Tcp(stream, remote)
     }
 }

@@ -52,12 +52,13 @@ pub(super) fn services(
 ) {
     let access = Arc::new(config.access.clone());
     let channel = GrpcChannel::new(grpc.clone());
-    let gateway = || Gateway::new(channel.clone(), config.max_request_bytes);
+    let gateway = Gateway::new(channel.clone(), config.max_request_bytes)
+        .with_turns(rpc::max_turns(config.memory.total_bytes));
     let console = config.console.map(|mode| http::Console {
         mode,
-        gateway: gateway(),
+        gateway: gateway.clone(),
     });
-    let gateway = config.has_gateway.then(gateway);
+    let gateway = config.has_gateway.then_some(gateway);
     let routes = http::router(probes, access.clone(), gateway, console);
     let separate = (!shares_port).then(|| PortServices::from_router(routes.clone()));
     let routes = shares_port.then_some(routes);

@@ -4,12 +4,14 @@ use std::io;
 
 use rustix::process::nice;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tracing::warn;
+use tracing::{info, warn};
 
-use crate::rpc::max_readers;
+use crate::rpc::max_turns;
 
 /// At this niceness, a long read still gets a quarter of a contended CPU, so it cannot starve.
 const LONG_READS_NICENESS: i32 = 5;
+
+const USUAL_PRIORITY: &str = "long lists are read with the priority of short requests";
 
 /// A runtime that shuts down without waiting when it is dropped, so async code may drop it.
 pub(super) struct SideRuntime(Option<Runtime>);
@@ -32,19 +34,21 @@ impl SideRuntime {
     /// A pool for long reads. It uses at most half of the processors, at a lower priority than
     /// short requests. It runs blocking tasks only.
     pub(super) fn for_long_reads(memory_bytes: Option<usize>) -> io::Result<SideRuntime> {
-        // Allow one thread per GiB of memory, because the allocator holds on to each thread's freed
-        // memory for a few seconds.
-        let threads = (memory_bytes.unwrap_or(usize::MAX) >> 30).clamp(1, max_readers());
-        let runtime = Builder::new_current_thread()
-            .max_blocking_threads(threads)
-            .thread_name("stele-lists")
-            .on_thread_start(|| {
+        let mut builder = Builder::new_current_thread();
+        builder
+            .max_blocking_threads(max_turns(memory_bytes))
+            .thread_name("stele-lists");
+        if may_filter_system_calls() {
+            info!("{USUAL_PRIORITY}, because a system call filter may forbid setpriority");
+        } else {
+            builder.on_thread_start(|| {
                 // On Linux this affects only the calling thread.
                 if let Err(error) = nice(LONG_READS_NICENESS) {
-                    warn!(%error, "long lists are read with the priority of short requests");
+                    warn!(%error, "{USUAL_PRIORITY}");
                 }
-            })
-            .build()?;
+            });
+        }
+        let runtime = builder.build()?;
         Ok(SideRuntime(Some(runtime)))
     }
 
@@ -61,6 +65,18 @@ impl Drop for SideRuntime {
     }
 }
 
+/// Whether the process may have a seccomp filter. A filter can kill the process for a call that etcd
+/// never makes, as systemd's `SystemCallFilter=~@resources` does, and its rules cannot be read.
+fn may_filter_system_calls() -> bool {
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
+        return true;
+    };
+    let mode = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Seccomp:"));
+    mode.is_some_and(|mode| mode.trim() != "0")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,7 +87,8 @@ mod tests {
         let usual = tokio::task::spawn_blocking(niceness).await.unwrap();
         let runtime = SideRuntime::for_long_reads(None).unwrap();
         let theirs = runtime.handle().spawn_blocking(niceness).await.unwrap();
-        assert_eq!(theirs, (usual + LONG_READS_NICENESS).min(19));
+        let step = i32::from(!may_filter_system_calls()) * LONG_READS_NICENESS;
+        assert_eq!(theirs, (usual + step).min(19));
         assert_eq!(niceness(), usual);
     }
 }

@@ -8,7 +8,19 @@ use tonic::{Result, Status};
 
 use super::status;
 
-/// How many long tasks of one kind may run at once: half the processors, but at least one.
+/// A long task can need a few hundred megabytes, and the allocator holds on to each thread's freed
+/// memory for a few seconds.
+const BYTES_PER_TURN: usize = 1 << 30;
+
+/// How many long tasks of one kind may run at once: [`max_readers`], but only one per GiB of the
+/// member's memory limit. Every limit on work that needs much memory comes from here.
+pub fn max_turns(memory_bytes: Option<usize>) -> usize {
+    memory_bytes
+        .map_or(usize::MAX, |bytes| bytes / BYTES_PER_TURN)
+        .clamp(1, max_readers())
+}
+
+/// How many processors long tasks of one kind may use: half of them, but at least one.
 pub fn max_readers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     (processors / 2).max(1)

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::{AcquireError, Semaphore};
 use tonic::Result;
 
-use super::blocking::max_readers;
 use super::list::ListResponse;
 use super::reservation::{LARGE_BYTES, Reservation, take_up_to};
 use super::status;
@@ -35,11 +34,11 @@ struct Portion {
 }
 
 impl MemoryBudget {
-    pub(super) fn new(bytes: usize, max_wait: Duration) -> MemoryBudget {
+    pub(super) fn new(bytes: usize, turns: usize, max_wait: Duration) -> MemoryBudget {
         let portion = |bytes: usize| {
             let permits = (bytes / BYTES_PER_PERMIT).clamp(1, u32::MAX as usize);
             Portion {
-                turns: Semaphore::new(max_readers()),
+                turns: Semaphore::new(turns),
                 free: Arc::new(Semaphore::new(permits)),
                 permits,
             }
@@ -164,7 +163,7 @@ mod tests {
 
     /// 12 MiB for huge responses and 4 MiB for medium ones. Reads do not wait.
     fn budget() -> MemoryBudget {
-        MemoryBudget::new(16 * MIB, Duration::ZERO)
+        MemoryBudget::new(16 * MIB, 1, Duration::ZERO)
     }
 
     fn response(mib: usize) -> ListResponse<()> {
@@ -208,8 +207,7 @@ mod tests {
     #[tokio::test]
     async fn reads_that_outgrow_their_estimates_do_not_deadlock() {
         for turns in [1, 3] {
-            let mut budget = MemoryBudget::new(16 * MIB, Duration::from_secs(60));
-            budget.huge.turns = Semaphore::new(turns);
+            let budget = MemoryBudget::new(16 * MIB, turns, Duration::from_secs(60));
             let grow = async || assert!(read(&budget, 4, 8).await.is_some());
             tokio::join!(grow(), grow(), grow(), grow());
         }

@@ -79,7 +79,7 @@ use api::Api;
 use audit::Auditor;
 use auth::AuthService;
 pub use authorizer::{Authorizer, Principal};
-pub use blocking::max_readers;
+pub use blocking::{max_readers, max_turns};
 pub use caller::{Call, Caller};
 use cluster::ClusterService;
 use console::ConsoleService;
@@ -115,6 +115,9 @@ pub use crate::snapshot::STORAGE_VERSION;
 /// gets etcd's error instead of gRPC's (LIM-2).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
+/// The memory for request data if the member has no memory limit. With a limit, it is an eighth.
+const REQUEST_BYTES: usize = 1 << 30;
+
 /// A request waits for a leader this long, plus two election timeouts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -124,6 +127,8 @@ pub struct RpcSettings {
     pub max_request_bytes: usize,
     /// `--max-txn-ops` (TXN-20).
     pub max_txn_ops: usize,
+    /// The member's memory limit, if it has one.
+    pub memory_bytes: Option<usize>,
     /// The memory budget for large responses.
     pub max_inflight_bytes: usize,
     /// The most memory that one response may hold.
@@ -145,6 +150,10 @@ impl RpcSettings {
     /// How long a request may wait for the cluster (GEN-12).
     fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.election_timeout
+    }
+
+    fn turns(&self) -> usize {
+        max_turns(self.memory_bytes)
     }
 }
 
@@ -183,7 +192,12 @@ pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
         cluster: api.cluster.clone(),
         hashing: api.maintenance.hashing.clone(),
     };
-    (GrpcServices { api }, Arc::new(for_peers))
+    let settings = &handles.settings;
+    let request_bytes = settings
+        .memory_bytes
+        .map_or(REQUEST_BYTES, |bytes| bytes / 8);
+    let services = GrpcServices::new(api, settings.turns(), request_bytes);
+    (services, Arc::new(for_peers))
 }
 
 impl Handles {
@@ -196,7 +210,11 @@ impl Handles {
             log,
             authorizer: self.authorizer(),
         });
-        let memory = MemoryBudget::new(settings.max_inflight_bytes, settings.request_timeout());
+        let memory = MemoryBudget::new(
+            settings.max_inflight_bytes,
+            settings.turns(),
+            settings.request_timeout(),
+        );
         let memory = Arc::new(memory);
         let contenders = Arc::new(Contenders {
             kv: Arc::new(self.kv(memory.clone())),
@@ -247,7 +265,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 authorizer: self.authorizer(),
-                turns: Arc::new(Semaphore::new(max_readers())),
+                turns: Arc::new(Semaphore::new(self.settings.turns())),
                 samples: Default::default(),
             },
             health: HealthService {
@@ -292,13 +310,13 @@ impl Handles {
                 engine: self.engine.clone(),
                 peers: self.peers.clone(),
                 request_timeout: self.settings.request_timeout(),
-                key_turns: Arc::new(Semaphore::new(max_readers())),
+                key_turns: Arc::new(Semaphore::new(self.settings.turns())),
             }),
             header: self.header(),
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
             memory,
-            list_turns: Arc::new(Semaphore::new(max_readers())),
+            list_turns: Arc::new(Semaphore::new(self.settings.turns())),
         }
     }
 

@@ -323,7 +323,7 @@ mod tests {
         let (fixture, (_dir, store)) = (Fixture::alone(), filled_store(6000, 1000));
         let reader = KvReader {
             store,
-            memory: Arc::new(MemoryBudget::new(4 << 20, Duration::ZERO)),
+            memory: Arc::new(MemoryBudget::new(4 << 20, 1, Duration::ZERO)),
             ..fixture.services.api.kv.reader.clone()
         };
         let read = |limit, limits| match reader.try_range(&filled_range(limit), limits).unwrap() {

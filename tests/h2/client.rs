@@ -20,6 +20,9 @@ pub(crate) struct Client {
     /// Bytes that the client has sent and the server has not consumed yet.
     pub(crate) unread: Vec<u8>,
     pub(crate) is_reading: bool,
+    /// The stream window that the server has announced.
+    pub(crate) window_bytes: usize,
+    pub(crate) ignores_settings: bool,
     pub(crate) next_id: u32,
     pub(crate) streams: BTreeMap<u32, ClientStream>,
     /// Streams in the order in which their responses ended.
@@ -51,13 +54,19 @@ impl Client {
     }
 
     pub(crate) fn with(limits: Limits, stream_window: u32) -> Client {
-        let (service, now) = (TestService::default(), Instant::now());
+        Client::serving(TestService::default(), limits, stream_window)
+    }
+
+    pub(crate) fn serving(service: TestService, limits: Limits, stream_window: u32) -> Client {
+        let now = Instant::now();
         Client {
             session: Session::new(service.clone(), limits, now),
             service,
             now,
             unread: frames::greeting(stream_window),
             is_reading: true,
+            window_bytes: limits.stream_window_bytes,
+            ignores_settings: false,
             next_id: 1,
             streams: BTreeMap::new(),
             finished: Vec::new(),
@@ -93,7 +102,7 @@ impl Client {
     /// Sends the next part of `body` in one frame that fits the window. Returns the part's length.
     pub(crate) fn upload(&mut self, id: u32, body: &[u8]) -> usize {
         let stream = self.streams.get_mut(&id).unwrap();
-        let allowed = Limits::default().stream_window_bytes + stream.granted_bytes;
+        let allowed = (self.window_bytes + stream.granted_bytes).max(stream.sent_bytes);
         let end = body
             .len()
             .min(allowed)
@@ -150,6 +159,13 @@ impl Client {
         let number = |at: usize| frames::number(&frame.payload[at..]);
         if frame.kind == frames::GOAWAY {
             self.go_aways.push((number(0), number(4)));
+        }
+        if frame.kind == frames::SETTINGS && !self.ignores_settings {
+            for setting in frame.payload.chunks(6) {
+                if setting[1] == frames::INITIAL_WINDOW_SIZE {
+                    self.window_bytes = frames::number(&setting[2..]) as usize;
+                }
+            }
         }
         if frame.id == 0 {
             return;

@@ -98,6 +98,49 @@ fn a_small_response_overtakes_large_ones() {
     }
 }
 
+/// A client with an event loop sends its window update and its next requests in one write.
+#[test]
+fn new_calls_do_not_overtake_waiting_responses() {
+    let mut client = Client::with(Limits::default(), WIDE);
+    let waiting: Vec<u32> = (0..64).map(|_| client.call("/whole/8000")).collect();
+    for _ in 0..10 {
+        client.unread.extend(window_update(0, 64_000));
+        for _ in 0..8 {
+            let block = post("/whole/8000", &[]);
+            let request = frames::headers(client.next_id, END_STREAM, &block);
+            client.unread.extend(request);
+            client.next_id += 2;
+        }
+        client.send(&[]);
+    }
+    // A response that a window has cut in two needs a second turn.
+    let finished = waiting.iter().filter(|id| client.finished.contains(id));
+    assert!(finished.count() >= 64 - 10);
+}
+
+/// gRPC's C core does this when a call is cancelled before its headers are written.
+#[test]
+fn a_stream_may_be_cancelled_before_it_is_opened() {
+    let mut client = Client::new(WIDE);
+    client.send(&frames::cancel(1));
+    client.next_id = 3;
+    client.assert_is_served();
+    client.send(&frames::cancel(4));
+    client.assert_is_sent_away(ErrorCode::Protocol);
+}
+
+#[test]
+fn a_panic_ends_only_its_call() {
+    let mut client = Client::new(WIDE);
+    let other = client.call("/sleep/1");
+    for id in [client.call("/panic/0"), client.call("/panic/1")] {
+        assert_eq!(client.streams[&id].reset, Some(ErrorCode::Internal as u32));
+    }
+    client.wait(1);
+    assert_eq!(client.finished, [other]);
+    assert_eq!(client.seen().ends, [End::Panicked, End::Finished]);
+}
+
 #[test]
 fn many_large_messages_arrive_within_a_bounded_memory() {
     let mut client = Client::new(WIDE);

@@ -42,6 +42,7 @@ fn floods_of_useless_frames_are_throttled() {
     assert_is_throttled(100_000, |_| frame(DATA, 0, 1, &[]));
     assert_is_throttled(100_000, |_| window_update(0, 1));
     assert_is_throttled(100_000, |_| frames::cancel(1));
+    assert_is_throttled(10_000, frames::cancel);
     assert_is_throttled(100_000, |id| frame(frames::PRIORITY, 0, id, &[0; 5]));
     assert_is_throttled(100_000, |_| frame(PING, frames::ACK, 0, &[0; 8]));
     assert_is_throttled(100_000, |_| frame(99, 0, 0, &[]));
@@ -133,6 +134,7 @@ fn unread_requests_have_a_memory_limit() {
         ("/ignore", ErrorCode::EnhanceYourCalm, 320 << 20),
     ] {
         let mut client = Client::new(WIDE);
+        client.ignores_settings = true;
         let ids: Vec<u32> = (0..2600).map(|_| client.open(path)).collect();
         for id in &ids {
             while client.upload(*id, &body) > 0 {}
@@ -155,6 +157,7 @@ fn responses_of_calls_that_started_together_have_a_memory_limit() {
     }
     client.wait(1);
     assert_eq!(client.seen().ends, [End::Stalled; 300 - 256]);
+    assert!(client.seen().limits[0].contains("responses unread"));
 }
 
 #[test]
@@ -199,6 +202,49 @@ fn slow_clients_and_endless_responses_do_not_stall_but_half_a_message_does() {
     assert!(client.seen().ends.is_empty());
     client.wait(600);
     assert_eq!(client.seen().ends, [End::Stalled; 2]);
+    let limits = client.seen().limits.join(", ");
+    assert!(limits.contains("stopped reading") && limits.contains("stopped sending"));
+}
+
+#[test]
+fn responses_that_wait_for_their_turn_stall_only_if_the_connection_does() {
+    let mut client = Client::with(Limits::default(), WIDE);
+    for _ in 0..200 {
+        client.call("/whole/50000");
+    }
+    for _ in 0..70 {
+        client.wait(1);
+        client.send(&window_update(0, 125_000));
+    }
+    client.wait(59);
+    assert!(!client.seen().ends.contains(&End::Stalled));
+    let waiting = 200 - client.finished.len();
+    client.wait(2);
+    assert!(waiting > 0 && client.seen().ends.ends_with(&vec![End::Stalled; waiting]));
+}
+
+#[test]
+fn a_response_that_waits_for_a_slow_socket_does_not_stall() {
+    let mut client = Client::new(WIDE);
+    client.is_reading = false;
+    let id = client.call("/whole/1000000");
+    client.wait(600);
+    client.is_reading = true;
+    client.send(&[]);
+    assert_eq!(client.finished, [id]);
+}
+
+#[test]
+fn half_a_message_does_not_stall_while_the_client_sends_another() {
+    let mut client = Client::new(WIDE);
+    let ids = [client.open("/message/100"), client.open("/message/100")];
+    for id in ids {
+        for _ in 0..100 {
+            client.wait(1);
+            client.send(&frame(DATA, 0, id, b"x"));
+        }
+    }
+    assert_eq!(client.finished, ids);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod frames;
 #[path = "../support/fuzz.rs"]
 mod fuzz;
 mod limits;
+mod memory;
 mod random;
 mod service;
 mod sockets;

@@ -5,6 +5,8 @@
 //! | `/whole/N` | N bytes, queued all at once |
 //! | `/long/N` | N bytes, queued in pieces whenever the stream is writable |
 //! | `/message/N` | empty, once N bytes have arrived |
+//! | `/keep/N` | empty, a second after N bytes have arrived; the service keeps them meanwhile |
+//! | `/panic/N` | none; `open` panics if N is 0, and otherwise `poll` does |
 //! | `/sleep/N` | 1 MiB, after N seconds |
 //! | `/deadline/N` | none; the deadline is in N seconds |
 //! | `/ignore` | none, and the request body is never read |
@@ -16,7 +18,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use stele::h2::{End, Head, Service, Stream};
+use stele::h2::{End, Head, RequestBudget, Service, Stream};
 use tokio::time::Instant;
 
 #[derive(Clone, Default)]
@@ -27,6 +29,8 @@ pub(crate) struct Seen {
     pub(crate) opened: usize,
     pub(crate) polls: usize,
     pub(crate) ends: Vec<End>,
+    pub(crate) limits: Vec<&'static str>,
+    pub(crate) budget: Option<Arc<RequestBudget>>,
     /// The wakers of the calls to `/ignore`.
     pub(crate) wakers: Vec<Waker>,
 }
@@ -35,6 +39,9 @@ pub(crate) enum TestCall {
     Whole(usize),
     Long { sent: usize, len: usize },
     Message(usize),
+    Keep(usize),
+    Kept(Instant),
+    Panic,
     Sleep(Instant),
     Ignore,
     Echo(Vec<u8>),
@@ -68,6 +75,9 @@ impl Service for TestService {
             "whole" => return TestCall::Whole(len),
             "long" => return TestCall::Long { sent: 0, len },
             "message" => return TestCall::Message(len),
+            "keep" => return TestCall::Keep(len),
+            "panic" if len == 0 => panic!("as requested"),
+            "panic" => return TestCall::Panic,
             "sleep" => return TestCall::Sleep(time),
             "deadline" => stream.set_deadline(time),
             "fields" => stream.send_headers_only(200, head.fields()),
@@ -94,9 +104,21 @@ impl Service for TestService {
                 }
                 Vec::new()
             }
-            TestCall::Message(len) if stream.received().len() < *len => return stream.want(*len),
-            TestCall::Sleep(time) if stream.now() < *time => return stream.wake_at(*time),
-            TestCall::Message(_) => Vec::new(),
+            TestCall::Message(len) | TestCall::Keep(len) if stream.received().len() < *len => {
+                return stream.want(*len);
+            }
+            TestCall::Keep(len) => {
+                stream.take(*len);
+                stream.keep(*len);
+                let time = stream.now() + Duration::from_secs(1);
+                *call = TestCall::Kept(time);
+                return stream.wake_at(time);
+            }
+            TestCall::Sleep(time) | TestCall::Kept(time) if stream.now() < *time => {
+                return stream.wake_at(*time);
+            }
+            TestCall::Panic => panic!("as requested"),
+            TestCall::Message(_) | TestCall::Kept(_) => Vec::new(),
             TestCall::Sleep(_) => pattern(0..1 << 20),
             TestCall::Ignore => return self.0.lock().wakers.push(cx.waker().clone()),
             TestCall::Echo(body) => {
@@ -118,5 +140,13 @@ impl Service for TestService {
 
     fn close(&mut self, _: TestCall, end: End) {
         self.0.lock().ends.push(end);
+    }
+
+    fn report_limit(&mut self, reason: &'static str) {
+        self.0.lock().limits.push(reason);
+    }
+
+    fn request_budget(&self) -> Option<Arc<RequestBudget>> {
+        self.0.lock().budget.clone()
     }
 }

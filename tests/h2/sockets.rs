@@ -124,6 +124,38 @@ async fn a_drain_has_a_time_limit() {
     assert!(matches!(result, Err(ConnectionError::DrainTimeout)));
 }
 
+#[tokio::test]
+async fn a_connection_that_runs_out_of_records_finishes_its_calls_and_closes() {
+    let limits = Limits {
+        max_records: 10,
+        // This limit applies only when the server stops.
+        drain_limit: Duration::ZERO,
+        ..Limits::default()
+    };
+    let (near, far) = duplex(10_000);
+    let server = tokio::spawn(h2::serve(
+        far,
+        &[],
+        TestService::default(),
+        limits,
+        pending(),
+    ));
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+    let (mut client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::post("http://a/long/5000000").body(Full::new(Bytes::new()));
+    let response = client.send_request(request.unwrap()).await.unwrap();
+    assert!(response.collect().await.unwrap().to_bytes() == pattern(0..5_000_000));
+    let closed = tokio::time::timeout(Duration::from_secs(60), server).await;
+    closed.unwrap().unwrap().unwrap();
+}
+
+/// We fail these cases of h2spec on purpose, because some gRPC clients send such a frame.
+const EXEMPT_CASES: [&str; 2] = [
+    "idle: Sends a RST_STREAM frame",
+    "Sends a RST_STREAM frame on a idle stream",
+];
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs h2spec in STELE_H2SPEC: make h2spec"]
 async fn h2spec_passes() {
@@ -158,6 +190,9 @@ async fn h2spec_passes() {
     ]);
     let report = String::from_utf8(report.output().unwrap().stdout).unwrap();
     let summary = report.trim().lines().last().unwrap_or_default();
-    assert!(summary.ends_with("passed, 0 skipped, 0 failed"), "{report}");
+    let (_, failures) = report.split_once("Failures:").unwrap_or_default();
+    let are_exempt = EXEMPT_CASES.iter().all(|case| failures.contains(case));
+    let expected = format!("passed, 0 skipped, {} failed", EXEMPT_CASES.len());
+    assert!(are_exempt && summary.ends_with(&expected), "{report}");
     println!("h2spec: {summary}");
 }

@@ -8,9 +8,16 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+#[path = "../it/certified.rs"]
+mod certified;
 mod command_line;
+mod connections;
 mod first_start;
+#[path = "../support/frames.rs"]
+#[allow(dead_code, reason = "other tests share the file")]
+mod frames;
 mod health;
+mod hosts;
 mod leader;
 mod metrics;
 mod quotas;

@@ -3,8 +3,7 @@
 //! Short messages are converted on the calling thread. Long ones go to the blocking pool, so that
 //! the serving threads stay free for other clients.
 
-use std::num::NonZero;
-use std::sync::LazyLock;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -20,16 +19,16 @@ pub(super) const PREFIX_BYTES: usize = 5;
 const LONG_REQUEST_BYTES: usize = 64 << 10;
 const LONG_RESPONSE_BYTES: usize = 256 << 10;
 
-/// At most one long request per processor is parsed at a time, because even unauthenticated clients
-/// can send such requests. Long responses are already limited by the services' memory budget.
-static READERS: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
-
-/// Converts a JSON request to protobuf, preceded by gRPC's message prefix.
-pub(super) async fn from_json(method: &'static GatewayMethod, text: Bytes) -> Result<Bytes> {
+/// Converts a JSON request to protobuf, preceded by gRPC's message prefix. A long request waits for
+/// one of `turns`.
+pub(super) async fn from_json(
+    method: &'static GatewayMethod,
+    text: Bytes,
+    turns: &Arc<Semaphore>,
+) -> Result<Bytes> {
     let is_long = text.len() >= LONG_REQUEST_BYTES;
     let permit = if is_long {
-        READERS.acquire().await.ok()
+        Arc::clone(turns).acquire_owned().await.ok()
     } else {
         None
     };

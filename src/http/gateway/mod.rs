@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use tokio::sync::Semaphore;
 use tonic::{Result, Status};
 use tower::ServiceExt as _;
 
@@ -52,6 +53,9 @@ pub struct Gateway {
     max_text_bytes: usize,
     /// How long a client may pause in the middle of a request.
     stall_limit: Duration,
+    /// Limits how many long requests are parsed at once, because even unauthenticated clients can
+    /// send them. Long responses are already limited by the services' memory budget.
+    parsing_turns: Arc<Semaphore>,
 }
 
 impl Gateway {
@@ -64,7 +68,15 @@ impl Gateway {
                 .saturating_mul(2)
                 .saturating_add(TEXT_OVERHEAD_BYTES),
             stall_limit: STALL_LIMIT,
+            parsing_turns: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    /// Parses up to `turns` long requests at once, instead of one.
+    #[must_use]
+    pub fn with_turns(mut self, turns: usize) -> Gateway {
+        self.parsing_turns = Arc::new(Semaphore::new(turns));
+        self
     }
 
     pub(super) async fn respond(self, request: Request) -> Response {

@@ -3,12 +3,14 @@
 //! The body is read only when the call asks for its next message.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::Full;
+use tokio::sync::Semaphore;
 use tonic::body::Body as GrpcBody;
 use tonic::{Result, Status};
 use tracing::debug;
@@ -32,10 +34,11 @@ pub(super) async fn to_grpc(
         values: ValueSplitter::default(),
         max_text_bytes: gateway.max_text_bytes,
         stall_limit: gateway.stall_limit,
+        turns: Arc::clone(&gateway.parsing_turns),
     };
     if !method.is_client_streaming {
         let text = reader.next_value().await?.unwrap_or_default();
-        let message = convert::from_json(method, text).await?;
+        let message = convert::from_json(method, text, &reader.turns).await?;
         // As in etcd, the rest of the body is read and ignored.
         while reader.next_chunk().await?.is_some() {}
         return Ok(GrpcBody::new(Full::new(message)));
@@ -60,12 +63,15 @@ struct RequestReader {
     values: ValueSplitter,
     max_text_bytes: usize,
     stall_limit: Duration,
+    turns: Arc<Semaphore>,
 }
 
 impl RequestReader {
     async fn next_message(&mut self) -> Result<Option<Bytes>> {
         match self.next_value().await? {
-            Some(text) => convert::from_json(self.method, text).await.map(Some),
+            Some(text) => convert::from_json(self.method, text, &self.turns)
+                .await
+                .map(Some),
             None => Ok(None),
         }
     }

@@ -70,6 +70,59 @@ async fn a_half_closed_connection_keeps_its_slot() {
 }
 
 #[tokio::test]
+async fn a_probe_that_half_closes_gets_its_whole_answer() {
+    for len in [10, 5_000_000] {
+        let slow = move || async move {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            "x".repeat(len)
+        };
+        let (address, _) = spawn(
+            bind("http://127.0.0.1:0"),
+            Router::new().fallback(slow),
+            None,
+        );
+        let mut stream = send(address, GET).await;
+        stream.shutdown().await.unwrap();
+        let mut response = String::new();
+        let reading = tokio::time::timeout(TIME_LIMIT, stream.read_to_string(&mut response));
+        reading.await.unwrap().unwrap();
+        assert!(response.ends_with(&"x".repeat(len)));
+    }
+}
+
+/// A waiting lock or an idle watch must not outlive its client.
+#[tokio::test]
+async fn a_closed_connection_cancels_a_post_and_an_endless_response() {
+    let idle = async || {
+        let endless = futures_util::stream::pending::<std::io::Result<String>>();
+        axum::body::Body::from_stream(endless)
+    };
+    let routes = axum::routing::get(idle).post(std::future::pending::<()>);
+    for request in [GET.to_owned(), GET.replace("GET", "POST")] {
+        let services = PortServices::from_router(Router::new().route("/", routes.clone()));
+        let (mut client, server) = tokio::io::duplex(4096);
+        client.write_all(request.as_bytes()).await.unwrap();
+        client.shutdown().await.unwrap();
+        let served = tokio::time::timeout(TIME_LIMIT, serve_pipe(server, services)).await;
+        assert!(served.unwrap().is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_runs_out_of_records_announces_its_last_response() {
+    let (mut client, server) = tokio::io::duplex(4096);
+    client.write_all(GET.repeat(9).as_bytes()).await.unwrap();
+    let guard = OpenConnections::default().add(Slots::new(1).take().await);
+    let services = services::HttpServices::new(Router::new());
+    let (first, info) = Default::default();
+    tokio::spawn(http1::serve(server, first, services, info, 1, guard));
+    let mut responses = String::new();
+    let reading = tokio::time::timeout(TIME_LIMIT, client.read_to_string(&mut responses));
+    reading.await.unwrap().unwrap();
+    assert_eq!(responses.matches("connection: close").count(), 1);
+}
+
+#[tokio::test]
 async fn a_stop_serves_the_backlog_and_finishes_running_requests() {
     let listener = bind("http://127.0.0.1:0");
     let mut waiting = Vec::new();

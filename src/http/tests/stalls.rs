@@ -71,3 +71,32 @@ async fn an_unfinished_grpc_web_body_ends_the_connection() {
     reading.await.unwrap().unwrap();
     assert!(response.contains("grpc-status: 3"), "{response}");
 }
+
+/// The stall clock sees progress only when the socket reports room, which Linux does only after
+/// sending a good part of its queue.
+#[tokio::test]
+async fn an_accepted_socket_queues_little_data() {
+    let listener = bind("http://127.0.0.1:0");
+    let client = tokio::net::TcpSocket::new_v4().unwrap();
+    client.set_recv_buffer_size(64 << 10).unwrap();
+    let _unread = client
+        .connect(listener.local_addr().unwrap())
+        .await
+        .unwrap();
+    let Ok(socket::Accepted::Tcp(stream, _)) = listener.socket.accept().await else {
+        panic!("no TCP connection");
+    };
+    stream.writable().await.unwrap();
+    let writes = std::iter::from_fn(|| stream.try_write(&[0; 16 << 10]).ok());
+    assert!(writes.sum::<usize>() < 600 << 10);
+}
+
+#[tokio::test]
+async fn an_unread_response_is_reported_as_a_limit() {
+    let mut services = with_grpc_web(Router::new().fallback(async || vec![b'x'; 100_000]));
+    services.http.stall_limit = Duration::ZERO;
+    let (mut client, server) = tokio::io::duplex(PIPE_BYTES);
+    client.write_all(GET.as_bytes()).await.unwrap();
+    let error = serve_pipe(server, services).await.unwrap_err();
+    assert!(connection::exceeded_limit(&*error).is_some(), "{error:?}");
+}

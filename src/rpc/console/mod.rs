@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tonic::Result;
 
 use super::authorizer::{Principal, Right};
-use super::blocking::{in_turn, max_readers};
+use super::blocking::in_turn;
 use super::caller::{Call, Caller};
 use super::cluster::ClusterService;
 use super::guarded_read::guarded_read;
@@ -53,10 +53,10 @@ impl ConsoleService {
     ) -> ConsoleService {
         ConsoleService {
             slow_calls: SlowCalls::new(cluster.settings.slow_request),
+            turns: Arc::new(Semaphore::new(cluster.settings.turns())),
             kv,
             lease,
             cluster,
-            turns: Arc::new(Semaphore::new(max_readers())),
         }
     }
 

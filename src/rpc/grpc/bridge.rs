@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::body::Body;
-use tonic::{Result, Status};
+use tonic::{Code, Result, Status};
 
 use super::call::ActiveCall;
 use super::io::{CallIo, Headers};
@@ -36,7 +36,7 @@ impl tower::Service<Request<Body>> for GrpcServices {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let mut call = BridgedCall::open(Arc::clone(&self.api), request);
+        let mut call = BridgedCall::open(self, request);
         Box::pin(async move {
             let head = poll_fn(|cx| {
                 call.advance(cx);
@@ -57,7 +57,7 @@ struct BridgedCall {
 }
 
 impl BridgedCall {
-    fn open(api: Arc<Api>, request: Request<Body>) -> BridgedCall {
+    fn open(services: &GrpcServices, request: Request<Body>) -> BridgedCall {
         let (mut head, request) = request.into_parts();
         let path = head.uri.path_and_query().map_or("", |path| path.as_str());
         let fields = head.headers.iter();
@@ -69,7 +69,8 @@ impl BridgedCall {
         }
         let (mut buffers, mut tally) = (Buffers::default(), Tally::default());
         let client = head.extensions.remove();
-        let call = ActiveCall::open(&api, &metadata, client, &mut buffers, &mut tally);
+        let (api, turns) = (Arc::clone(&services.api), services.decoding_turns);
+        let call = ActiveCall::open(&api, turns, &metadata, client, &mut buffers, &mut tally);
         let deadline = call.as_ref().and_then(ActiveCall::deadline);
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         BridgedCall {
@@ -89,7 +90,11 @@ impl BridgedCall {
         }
         while let Some(call) = &mut self.call {
             call.poll(&self.api, &mut self.buffers, &mut self.tally, cx);
-            if self.buffers.is_finished || !self.receive(cx) {
+            if self.buffers.is_finished {
+                call.record.finish(Code::Ok, &mut self.tally);
+                break;
+            }
+            if !self.receive(cx) {
                 break;
             }
         }
@@ -121,7 +126,7 @@ impl http_body::Body for BridgedCall {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>>>> {
-        if self.buffers.is_writable() {
+        if self.buffers.is_flushed() {
             self.advance(cx);
         }
         match self.buffers.frames.pop_front() {
@@ -169,6 +174,9 @@ impl CallIo for Buffers {
         self.received.split_to(len).freeze()
     }
 
+    /// The bridge does not know its connection, so it has no limit to count against.
+    fn keep(&mut self, _: usize) {}
+
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.begin(fields);
         let status = StatusCode::from_u16(http_status).expect("the status is a constant");
@@ -187,7 +195,7 @@ impl CallIo for Buffers {
         head.extensions_mut().insert(held);
     }
 
-    fn is_writable(&self) -> bool {
+    fn is_flushed(&self) -> bool {
         self.frames.is_empty()
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::HeaderMap;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Code, Result, Status};
 
@@ -46,6 +47,7 @@ impl ActiveCall {
     /// Admits a call, or sends its refusal.
     pub(super) fn open(
         api: &Api,
+        decoding_turns: &'static Arc<Semaphore>,
         metadata: &CallMetadata<'_>,
         connection: Option<Arc<ClientInfo>>,
         transport: &mut impl CallIo,
@@ -81,6 +83,7 @@ impl ActiveCall {
                 method,
                 max_bytes: api.max_message_bytes,
                 is_gzip: metadata.is_gzip(),
+                decoding_turns,
             },
             content_type,
             deadline: metadata
@@ -96,6 +99,8 @@ impl ActiveCall {
         self.deadline
     }
 
+    /// Counts a failure in the metrics. The owner counts a success, once the whole response has
+    /// been sent.
     pub(super) fn poll(
         &mut self,
         api: &Arc<Api>,
@@ -125,8 +130,9 @@ impl ActiveCall {
                 refuse(transport, 200, &self.content_type, status);
             }
         }
-        let code = outcome.err().map_or(Code::Ok, |status| status.code());
-        self.record.finish(code, tally);
+        if let Err(status) = outcome {
+            self.record.finish(status.code(), tally);
+        }
         self.stage = CallStage::Finished;
         self.deadline = None;
     }
@@ -154,6 +160,7 @@ impl ActiveCall {
                         ready!(self.record.steps.during(now, || running.as_mut().poll(cx)))?;
                     self.record
                         .answered(api.tracer.as_ref(), &api.console.slow_calls, Code::Ok);
+                    transport.keep(0);
                     match reply {
                         CallReply::Encoded(encoded) => {
                             self.send_encoded(encoded, transport, tally);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Context;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -16,13 +17,13 @@ use super::io::{CallIo, Headers};
 use super::metadata::CallMetadata;
 use super::record::Tally;
 use crate::consensus::ProposalBatch;
-use crate::h2::{End, ErrorCode, Head, STALL_LIMIT, Service, Stream};
+use crate::h2::{End, ErrorCode, Head, RequestBudget, STALL_LIMIT, Service, Stream};
 use crate::http::ClientInfo;
 use crate::rpc::api::Api;
 use crate::rpc::reservation::Reservation;
 
 pub struct GrpcConnection {
-    api: Arc<Api>,
+    services: GrpcServices,
     connection: Arc<ClientInfo>,
     batch: ProposalBatch,
     tally: Tally,
@@ -32,12 +33,26 @@ pub struct GrpcConnection {
 #[derive(Clone)]
 pub struct GrpcServices {
     pub(in crate::rpc) api: Arc<Api>,
+    /// Limits how many slow decodes run at once: a 2 MB request of empty operations decodes to
+    /// 150 MB.
+    pub(super) decoding_turns: &'static Arc<Semaphore>,
+    requests: Arc<RequestBudget>,
 }
 
 impl GrpcServices {
+    pub(in crate::rpc) fn new(api: Arc<Api>, turns: usize, request_bytes: usize) -> GrpcServices {
+        GrpcServices {
+            api,
+            // Leaked once per member. Every message refers to it, and a reference count that all
+            // threads share would slow down small calls.
+            decoding_turns: Box::leak(Box::new(Arc::new(Semaphore::new(turns)))),
+            requests: Arc::new(RequestBudget::new(request_bytes)),
+        }
+    }
+
     pub fn connect(&self, connection: Arc<ClientInfo>) -> GrpcConnection {
         GrpcConnection {
-            api: Arc::clone(&self.api),
+            services: self.clone(),
             connection,
             batch: ProposalBatch::new(self.api.consensus.clone()),
             tally: Tally::default(),
@@ -52,13 +67,14 @@ impl Service for GrpcConnection {
     fn open(&mut self, head: &Head, stream: &mut Stream<'_>) -> Self::Call {
         let metadata = CallMetadata::read(head.method(), head.path(), head.fields());
         let connection = Some(Arc::clone(&self.connection));
-        ActiveCall::open(&self.api, &metadata, connection, stream, &mut self.tally)
+        let (api, turns) = (&self.services.api, self.services.decoding_turns);
+        ActiveCall::open(api, turns, &metadata, connection, stream, &mut self.tally)
     }
 
     fn poll(&mut self, call: &mut Self::Call, stream: &mut Stream<'_>, cx: &mut Context<'_>) {
         let Some(call) = call else { return };
         let timeout = self.batch.collect(stream.now(), || {
-            call.poll(&self.api, stream, &mut self.tally, cx);
+            call.poll(&self.services.api, stream, &mut self.tally, cx);
         });
         if let Some(time) = timeout.into_iter().chain(call.deadline()).min() {
             stream.wake_at(time);
@@ -66,15 +82,24 @@ impl Service for GrpcConnection {
     }
 
     fn close(&mut self, call: Self::Call, end: End) {
-        if let (Some(mut call), End::Deadline) = (call, end) {
-            call.record
-                .finish(Code::DeadlineExceeded, &mut Tally::default());
+        let code = match end {
+            End::Finished => Code::Ok,
+            End::Deadline => Code::DeadlineExceeded,
+            End::Panicked => Code::Internal,
+            End::Cancelled | End::Stalled | End::Disconnected => Code::Cancelled,
+        };
+        if let Some(mut call) = call {
+            call.record.finish(code, &mut self.tally);
         }
     }
 
     fn end_pass(&mut self) {
         self.batch.flush();
         self.tally.flush();
+    }
+
+    fn request_budget(&self) -> Option<Arc<RequestBudget>> {
+        Some(Arc::clone(&self.services.requests))
     }
 }
 
@@ -99,6 +124,10 @@ impl CallIo for Stream<'_> {
         self.take(len)
     }
 
+    fn keep(&mut self, len: usize) {
+        self.keep(len);
+    }
+
     fn refuse(&mut self, http_status: u16, fields: &Headers<'_>) {
         self.send_headers_only(http_status, fields.iter().copied());
     }
@@ -114,8 +143,8 @@ impl CallIo for Stream<'_> {
         }
     }
 
-    fn is_writable(&self) -> bool {
-        self.is_writable()
+    fn is_flushed(&self) -> bool {
+        self.is_flushed()
     }
 
     fn send(&mut self, data: Bytes) {

@@ -4,7 +4,7 @@
 //! Requests that are slow to decompress or decode are handled in the blocking pool.
 
 use std::io::Read as _;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::{Buf as _, Bytes};
@@ -19,7 +19,7 @@ use super::record::Tally;
 use super::{Cardinality, Method};
 use crate::proto::codec::{self, DecodeFailure, MAX_MESSAGE_BYTES};
 use crate::proto::cost::is_quick_to_decode;
-use crate::rpc::blocking::{in_turn, max_readers};
+use crate::rpc::blocking::in_turn;
 use crate::rpc::status;
 
 const PREFIX_BYTES: usize = 5;
@@ -28,10 +28,6 @@ const PREFIX_BYTES: usize = 5;
 /// uncompressed, which gRPC allows for each message.
 const QUICK_GZIP_BYTES: usize = 64 << 10;
 
-/// Limits how many slow decodes run at once: a 2 MB request of empty operations decodes to 150 MB.
-static DECODING_TURNS: LazyLock<Arc<Semaphore>> =
-    LazyLock::new(|| Arc::new(Semaphore::new(max_readers())));
-
 /// Splits a call's request body into messages.
 #[derive(Clone, Copy)]
 pub(super) struct MessageReader {
@@ -39,6 +35,7 @@ pub(super) struct MessageReader {
     /// The size limit of one message (LIM-2).
     pub(super) max_bytes: usize,
     pub(super) is_gzip: bool,
+    pub(super) decoding_turns: &'static Arc<Semaphore>,
 }
 
 impl MessageReader {
@@ -52,12 +49,14 @@ impl MessageReader {
         Poll::Ready(message.ok_or_else(|| self.ended_early("EOF")))
     }
 
-    /// The next message, or `None` after the last one.
+    /// The next message, or `None` after the last one. A message counts as the connection's memory
+    /// until the call asks for another one or responds.
     pub(super) fn next(
         self,
         transport: &mut impl CallIo,
         tally: &mut Tally,
     ) -> Poll<Result<Option<RawMessage>>> {
+        transport.keep(0);
         let (received, is_complete) = (transport.received().len(), transport.is_request_complete());
         let Some(&[flag, ref length @ ..]) = transport.received().first_chunk::<PREFIX_BYTES>()
         else {
@@ -95,6 +94,9 @@ impl MessageReader {
             tally.received(self.method, end);
             let mut bytes = transport.take_received(end);
             bytes.advance(PREFIX_BYTES);
+            if !self.method.waits_for_other_calls {
+                transport.keep(end);
+            }
             Ok(Some(RawMessage {
                 bytes,
                 is_compressed: flag == 1,
@@ -140,7 +142,7 @@ impl RawMessage {
             return self.decode_here();
         }
         // Boxed, to keep the futures of ordinary calls small.
-        Box::pin(in_turn(&DECODING_TURNS, || self.decode_here())).await
+        Box::pin(in_turn(self.reader.decoding_turns, || self.decode_here())).await
     }
 
     pub(in crate::rpc) fn into_plain(mut self) -> Result<Bytes> {

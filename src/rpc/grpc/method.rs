@@ -26,6 +26,8 @@ pub(in crate::rpc) struct Method {
     pub(in crate::rpc) path: &'static str,
     pub(in crate::rpc) cardinality: Cardinality,
     pub(super) service: &'static str,
+    /// Whether the response may depend on a later call, such as an unlock.
+    pub(super) waits_for_other_calls: bool,
     pub(super) started: IntCounter,
     pub(super) handled: [IntCounter; CODES],
     pub(super) received: IntCounter,
@@ -47,6 +49,7 @@ impl Method {
             path,
             cardinality,
             service,
+            waits_for_other_calls: ["Lock", "Campaign"].contains(&name),
             started: metrics::GRPC_SERVER_STARTED_TOTAL.with_label_values(&labels),
             handled: std::array::from_fn(|code| {
                 let code = &status::code_name(Code::from_i32(code as i32));

@@ -50,7 +50,7 @@ struct PipeState {
     missing_bytes: usize,
     /// If set, the call ends with this status as soon as `missing_bytes` is zero.
     failure: Option<Status>,
-    is_transport_writable: bool,
+    is_transport_flushed: bool,
     wants_to_write: bool,
     wants_request: bool,
     request: Option<Result<Option<RawMessage>>>,
@@ -108,7 +108,7 @@ impl Streaming {
         cx: &mut Context<'_>,
     ) -> Poll<Result<()>> {
         for _ in 0..ROUNDS_PER_POLL {
-            self.state.lock().is_transport_writable = transport.is_writable();
+            self.state.lock().is_transport_flushed = transport.is_flushed();
             let polled = self.task.as_mut().poll(cx);
             let state = &mut *self.state.lock();
             state.close_tail();
@@ -119,7 +119,7 @@ impl Streaming {
             if let Some(status) = state.failure.take_if(|_| state.missing_bytes == 0) {
                 return Poll::Ready(Err(status));
             }
-            let mut can_continue = take(&mut state.wants_to_write) && transport.is_writable();
+            let mut can_continue = take(&mut state.wants_to_write) && transport.is_flushed();
             if take(&mut state.wants_request)
                 && let Poll::Ready(request) = reader.next(transport, tally)
             {
@@ -190,11 +190,12 @@ impl Pipe {
         state.chunks.extend((!chunk.is_empty()).then_some(chunk));
     }
 
-    /// Waits until the connection has taken all large writes and has room for more.
+    /// Waits until the connection has taken all large writes. It does not wait for room in the
+    /// client's windows, because the call's status needs none.
     pub(in crate::rpc) fn writable(&self) -> impl Future<Output = ()> {
         poll_fn(|_| {
             let mut state = self.state.lock();
-            if state.is_transport_writable
+            if state.is_transport_flushed
                 && state.chunks.is_empty()
                 && state.tail.len() < GATHER_BYTES
             {
@@ -222,7 +223,7 @@ pub(in crate::rpc) async fn capture(
 ) -> Vec<u8> {
     let state = Arc::default();
     let (pipe, mut sent) = (Pipe { state }, Vec::new());
-    pipe.state.lock().is_transport_writable = is_writable;
+    pipe.state.lock().is_transport_flushed = is_writable;
     let mut task = std::pin::pin!(task(&pipe));
     let running = poll_fn(|cx| {
         let polled = task.as_mut().poll(cx);

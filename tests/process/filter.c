@@ -1,0 +1,33 @@
+// Preloaded into a server, this kills it at any call that systemd's SystemCallFilter=~@resources
+// forbids.
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <stddef.h>
+#include <stdlib.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+
+#define FORBID(name)                                      \
+    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_##name, 0, 1), \
+    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS)
+
+__attribute__((constructor)) static void install(void) {
+    struct sock_filter rules[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        FORBID(ioprio_set),
+        FORBID(mbind),
+        FORBID(migrate_pages),
+        FORBID(move_pages),
+        FORBID(sched_setaffinity),
+        FORBID(sched_setattr),
+        FORBID(sched_setparam),
+        FORBID(sched_setscheduler),
+        FORBID(set_mempolicy),
+        FORBID(setpriority),
+        FORBID(setrlimit),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog filter = {sizeof rules / sizeof *rules, rules};
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &filter))
+        abort();
+}

@@ -1,0 +1,82 @@
+//! Tests the server on hosts that differ from ours, which a preloaded library imitates.
+
+use std::process::Command;
+
+use stele::proto::client::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, RangeRequest, RequestOp, SnapshotRequest,
+};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::support::process::{Program, Server, Settings};
+use crate::support::requests::{get_request, txn_request};
+
+/// Compiles `source`. The library lasts as long as the returned directory.
+fn preloading(source: &str) -> (Settings, TempDir) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let library = format!("{}/preloaded.so", dir.path().display());
+    let compiled = Command::new(std::env::var("CC").unwrap_or("cc".into()))
+        .args(["-shared", "-fPIC", "-o", &library, source])
+        .status();
+    assert!(compiled.expect("a C compiler").success());
+    let settings = Settings::new(Program::Stele).variable("LD_PRELOAD", &library);
+    (settings, dir)
+}
+
+#[tokio::test]
+async fn the_memory_limit_holds_with_many_cores() {
+    const LIMIT_KIB: usize = 512 << 10;
+    let (settings, _dir) = preloading("tests/process/many_cores.c");
+    let limit = format!("--stele-memory-bytes={}", LIMIT_KIB << 10);
+    let server = Server::start(settings.argument(&limit)).await;
+    // Each request decodes to over 100 MB.
+    let request = txn_request(vec![RequestOp::default(); 700_000]);
+    let mut calls = JoinSet::new();
+    for _ in 0..8 {
+        let (mut kv, request) = (server.clients().kv, request.clone());
+        calls.spawn(async move { kv.txn(request).await.unwrap_err() });
+    }
+    for refusal in calls.join_all().await {
+        assert!(
+            refusal.message().contains("too many operations"),
+            "{refusal}"
+        );
+    }
+    let status = format!("/proc/{}/status", server.process_id().unwrap());
+    let status = std::fs::read_to_string(status).unwrap();
+    let peak = status.split_once("VmHWM:").unwrap().1;
+    let peak_kib: usize = peak.split_whitespace().next().unwrap().parse().unwrap();
+    assert!(peak_kib < LIMIT_KIB, "the server has used {peak_kib} KiB");
+}
+
+#[tokio::test]
+async fn a_filter_that_kills_for_changing_priorities_is_never_triggered() {
+    let (settings, _dir) = preloading("tests/process/filter.c");
+    let mut server = Server::start(settings).await;
+    let mut clients = server.clients();
+    let mut revision = 0;
+    for number in 0..8 {
+        revision = clients.put(format!("k{number}"), vec![0; 1 << 20]).await;
+    }
+    let everything = RangeRequest {
+        range_end: "l".into(),
+        ..get_request("k")
+    };
+    let mut kv = clients.kv.clone().max_decoding_message_size(usize::MAX);
+    assert_eq!(kv.range(everything).await.unwrap().into_inner().count, 8);
+    let physical = true;
+    let compaction = CompactionRequest { revision, physical };
+    kv.compact(compaction).await.unwrap();
+    let maintenance = &mut clients.maintenance;
+    maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
+    while snapshot.get_mut().message().await.unwrap().is_some() {}
+    drop((kv, clients, snapshot));
+    server.signal("TERM");
+    let status = server.wait_for_exit().await.expect("the server stops");
+    // SIGSYS is signal 31.
+    assert_ne!(
+        std::os::unix::process::ExitStatusExt::signal(&status),
+        Some(31)
+    );
+}
