@@ -61,7 +61,8 @@ impl Authorities {
             return Ok(Terms::read(end_entity)?.check_use(purpose, now)?);
         }
         if let Some(old) = version1::parse(end_entity) {
-            return version1::verify(&old, &self.certificates, &self.algorithms, purpose, now);
+            let (listed, algorithms) = (&self.certificates, &self.algorithms);
+            return version1::verify(old, intermediates, listed, algorithms, purpose, now);
         }
         // webpki passes on only its own errors, so ours is kept here. After a refusal it tries the
         // next chain, such as one to a renewed authority.

@@ -24,8 +24,10 @@ pub(super) enum Purpose {
 
 impl Purpose {
     /// A certificate without extended key usages allows every purpose.
-    pub(super) fn is_allowed_by(self, usages: &[ObjectIdentifier]) -> bool {
-        usages.is_empty() || usages.iter().any(|usage| self.usages().contains(usage))
+    pub(super) fn is_allowed_by(self, usages: &[impl AsRef<[u8]>]) -> bool {
+        let is_present =
+            |own: &ObjectIdentifier| usages.iter().any(|it| it.as_ref() == own.as_bytes());
+        usages.is_empty() || self.usages().iter().any(is_present)
     }
 
     /// The extended key usage, as openssl names it.

@@ -2,11 +2,11 @@
 //! cannot parse them.
 //!
 //! They have no extensions, and thus no alternative names, key usage or constraints. As in etcd
-//! (Go's crypto/x509), a client may present such a certificate if a configured authority has signed
-//! it directly. An intermediate must be version 3, because it needs CA:TRUE.
+//! (Go's crypto/x509), a client may present such a certificate. An intermediate must be version 3,
+//! because it needs CA:TRUE.
 //!
-//! This file checks the validity period and finds the issuer.
-//! webpki verifies the signature with the authority's raw public key.
+//! This file checks the validity period and builds the chain.
+//! webpki verifies each signature with the issuer's raw public key.
 
 use std::time::Duration;
 
@@ -28,6 +28,9 @@ use super::purpose::Purpose;
 use super::rejection::Rejection;
 use super::terms::Terms;
 
+/// webpki has the same limit. It bounds the signatures that one handshake can make us verify.
+const MAX_INTERMEDIATES: usize = 6;
+
 /// Parses a certificate of version 1 or 2, and returns `None` for others.
 pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
     let certificate = Certificate::from_der(der).ok()?;
@@ -36,35 +39,48 @@ pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
     is_old.then_some(certificate)
 }
 
-/// Verifies that the certificate is valid at `now` and signed by one of `authorities`.
+/// Verifies that the certificate is valid at `now` and has a chain to one of `authorities`. Each
+/// step of the chain takes the first unused intermediate that fits.
 pub(super) fn verify(
-    certificate: &Certificate,
+    mut certificate: Certificate,
+    intermediates: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'_>],
     algorithms: &WebPkiSupportedAlgorithms,
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), Error> {
-    check_validity(certificate, now)?;
+    check_validity(&certificate, now)?;
+    let listed = authorities.iter().map(|der| (der, true));
+    let presented = intermediates.iter().take(MAX_INTERMEDIATES);
+    let candidates = listed.chain(presented.map(|der| (der, false)));
+    let mut candidates = Vec::from_iter(candidates.filter_map(|(der, is_listed)| {
+        let issuer = Certificate::from_der(der).ok()?;
+        let may_issue = is_listed || issuer.tbs_certificate.version == Version::V3;
+        may_issue.then_some((issuer, der, is_listed))
+    }));
     let mut error = CertificateError::UnknownIssuer.into();
-    for der in authorities {
-        let is_issuer =
-            |ca: &Certificate| ca.tbs_certificate.subject == certificate.tbs_certificate.issuer;
-        let Some(authority) = Certificate::from_der(der).ok().filter(is_issuer) else {
-            continue;
-        };
-        let terms = Terms::read(der)?;
-        let rejection = if let Err(rejection) = terms.check_signing(purpose, now, 0) {
-            rejection
-        } else if terms.has_name_constraints {
-            let problem = "has no alternative names, but its authority has name constraints";
-            Rejection::of(certificate, problem)
-        } else if !has_signed(&authority, certificate, algorithms) {
-            let problem = "has a signature that is not its authority's, or of an unknown kind";
-            Rejection::of(certificate, problem)
-        } else {
-            return Ok(());
-        };
-        error = rejection.into();
+    'chain: for below in 0..=MAX_INTERMEDIATES {
+        for (position, (issuer, der, is_listed)) in candidates.iter().enumerate() {
+            if issuer.tbs_certificate.subject != certificate.tbs_certificate.issuer {
+                continue;
+            }
+            let terms = Terms::read(der)?;
+            let rejection = if let Err(rejection) = terms.check_signing(purpose, now, below) {
+                rejection
+            } else if terms.has_name_constraints {
+                terms.rejection("has name constraints, so it may not sign for X.509 version 1")
+            } else if !has_signed(issuer, &certificate, algorithms) {
+                let problem = "has a signature that is not its authority's, or of an unknown kind";
+                Rejection::of(&certificate, problem)
+            } else if *is_listed {
+                return Ok(());
+            } else {
+                (certificate, _, _) = candidates.remove(position);
+                continue 'chain;
+            };
+            error = rejection.into();
+        }
+        break;
     }
     Err(error)
 }

@@ -1,8 +1,10 @@
 //! Which certificates may sign others. Each case runs for a client and for a dialed server.
 
-use rcgen::ExtendedKeyUsagePurpose::{Any, CodeSigning};
+use rcgen::ExtendedKeyUsagePurpose::{Any, CodeSigning, Other};
 use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
-use rcgen::{CustomExtension, date_time_ymd};
+use rcgen::{CustomExtension, SigningKey as _, date_time_ymd};
+use x509_cert::der::asn1::BitString;
+use x509_cert::der::{Decode as _, Encode as _};
 
 use super::*;
 
@@ -88,7 +90,17 @@ async fn a_listed_certificate_signs_only_if_it_is_a_valid_authority() {
 
 #[tokio::test]
 async fn unusual_authorities_that_go_accepts_may_sign() {
-    let cases: [Change; 6] = [
+    let cases: [Change; 8] = [
+        |ca| {
+            let ids: [&[u64]; 2] = [&[1, 2, 3], &[1, 3, 6, 1, 4, 1, 2_000_000_123]];
+            let extension = |id| CustomExtension::from_oid_content(id, vec![5, 0]);
+            ca.custom_extensions = ids.map(extension).to_vec();
+        },
+        |ca| {
+            // Active Directory generates long identifiers below this prefix.
+            let id = [&[1, 3, 6, 1, 4, 1, 311, 21, 8][..], &[16_245_382; 8]].concat();
+            ca.extended_key_usages = vec![Other(id), Any];
+        },
         |ca| ca.key_usages = vec![KeyCertSign],
         |ca| ca.extended_key_usages = vec![CodeSigning, Any],
         |ca| ca.not_before = date_time_ymd(1, 1, 1),
@@ -153,4 +165,59 @@ async fn a_listed_leaf_matches_only_itself_and_only_while_it_is_valid() {
 
     let expired = below(&unlisted, changed(params("leaf", &["localhost"]), expire));
     assert_verdict(&expired.pem(), &[&expired], Some("expired at")).await;
+}
+
+/// The certificate of `owner` as version 1, signed again by `issuer`.
+fn version_1(owner: &Issuer, issuer: &Issuer) -> CertificateDer<'static> {
+    let mut certificate = Certificate::from_der(owner.der()).unwrap();
+    let signed = &mut certificate.tbs_certificate;
+    (signed.version, signed.extensions) = (x509_cert::Version::V1, None);
+    let signature = issuer.key().sign(&signed.to_der().unwrap()).unwrap();
+    certificate.signature = BitString::from_bytes(&signature).unwrap();
+    certificate.to_der().unwrap().into()
+}
+
+#[tokio::test]
+async fn a_client_of_version_1_may_present_intermediates() {
+    let trusted = root(|ca| ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(2)));
+    let upper = below(&trusted, ca_params("upper"));
+    let middle = below(&upper, ca_params("middle"));
+    let lower = below(&middle, ca_params("lower"));
+    let expired = below(&trusted, changed(ca_params("expired"), expire));
+    let (client, impostor) = (leaf(&trusted), root(|_| {}));
+    let forged = below(&impostor, ca_params("upper"));
+    let host = Authority::new();
+    host.write("trusted.pem", trusted.pem());
+    let port = host.settings_with(|auth| auth.ca_file = host.file("trusted.pem"));
+    let admit = async |issuer: &Issuer, intermediates: &[&CertificateDer<'static>]| {
+        let leaf = leaf(issuer);
+        let mut chain = vec![version_1(&leaf, issuer)];
+        chain.extend(intermediates.iter().copied().cloned());
+        host.admit(&port, &own(chain, leaf.key())).await
+    };
+    admit(&upper, &[upper.der()]).await.unwrap();
+    admit(&middle, &[trusted.der(), upper.der(), middle.der()])
+        .await
+        .unwrap();
+    let old_upper = version_1(&upper, &trusted);
+    let cases: [(_, &[_], _); 7] = [
+        (&middle, &[middle.der()], "UnknownIssuer"),
+        (&upper, &[&old_upper], "UnknownIssuer"),
+        (&client, &[client.der()], "(CA:TRUE)"),
+        (&expired, &[expired.der()], "expired at"),
+        (
+            &lower,
+            &[lower.der(), middle.der(), upper.der()],
+            "allows 2",
+        ),
+        (&forged, &[upper.der()], "not its authority's"),
+        (
+            &forged,
+            &[forged.der(), impostor.der()],
+            "not its authority's",
+        ),
+    ];
+    for (issuer, intermediates, problem) in cases {
+        assert_fails(admit(issuer, intermediates).await, problem);
+    }
 }
