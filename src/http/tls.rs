@@ -44,7 +44,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, SignatureScheme};
 use thiserror::Error;
@@ -118,6 +118,9 @@ pub enum TlsError {
         cert_file: PathBuf,
         key_file: PathBuf,
     },
+    /// Never returned. It remains for code that names it.
+    #[error("cannot check certificates: {0}")]
+    Verifier(#[from] VerifierBuilderError),
     #[error("none of the cipher suites of --cipher-suites can be offered")]
     NoCipherSuite,
     #[error(transparent)]

@@ -56,8 +56,11 @@ pub trait PeerCalls: Send + Sync + 'static {
 
     async fn member_promote(&self, id: u64) -> Result<Vec<Member>, Status>;
 
-    /// While auth is on, fails unless `token` belongs to a user with the root role.
-    async fn require_root(&self, token: Option<&[u8]>) -> Result<(), Status>;
+    /// While auth is on, fails unless `token` belongs to a user with the root role. The default is
+    /// for an implementation that has no auth.
+    async fn require_root(&self, _token: Option<&[u8]>) -> Result<(), Status> {
+        Ok(())
+    }
 
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status>;
 

@@ -67,10 +67,6 @@ impl PeerCalls for Calls {
         Ok(vec![member_of(id)])
     }
 
-    async fn require_root(&self, _token: Option<&[u8]>) -> Result<(), Status> {
-        Ok(())
-    }
-
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Status> {
         Ok(HashKvResponse {
             hash: self.member_id as u32,
