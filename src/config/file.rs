@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::flags::{self, FLAGS, Flag, Group};
+use super::flags::{self, FLAGS, Flag, Group, Support};
 use super::value::{FlagKind, FlagValue};
 use super::yaml::{YamlDocument, YamlNode};
 
@@ -26,6 +26,11 @@ pub(super) fn read(
     if document.has_more {
         let warning = "everything after the first YAML document (---) is ignored";
         found.warnings.push(warning.to_owned());
+    }
+    if let Some(name) = document.repeated_anchor {
+        found.warnings.push(format!(
+            "anchor {name:?} is defined twice, so its aliases may get a wrong value; rename one"
+        ));
     }
     notices.extend(found.warnings.into_iter().map(in_file));
     Ok(found.values)
@@ -125,8 +130,11 @@ fn in_files() -> impl Iterator<Item = &'static Flag> {
 
 /// What to write instead of an unknown key.
 fn advice(key: &str) -> String {
-    if flags::find(key).is_some_and(|flag| flag.file_key.is_empty()) {
-        return format!("--{key} cannot be set in a file");
+    if let Some(flag) = flags::find(key).filter(|flag| flag.file_key.is_empty()) {
+        return match flag.support {
+            Support::Dropped => "it is obsolete in etcd".to_owned(),
+            _ => format!("--{key} cannot be set in a file"),
+        };
     }
     // Each option is compared by its key and by its flag's name, because a flag such as
     // --peer-cert-file has another name in a file. A section is compared by its key.
@@ -136,7 +144,12 @@ fn advice(key: &str) -> String {
         let sections = sections.map(|section| (section, section));
         sections.chain([(*file_key, *file_key), (*name, *file_key)])
     });
-    let nearest = spellings.min_by_key(|(spelling, _)| strsim::osa_distance(key, spelling));
+    // A longer form of the name comes first: ca-file means trusted-ca-file, and not cert-file.
+    let (section, name) = key.rsplit_once('/').unwrap_or(("", key));
+    let nearest = spellings.min_by_key(|(spelling, _)| {
+        let is_longer_form = spelling.starts_with(section) && spelling.ends_with(name);
+        (!is_longer_form, strsim::osa_distance(key, spelling))
+    });
     let (_, nearest) = nearest.expect("there are options");
     match nearest.rsplit_once('/') {
         Some((section, name)) => format!("the nearest known key is {name}, below {section}"),

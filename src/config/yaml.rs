@@ -5,6 +5,7 @@
 //! a word is converted only when a boolean or a number is asked for, so `stele-console: off` is
 //! text. Tags are ignored.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use indexmap::IndexMap;
@@ -40,6 +41,9 @@ pub(super) struct YamlDocument {
     pub(super) root: YamlNode,
     /// Whether a later document has content.
     pub(super) has_more: bool,
+    /// An anchor that seems to be defined twice. serde_norway gives the second definition the same
+    /// number as the next anchor, so an alias can get the value of that other anchor.
+    pub(super) repeated_anchor: Option<String>,
 }
 
 impl YamlDocument {
@@ -53,8 +57,20 @@ impl YamlDocument {
         Ok(YamlDocument {
             root: root.map_err(|error| error.to_string())?,
             has_more: roots.any(|root| !matches!(root, Ok(YamlNode::Null))),
+            repeated_anchor: repeated_anchor(text).map(str::to_owned),
         })
     }
+}
+
+/// serde does not report anchors, so this searches the text. It may find a word within quotes.
+fn repeated_anchor(text: &str) -> Option<&str> {
+    let words = text.lines().flat_map(|line| {
+        let words = line.split([' ', '\t', '[', '{', ',']);
+        words.take_while(|word| !word.starts_with('#'))
+    });
+    let mut seen = HashSet::new();
+    let mut names = words.filter_map(|word| word.strip_prefix('&'));
+    names.find(|name| !name.is_empty() && !seen.insert(*name) && text.contains(&format!("*{name}")))
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {

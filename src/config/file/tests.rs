@@ -27,6 +27,7 @@ fn merge_keys_work_at_any_level() {
          client-transport-security:\n  <<: *tls\n  cert-file: b\n",
         "cert-file=b client-cert-auth=true peer-cert-file=a peer-client-cert-auth=true",
     );
+    assert_read("# name: &a b\nname: &a c\nlogger: *a", "logger=c name=c");
     assert_read("<<: {<<: {name: a}, max-wals: 1}", "max-wals=1 name=a");
     assert_read("<<: [{name: a}, {name: b, logger: c}]", "logger=c name=a");
     assert_eq!(options("name: a\n<<: {name: b}").unwrap().0, "name=b");
@@ -137,6 +138,15 @@ fn every_unused_key_causes_a_warning() {
             "--peer-crl-file cannot be set in a file",
         ),
         ("\"\\e[2J\": a", r#"key "\u{1b}[2J" is ignored"#),
+        ("snapshot: true", "is ignored; it is obsolete in etcd"),
+        (
+            "peer-transport-security: {ca-file: a}",
+            "is trusted-ca-file, below peer-transport-security",
+        ),
+        (
+            "{name: &a b, logger: &a c, metrics: *a}",
+            r#"anchor "a" is defined twice"#,
+        ),
         ("Name: a\nname: b", r#""Name" is ignored, since "name""#),
         ("name: a\nname: b", r#""name" is set again"#),
         ("name: a\n<<: {name: b}", r#""name" is set again"#),
