@@ -135,10 +135,8 @@ impl Condition {
             }
             Condition::FullDisk => {
                 disks.small.as_ref().expect("it was prepared").make_room();
-                if !cluster.server(FULL_MEMBER).is_running() {
-                    println!("  member {FULL_MEMBER} has exited");
-                    cluster.restart(FULL_MEMBER, None).await;
-                }
+                // The member may have exited, or may be about to.
+                cluster.restart(FULL_MEMBER, None).await;
             }
             Condition::SlowApply | Condition::ManyCores | Condition::SlowLink => {}
         }
