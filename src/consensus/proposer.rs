@@ -316,6 +316,12 @@ impl Consensus {
         shared.lease_entries.wait(id, committed_index).await;
     }
 
+    /// The last grant or revocation of the lease that is committed but not applied here.
+    pub fn unapplied_lease_entry(&self, id: i64) -> Option<entries::LeaseEntry> {
+        let shared = &self.inner.shared;
+        shared.lease_entries.last(id, shared.raft.committed_index())
+    }
+
     /// The leases that unapplied entries try to grant or revoke.
     pub fn changing_leases(&self) -> BTreeSet<i64> {
         self.inner.shared.lease_entries.leases()

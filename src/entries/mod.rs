@@ -25,7 +25,7 @@ mod decode;
 mod encode;
 mod error;
 mod fields;
-mod lease_id;
+mod leases;
 mod messages;
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ pub use beside_etcd::check_beside_etcd;
 pub use decode::{EntryDecoder, is_about_members, proposal_id};
 pub use encode::{adding_founder, encode, in_first_format};
 pub use error::EntryError;
-pub use lease_id::lease_id;
+pub use leases::{LeaseEntry, lease_entry};
 
 use crate::machine::command::Body;
 

@@ -118,9 +118,11 @@ struct LeaseTimer {
     remaining_seconds: i64,
     /// Sequence number of a checkpoint that was proposed but is not applied yet, or 0.
     proposed: u64,
-    /// The term of the lease's grant or of its last renewal here. 0 if the lease was loaded from
-    /// storage.
+    /// Term of the entry that granted the lease. 0 if the lease was loaded from storage, or if a
+    /// new leader has renewed it before restarting the countdowns.
     term: u64,
+    /// The term in which this member has committed a command that clears the last checkpoint, or 0.
+    cleared_term: u64,
 }
 
 impl LeaseTimer {
@@ -133,17 +135,22 @@ impl LeaseTimer {
             remaining_seconds,
             proposed: 0,
             term: 0,
+            cleared_term: 0,
         };
-        lease.start(lease.start_seconds(), now);
+        lease.start(lease.start_seconds(0), now);
         lease
     }
 
-    /// The seconds that the lease has left when a new leader restarts its countdown.
-    fn start_seconds(&self) -> i64 {
-        match self.remaining_seconds {
-            0 => self.ttl_seconds,
-            remaining => remaining,
+    /// The seconds that the lease has left when the leader of `term` restarts its countdown.
+    fn start_seconds(&self, term: u64) -> i64 {
+        match self.remaining_seconds == 0 || self.is_cleared_in(term) {
+            true => self.ttl_seconds,
+            false => self.remaining_seconds,
         }
+    }
+
+    fn is_cleared_in(&self, term: u64) -> bool {
+        term != 0 && term == self.cleared_term
     }
 
     fn start(&mut self, seconds: i64, now: Instant) {
@@ -267,6 +274,22 @@ impl Lessor {
         (term >= state.term).then(|| ids.iter().map(|&id| state.renew(id, term, now)).collect())
     }
 
+    /// Records that the clearing of these leases' checkpoints was committed in `term`. The leases
+    /// are renewed again, because [`Lessor::lead`] may have restarted them from a checkpoint.
+    pub fn cleared(&self, term: u64, ids: impl IntoIterator<Item = i64>, now: Instant) {
+        let mut state = self.state.lock();
+        for id in ids {
+            if let Some(mut lease) = state.leases.get(&id).copied()
+                && state.term <= term
+                && !state.has_expired(&lease, term, now)
+            {
+                lease.cleared_term = term;
+                lease.start(lease.ttl_seconds, now);
+                state.set(id, lease);
+            }
+        }
+    }
+
     /// Returns the next sequence number. A checkpoint with it supersedes all earlier checkpoints.
     pub fn next_sequence(&self) -> u64 {
         self.state.lock().next_sequence()
@@ -286,7 +309,7 @@ impl Lessor {
             let seconds = lease.end.saturating_duration_since(now).as_secs() + 1;
             let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
             due.remaining.push((id, seconds));
-            lease.proposed = due.sequence;
+            (lease.proposed, lease.cleared_term) = (due.sequence, 0);
             lease.plan_checkpoint(now);
             state.set(id, lease);
         }
@@ -326,7 +349,7 @@ impl Lessor {
         }
         if state.term < term && lease.term < term {
             // The countdown is about to restart.
-            remaining.ttl_seconds = lease.start_seconds();
+            remaining.ttl_seconds = lease.start_seconds(term);
         }
         remaining.ttl_seconds = remaining.ttl_seconds.max(0);
         Some(Standing::Live(remaining))
@@ -359,8 +382,8 @@ impl Lessor {
     /// leader must have applied all entries of earlier terms, because they may change checkpoints.
     ///
     /// The previous leader's renewals are unknown. So each lease restarts with its full TTL or its
-    /// checkpointed time, plus one election timeout (LEA-30). Leases that were granted or renewed
-    /// in this term are not restarted, because no other leader can have renewed them since.
+    /// checkpointed time, plus one election timeout (LEA-30). Leases granted in this term are not
+    /// restarted, because no other leader can have renewed them.
     pub fn lead(&self, term: u64, now: Instant) {
         let mut state = self.state.lock();
         if term <= state.term {
@@ -371,7 +394,7 @@ impl Lessor {
         for lease in state.leases.values_mut() {
             lease.proposed = 0;
             if lease.term != term {
-                lease.start(lease.start_seconds(), start);
+                lease.start(lease.start_seconds(term), start);
             }
         }
         state.waiting.clear();
@@ -399,7 +422,9 @@ impl Deadlines {
             self.waiting.entry(id).or_default();
             return Renewal::Expired;
         }
-        lease.term = lease.term.max(term);
+        if self.term < term {
+            lease.term = 0;
+        }
         let end = now + duration(lease.ttl_seconds);
         if lease.may_stay(end) {
             self.leases.insert(id, LeaseTimer { end, ..lease });
@@ -410,9 +435,10 @@ impl Deadlines {
         metrics::DEBUGGING_LEASE_RENEWED_TOTAL.inc();
         // Before the countdowns restart, the log may have a checkpoint that is not applied yet.
         let may_get_one = self.term < term && duration(lease.ttl_seconds) > CHECKPOINT_INTERVAL;
+        let has_checkpoint = lease.remaining_seconds != 0 || lease.proposed != 0 || may_get_one;
         Renewal::Renewed {
             ttl_seconds: lease.ttl_seconds,
-            has_checkpoint: lease.remaining_seconds != 0 || lease.proposed != 0 || may_get_one,
+            has_checkpoint: has_checkpoint && !lease.is_cleared_in(term),
         }
     }
 

@@ -15,8 +15,8 @@ use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 const IDS_PER_BATCH: usize = 128;
 
 /// Limit on a stream's batches that are running or wait for an earlier one. At the limit, further
-/// requests stay unread. It allows 131,072 leases in about 4 MB.
-pub(super) const MAX_BATCHES: usize = 1024;
+/// requests stay unread, and then form full batches. These take under a megabyte.
+pub(super) const MAX_BATCHES: usize = 256;
 
 /// Calls `renew` for each batch of lease ids as soon as it has arrived, and returns the results in
 /// the order of the batches. An error in `ids` comes after the results of the ids before it.

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use futures_util::future::try_join;
+use futures_util::future::{join_all, try_join};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Result, Status};
@@ -31,6 +32,9 @@ use crate::proto::etcdserverpb::{
 use crate::space::StoreLimit;
 use crate::storage::Engine;
 
+/// A response to a keep-alive is this old only behind one that has waited for a revocation.
+const MAX_RESPONSE_AGE: Duration = Duration::from_secs(1);
+
 pub(super) struct LeaseService {
     pub(super) consensus: Consensus,
     pub(super) engine: Arc<Engine>,
@@ -46,6 +50,7 @@ pub(super) struct LeaseService {
 
 /// The outcome of a batch of keep-alives.
 struct Renewed {
+    began: Instant,
     header: Option<ResponseHeader>,
     ids: Vec<i64>,
     ttls: Vec<i64>,
@@ -107,8 +112,12 @@ impl LeaseService {
             Ok(())
         };
         let responding = async {
-            while let Some(batch) = unsent.recv().await {
-                batch?.respond(pipe).await?;
+            let mut due = Vec::new();
+            while unsent.recv_many(&mut due, MAX_BATCHES).await > 0 {
+                let refreshing = due.drain(..).map(|batch| self.refresh(batch));
+                for batch in join_all(refreshing).await {
+                    batch?.respond(pipe).await?;
+                }
             }
             Ok(())
         };
@@ -118,7 +127,7 @@ impl LeaseService {
     /// Renews the leases up to the first one that the caller may not renew.
     async fn renew(&self, caller: &Caller, mut ids: Vec<i64>) -> Result<Box<Renewed>> {
         // The header shows the revision before the renewal (LEA-20).
-        let header = self.header.current();
+        let (began, header) = (Instant::now(), self.header.current());
         let mut refused = self.first_refusal(caller, &ids).await?;
         if refused.is_some() && Box::pin(self.authorizer.catch_up()).await {
             refused = self.first_refusal(caller, &ids).await?;
@@ -132,11 +141,21 @@ impl LeaseService {
             false => self.times.renew(&ids).await?,
         };
         Ok(Box::new(Renewed {
+            began,
             header,
             ids,
             ttls,
             refusal,
         }))
+    }
+
+    /// Renews a batch again if it has waited long. Clients count the TTL from the response.
+    async fn refresh(&self, batch: Result<Box<Renewed>>) -> Result<Box<Renewed>> {
+        let mut batch = batch?;
+        if batch.began.elapsed() > MAX_RESPONSE_AGE && !batch.ids.is_empty() {
+            batch.ttls = Box::pin(self.times.renew(&batch.ids)).await?;
+        }
+        Ok(batch)
     }
 
     /// The position of the first lease that the caller may not renew, and the reason. As in etcd,

@@ -20,6 +20,10 @@ use crate::storage::Engine;
 
 const RETRY: Duration = Duration::from_millis(50);
 
+/// How long a renewal waits for a grant or revocation of its lease to be applied. A client that
+/// renews a lease of the shortest default TTL after a third of that time still gets its response.
+pub(super) const APPLY_PATIENCE: Duration = Duration::from_millis(500);
+
 pub(super) struct LeaseTimes {
     pub(super) consensus: Consensus,
     pub(super) lessor: Arc<Lessor>,
@@ -106,7 +110,8 @@ impl LeaseTimes {
     /// is the leader for the whole call.
     pub(super) async fn renew_as_leader(&self, ids: &[i64]) -> Result<Vec<i64>> {
         let now = std::time::Instant::now;
-        let renewing = renew_as_leader(&self.consensus, &self.lessor, now, ids);
+        let patience = || tokio::time::sleep(APPLY_PATIENCE);
+        let renewing = renew_as_leader(&self.consensus, &self.lessor, now, patience, ids);
         renewing.await.map_err(not_leader)
     }
 

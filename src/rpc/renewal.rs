@@ -1,6 +1,6 @@
 //! The leader's steps for keep-alives: renew, have the leadership confirmed, respond.
 //!
-//! A lease is renewed as soon as its keep-alive arrives, so no later wait can make it expire.
+//! A lease is renewed as soon as its keep-alive arrives, before any wait.
 //!
 //! A partitioned leader may not know that it has been replaced and that the new leader has revoked
 //! the lease. So the response waits until a majority has confirmed that this member still leads in
@@ -9,12 +9,17 @@
 //! round of messages, and a single voter needs no messages. etcd instead trusts its clock, unless
 //! it has sent no recent heartbeats (`ensureLeadership`).
 //!
-//! The confirmation does not wait for the apply thread. A response waits for that thread only if
-//! its own lease is being granted or revoked, because the client may already know the outcome.
+//! The confirmation does not wait for the apply thread. If a committed entry grants or revokes the
+//! lease, the client may already know the outcome, so the response waits for that entry. It waits
+//! only briefly, because it holds back the later responses of its stream. After that, a pending
+//! grant counts as done. A pending revocation counts as not done yet, as it always does in etcd.
 //!
 //! The Lease service and the simulator both call [`renew_as_leader`].
 
+use std::pin::pin;
 use std::time::Instant;
+
+use futures_util::future::select;
 
 use crate::consensus::{Consensus, ProposeError};
 use crate::lease::Lessor;
@@ -22,43 +27,57 @@ use crate::lease::lessor::{Renewal, Standing};
 use crate::machine::command::{LeaseCheckpoint, LeaseCheckpoints};
 
 /// Renews leases, and returns the TTL of each, or 0 if it does not exist (LEA-18). `now` reads the
-/// clock. The caller must set a timeout.
+/// clock, and `patience` returns the timer for the brief wait. The caller must set a timeout.
 ///
 /// # Errors
 /// Fails unless this member is the leader for the whole call.
-pub async fn renew_as_leader(
+pub async fn renew_as_leader<Timer: Future<Output = ()>>(
     consensus: &Consensus,
     lessor: &Lessor,
     now: impl Fn() -> Instant,
+    patience: impl Fn() -> Timer,
     ids: &[i64],
 ) -> Result<Vec<i64>, ProposeError> {
     let term = leading_term(consensus)?;
     loop {
         let renewals = lessor.renew_all(term, ids, now());
         let renewals = renewals.ok_or(ProposeError::NotLeader)?;
-        let checkpoints = clearing_checkpoints(ids, &renewals);
-        if checkpoints.is_empty() {
+        let checkpointed = checkpointed(ids, &renewals);
+        if checkpointed.is_empty() {
             consensus.confirm_leader().await?;
         } else {
             // A commit in this term confirms the leadership too. Every later leader applies the
             // command before it restarts the countdowns.
+            let full_ttl = |&id| LeaseCheckpoint {
+                id,
+                remaining_seconds: 0,
+            };
             let clearing = LeaseCheckpoints {
-                checkpoints,
+                checkpoints: checkpointed.iter().map(full_ttl).collect(),
                 term,
                 sequence: lessor.next_sequence(),
             };
             consensus.commit_first(clearing).await?;
+            lessor.cleared(term, checkpointed, now());
         }
         confirm_term(consensus, term)?;
+        let applied = async {
+            for &id in ids {
+                consensus.lease_entries_applied(id).await;
+            }
+        };
+        select(pin!(applied), pin!(async { patience().await })).await;
         let mut ttls = Vec::with_capacity(ids.len());
         for (&id, renewal) in ids.iter().zip(renewals) {
-            consensus.lease_entries_applied(id).await;
             if renewal == Renewal::Expired {
                 // An expired lease cannot be renewed, but exists until it is revoked (LEA-19).
                 lessor.revocation(id).await;
             }
+            // Look at the log first. An entry leaves it only after it has reached the lessor.
+            let entry = consensus.unapplied_lease_entry(id);
+            let granted_ttl = entry.and_then(|entry| entry.ttl_seconds);
             match (renewal, lessor.standing(term, id, now())) {
-                (_, None) => ttls.push(0),
+                (_, None) => ttls.push(granted_ttl.map_or(0, |ttl| ttl.max(1))),
                 (Renewal::Renewed { .. }, Some(Standing::Live(lease))) => {
                     ttls.push(lease.granted_ttl_seconds);
                 }
@@ -86,17 +105,14 @@ pub(super) fn confirm_term(consensus: &Consensus, term: u64) -> Result<(), Propo
     still_leads.then_some(()).ok_or(ProposeError::NotLeader)
 }
 
-/// The checkpoints that restore the full TTL of those renewed leases that need it.
-fn clearing_checkpoints(ids: &[i64], renewals: &[Renewal]) -> Vec<LeaseCheckpoint> {
-    let clearing = |(&id, renewal): (&i64, &Renewal)| match renewal {
-        Renewal::Renewed {
-            has_checkpoint: true,
-            ..
-        } => Some(LeaseCheckpoint {
-            id,
-            remaining_seconds: 0,
-        }),
-        _ => None,
+/// The renewed leases whose checkpoint must be cleared.
+fn checkpointed(ids: &[i64], renewals: &[Renewal]) -> Vec<i64> {
+    let if_checkpointed = |(&id, renewal): (&i64, &Renewal)| match *renewal {
+        Renewal::Renewed { has_checkpoint, .. } => has_checkpoint.then_some(id),
+        Renewal::NotFound | Renewal::Expired => None,
     };
-    ids.iter().zip(renewals).filter_map(clearing).collect()
+    ids.iter()
+        .zip(renewals)
+        .filter_map(if_checkpointed)
+        .collect()
 }

@@ -233,7 +233,9 @@ pub async fn renew(
     {
         return Ok(vec![ttl_seconds]);
     }
-    let ttls = renew_as_leader(consensus, lessor, || clock.instant(), ids).await?;
+    // With endless patience, no renewal may succeed after the lease's revocation.
+    let (now, patience) = (|| clock.instant(), std::future::pending);
+    let ttls = renew_as_leader(consensus, lessor, now, patience, ids).await?;
     if fault == Some(Fault::RenewAfterApply) {
         consensus.read_barrier().await?;
     }

@@ -1,14 +1,15 @@
 //! Leases on members that are behind with applying, played step by step.
 
 use std::cell::Cell;
+use std::future::{pending, ready};
 use std::rc::Rc;
 
 use stele::machine::command::{LeaseCheckpoint, LeaseCheckpoints, Request};
 use stele::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use stele::rpc::renew_as_leader;
 
 use super::cases::{Call, PATIENCE, SEEDS, led, life};
 use super::clock::SECOND;
-use super::edge::renew;
 use super::idle_runtime;
 use super::world::World;
 
@@ -65,6 +66,24 @@ fn a_lease_does_not_expire_while_the_log_is_replayed() {
 }
 
 #[test]
+fn a_restarted_leader_renews_before_it_has_applied_its_log() {
+    const UNAPPLIED: i64 = 8;
+    on_each_seed(3, |world, old| {
+        grant(world, old, LEASE, 3);
+        let new = (old + 1) % 3;
+        life(world, new).engine.flush().unwrap();
+        world.hosts[new].applies_from = u64::MAX;
+        grant(world, old, UNAPPLIED, 60);
+        world.crash_host(new);
+        world.start_host(new);
+        hand_over(world, old, new);
+        assert_eq!(Renewing::begin(world, new, LEASE).wait(world), Some(3));
+        let mut impatient = Renewing::with(world, new, UNAPPLIED, || ready(()));
+        assert_eq!(impatient.wait(world), Some(60));
+    });
+}
+
+#[test]
 fn renewals_are_answered_through_an_election_while_nothing_is_applied() {
     on_each_seed(3, |world, old| {
         grant(world, old, LEASE, 2);
@@ -101,6 +120,11 @@ fn a_renewal_waits_only_for_the_entries_of_its_own_lease() {
         assert_eq!(Renewing::begin(world, leader, OTHER).wait(world), Some(60));
         assert_eq!(Renewing::begin(world, leader, 404).wait(world), Some(0));
         assert_eq!((revoked.call.poll(), granted.call.poll()), (None, None));
+        // Without patience, the revocation is not done yet, and the grant is.
+        for (id, ttl) in [(LEASE, 60), (NEW, 30)] {
+            let mut impatient = Renewing::with(world, leader, id, || ready(()));
+            assert_eq!(impatient.wait(world), Some(ttl));
+        }
         world.hosts[leader].applies_from = 0;
         assert_eq!(revoked.wait(world), Some(0));
         assert_eq!(granted.wait(world), Some(30));
@@ -163,13 +187,23 @@ struct Renewing {
 
 impl Renewing {
     fn begin(world: &mut World, at: usize, id: i64) -> Renewing {
+        Renewing::with(world, at, id, pending)
+    }
+
+    fn with<Timer: Future<Output = ()> + 'static>(
+        world: &mut World,
+        at: usize,
+        id: i64,
+        patience: fn() -> Timer,
+    ) -> Renewing {
         let clock = world.around.clock.clone();
         let life = life(world, at);
         let (consensus, lessor) = (life.consensus.clone(), life.lessor.clone());
         let ttl = Rc::new(Cell::new(None));
         let answer = ttl.clone();
         let call = Call::begin(world, at, async move {
-            let ttls = renew(&consensus, &lessor, &clock, None, &[id]).await?;
+            let ttls =
+                renew_as_leader(&consensus, &lessor, || clock.instant(), patience, &[id]).await?;
             answer.set(Some(ttls[0]));
             Ok(())
         });

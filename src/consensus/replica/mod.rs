@@ -148,6 +148,8 @@ pub struct Replica<L: StoredLog, W, R> {
     last_sent_to_apply: u64,
     /// See [`Replica::hold_committed`].
     holds_committed: bool,
+    /// No later entry of the log is a membership change.
+    last_conf_index: u64,
     forwarded_reads: ForwardedReads,
     /// Messages to send now, even if this member is no longer the leader.
     urgent: Vec<Message>,
@@ -176,6 +178,8 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let applied = (config.applied, conf_state(&conf));
         let hard_state = &start.recovered.hard_state;
         let vote = (hard_state.term, hard_state.vote);
+        // The entries from before the start are unknown.
+        let last_conf_index = start.recovered.last_index;
         let view = LogView::new(start.log, start.recovered, applied, start.source);
         let mut node = RawNode::new(&config, view, &start.logger)?;
         if start.advance_election && config.pre_vote {
@@ -208,6 +212,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             farewell: None,
             last_sent_to_apply: config.applied,
             holds_committed: false,
+            last_conf_index,
             forwarded_reads: ForwardedReads::default(),
             urgent: Vec::new(),
             unwritten_hard_state: None,
@@ -256,8 +261,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         let index = index.min(limit);
         // Raft uses its own applied index only to find membership changes that are not in effect
         // yet. Before each election it reads all later entries at once (raft-rs #530). So it may
-        // skip the queued entries that are known to be no such changes.
-        let checked = index.max(self.last_sent_to_apply.min(limit));
+        // skip the waiting entries that are known to be no such changes.
+        let checked = match self.may_hold_conf_change() {
+            true => index.max(self.last_sent_to_apply.min(limit)),
+            false => limit,
+        };
         if checked > log.applied {
             self.node.advance_apply_to(checked);
         }
@@ -291,7 +299,7 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
         }
         // Skip raft's tick if an election would be unsafe. Raft must not read the log during a
         // snapshot install, and a sole voter must not win before its log is durable.
-        if self.holds_committed && !self.is_leader() {
+        if self.holds_committed && self.may_hold_conf_change() && !self.is_leader() {
             // An election would read all held entries into memory. Count the tick all the same, so
             // that this member votes for another one when the leader falls silent.
             let raft = &mut self.node.raft;
@@ -356,6 +364,11 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
     /// Whether all writes are durable.
     pub fn is_persisted(&self) -> bool {
         self.writes.are_all_persisted()
+    }
+
+    /// Whether a membership change may be among the entries that were not passed on yet.
+    fn may_hold_conf_change(&self) -> bool {
+        self.last_conf_index > self.last_sent_to_apply
     }
 
     fn is_installing(&self) -> bool {

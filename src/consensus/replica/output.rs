@@ -71,8 +71,8 @@ pub struct Role {
 }
 
 impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
-    /// While `is_held` is true, the output contains no committed entries. They stay in the log, and
-    /// this member starts no election.
+    /// While `is_held` is true, the output contains no committed entries. They stay in the log. If
+    /// one of them may be a membership change, this member starts no election.
     pub fn hold_committed(&mut self, is_held: bool) {
         self.holds_committed = is_held;
     }
@@ -174,6 +174,9 @@ impl<L: StoredLog, W: Cancellable, R: Cancellable> Replica<L, W, R> {
             output.apply.snapshot = Some(ready.snapshot().clone());
         }
         self.node.mut_store().append(&write.entries);
+        if let Some(change) = write.entries.iter().rfind(|entry| is_conf_change(entry)) {
+            self.last_conf_index = self.last_conf_index.max(change.index);
+        }
 
         // A new commit index needs a write of its own only if it covers a membership change.
         let must_sync = ready.must_sync()

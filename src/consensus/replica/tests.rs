@@ -992,13 +992,23 @@ fn members_that_hold_committed_entries_still_commit_confirm_and_vote() {
     assert!(group.at(1).texts().is_empty() && group.at(2).texts().is_empty());
 
     group.cut = vec![1];
+    group.elect(2);
+    group.at(2).replica.hold_committed(false);
+    group.settle();
+    assert_eq!(group.at(2).texts(), ["held"]);
+}
+
+#[test]
+fn a_member_that_holds_a_membership_change_votes_but_does_not_campaign() {
+    let mut group = Group::led(3);
+    group.at(2).replica.hold_committed(true);
+    group.at(1).propose_conf(7, AddLearnerNode, 4);
+    group.settle();
+    group.cut = vec![1];
     group.ticks(2, 3 * ELECTION_TICKS);
     assert_eq!(group.at(2).replica.role().role, StateRole::Follower);
     group.ticks(3, 2 * ELECTION_TICKS);
     assert!(group.at(3).replica.is_leader());
-    group.at(2).replica.hold_committed(false);
-    group.settle();
-    assert_eq!(group.at(2).texts(), ["held"]);
 }
 
 /// raft-rs #530: an election reads the entries after raft's applied index all at once.

@@ -41,7 +41,6 @@ impl SharedState {
         member_id: u64,
         term: u64,
         applied_index: u64,
-        last_index: u64,
         conf: &Conf,
         waiting: CallerQueues,
     ) -> SharedState {
@@ -51,7 +50,7 @@ impl SharedState {
             lifecycle: Lifecycle::new(membership.is_alone()),
             membership,
             waiting,
-            lease_entries: LeaseEntries::new(applied_index, last_index),
+            lease_entries: LeaseEntries::default(),
             opened_term: AtomicU64::new(0),
         }
     }

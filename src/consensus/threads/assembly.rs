@@ -21,7 +21,7 @@ use crate::consensus::transport::Transport;
 use crate::machine::members::Identity;
 use crate::machine::{Conf, Effects, Machine};
 use crate::storage::Engine;
-use crate::wal::{Metadata, Wal, WalSettings};
+use crate::wal::{Metadata, Wal, WalError, WalSettings};
 
 /// Limit on queued log writes. The log writer merges all queued writes into one.
 const LOG_QUEUE: usize = 256;
@@ -103,10 +103,10 @@ pub(in crate::consensus) fn assemble(
         settings.member_id,
         term,
         applied,
-        recovered.last_index,
         &conf,
         queues,
     ));
+    note_lease_entries(&shared, &log, applied)?;
     if machine.published().is_removed(settings.member_id) {
         shared.membership.set_removed();
     }
@@ -171,6 +171,19 @@ pub(in crate::consensus) fn assemble(
         flushes,
         shared,
     })
+}
+
+/// Notes the grants and revocations among the entries that the log has beyond `applied`.
+fn note_lease_entries(shared: &SharedState, log: &Wal, applied: u64) -> Result<(), WalError> {
+    /// Bounds the memory for a long log.
+    const READ_BYTES: u64 = 4 << 20;
+    let mut next = applied + 1;
+    while next <= log.last_index() {
+        let entries = log.read(next, log.last_index() + 1, READ_BYTES)?;
+        shared.lease_entries.appended(&entries);
+        next += entries.len() as u64;
+    }
+    Ok(())
 }
 
 /// The voters and learners that raft starts with.

@@ -271,24 +271,34 @@ fn a_new_leader_renews_every_lease_before_it_restarts_the_countdowns() {
     assert_eq!(lessor.standing(2, 1, at(50.0)), live(10));
     let renewals = lessor.renew_all(2, &[1, 3], at(50.0)).unwrap();
     assert_eq!(renewals, [renewed(10), Renewal::NotFound]);
-    assert_eq!(lessor.standing(2, 1, at(52.5)), live(7));
-    lessor.lead(2, at(55.0));
-    assert_eq!(lessor.expired(at(65.9), 9), [1]);
-    assert_eq!(lessor.expired(at(66.0), 9), [2]);
-    assert_eq!(lessor.renew_all(1, &[1], at(66.0)), None);
+    assert_eq!(lessor.standing(2, 1, at(70.0)), live(10));
+    lessor.lead(2, at(70.0));
+    assert!(lessor.expired(at(80.9), 9).is_empty());
+    assert_eq!(lessor.expired(at(81.0), 9), [1, 2]);
+    assert_eq!(lessor.renew_all(1, &[1], at(81.0)), None);
 }
 
 #[test]
 fn a_checkpoint_of_an_earlier_term_does_not_shorten_a_renewed_lease() {
-    let lessor = lessor([(1, 350)]);
     let must_clear = Renewal::Renewed {
         ttl_seconds: 350,
         has_checkpoint: true,
     };
-    assert_eq!(lessor.renew_all(2, &[1], at(0.0)).unwrap(), [must_clear]);
-    lessor.checkpoint(1, 45, 1);
-    lessor.lead(2, at(5.0));
-    assert_eq!(lessor.ttl(1, 10.0), Some((340, 350)));
+    for leads_first in [false, true] {
+        let lessor = lessor([(1, 350)]);
+        assert_eq!(lessor.renew_all(2, &[1], at(0.0)).unwrap(), [must_clear]);
+        lessor.checkpoint(1, 45, 1);
+        if leads_first {
+            lessor.lead(2, at(0.0));
+        }
+        lessor.cleared(2, [1], at(1.0));
+        lessor.lead(2, at(0.0));
+        assert_eq!(lessor.ttl(1, 11.0), Some((340, 350)));
+        // The clearing is not applied yet, but one is enough.
+        assert_eq!(lessor.renew_all(2, &[1], at(12.0)).unwrap(), [renewed(350)]);
+        assert_eq!(lessor.due_checkpoints(at(313.0), 9).remaining.len(), 1);
+        assert_eq!(lessor.renew_all(2, &[1], at(314.0)).unwrap(), [must_clear]);
+    }
 }
 
 /// Covers LEA-25.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::lease::lessor::Renewal;
+use crate::rpc::lease_time::APPLY_PATIENCE;
 
 /// LEA-23.
 #[tokio::test(flavor = "multi_thread")]
@@ -101,14 +102,17 @@ async fn a_lease_is_gone_as_soon_as_a_read_misses_its_keys() {
     }
     let listed = fixture.lease().lease_leases(LeaseLeasesRequest {}).await;
     assert_eq!(listed.unwrap().get_ref().leases, [LeaseStatus { id: 8 }]);
+    assert_eq!(fixture.keep_alive(8).await.unwrap(), 60);
     let resume = async {
-        assert_eq!(fixture.keep_alive(8).await.unwrap(), 60);
-        // Leave time for a wrong answer to the other two calls.
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        // Leave time for a wrong answer.
+        tokio::time::sleep(Duration::from_millis(50)).await;
         drop(stall);
     };
+    let began = Instant::now();
     let (ttl, left, ()) = tokio::join!(fixture.keep_alive(7), fixture.time_to_live(7), resume);
-    assert_eq!((ttl.unwrap(), left.ttl, left.granted_ttl), (0, -1, 0));
+    assert_eq!((left.ttl, left.granted_ttl), (-1, 0));
+    // On a very busy machine, the keep-alive may stop waiting first.
+    assert!(ttl.unwrap() == 0 || began.elapsed() >= APPLY_PATIENCE);
     revoking.await.unwrap().unwrap();
 }
 
@@ -143,6 +147,31 @@ async fn keep_alives_behind_a_waiting_one_renew_their_leases_at_once() {
     fixture.consensus.propose_first(expiry).await.unwrap();
     let expected = ids.map(|id| (id, if id == 8 { 3000 } else { 0 }));
     assert_eq!(answering.await.unwrap(), Vec::from_iter(expected));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_that_was_held_back_does_not_report_an_outdated_ttl() {
+    let fixture = Fixture::alone();
+    fixture.grant(7, 1).await;
+    let term = fixture.consensus.status().term;
+    fixture.lessor.lead(term, Instant::now());
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    fixture.grant(8, 60).await;
+    let requests = tokio_stream::iter([7, 8].map(|id| LeaseKeepAliveRequest { id }));
+    let answering = async {
+        let responses = fixture.lease().lease_keep_alive(requests).await;
+        let mut responses = responses.unwrap().into_inner();
+        while responses.message().await.unwrap().is_some() {}
+    };
+    let revoking = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let (revoked_at, expiry) = (Instant::now(), command::LeaseExpiry { id: 7, term });
+        fixture.consensus.propose_first(expiry).await.unwrap();
+        revoked_at
+    };
+    let ((), revoked_at) = tokio::join!(answering, revoking);
+    let promised = revoked_at + Duration::from_secs(60);
+    assert!(fixture.lessor.remaining(8, promised).is_some());
 }
 
 impl Fixture {
