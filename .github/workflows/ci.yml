@@ -15,6 +15,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+        with:
+          # `make upgrade` builds the former release from the history.
+          fetch-depth: 0
       - uses: actions/cache@v4
         with:
           path: |
