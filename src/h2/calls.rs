@@ -24,7 +24,7 @@ use super::head::Head;
 use super::intake::Intake;
 use super::limits::{
     HARD_BACKLOG_BYTES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SHARE_BYTES, MAX_REQUEST_BYTES,
-    REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE,
+    REQUEST_RESERVE_BYTES, STALL_LIMIT, STREAM_BYTES, TIME_SLICE, turn_bytes,
 };
 use super::output::Output;
 use super::service::{End, Service};
@@ -130,7 +130,8 @@ impl<S: Service> Calls<S> {
         stream.send_window = send_window;
         stream.receive_window = self.intake.full_window_bytes;
         stream.missing_bytes = head.content_length;
-        let mut handle = Stream::new(&mut stream, &mut self.output, now);
+        let turn_bytes = turn_bytes(self.awaiting_turn.len());
+        let mut handle = Stream::new(&mut stream, &mut self.output, turn_bytes, now);
         let call = contain(|| self.service.open(head, &mut handle)).ok_or(ErrorCode::Internal)?;
         self.memory.request += request;
         self.memory.data += stream.data_bytes();
@@ -356,7 +357,8 @@ impl<S: Service> Calls<S> {
         let open = self.open.get_mut(&id).expect("only open calls are chosen");
         open.stream.wake_at.take_if(|time| *time <= now);
         let data_bytes = open.stream.data_bytes();
-        let mut stream = Stream::new(&mut open.stream, &mut self.output, now);
+        let turn_bytes = turn_bytes(self.awaiting_turn.len());
+        let mut stream = Stream::new(&mut open.stream, &mut self.output, turn_bytes, now);
         stream.send_queued();
         let mut cx = Context::from_waker(&open.waker);
         let has_panicked = !stream.is_finished()
@@ -467,7 +469,7 @@ impl<C> OpenCall<C> {
             return;
         }
         total.granted -= std::mem::take(&mut self.memory.granted);
-        if wanted <= intake.window_bytes || self.awaits_grant {
+        if wanted <= self.stream.window_bytes(intake) || self.awaits_grant {
             return;
         }
         // A message may be granted beyond the allowance, so that any size can be received.

@@ -5,7 +5,8 @@
 //! - A message that exceeds the stream window needs a *grant* of its whole size. Once the grants
 //!   reach the allowance, further large messages wait.
 //! - Each stream may send one window without a grant. Once such data exceeds the allowance, the
-//!   server announces a narrow stream window, so that waiting messages stay in the client.
+//!   server announces a narrow stream window, so that waiting messages stay in the client. This
+//!   holds back only a call's first message.
 //!
 //! Withholding the connection's window would not work: the client could spend each update on
 //! messages without a grant, and the granted ones would never be completed.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::frame::{ErrorCode, Violation};
+use super::frame::{ErrorCode, MAX_PAYLOAD_BYTES, Violation};
 
 /// Limit on the decoded header fields of one request, as in Go's HTTP/1 server. grpc-go allows 16
 /// MB, but metadata stays in memory for the whole call, and real clients send far less.
@@ -54,8 +54,14 @@ pub(super) const OUTPUT_BYTES: usize = 256 << 10;
 /// server stops reading from the client, because more input would produce more such frames.
 pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
-/// After sending this many bytes, a response yields to the connection's other responses.
-pub(super) const TURN_BYTES: usize = 64 << 10;
+/// After sending at most this many bytes, a response yields to the connection's other responses.
+const TURN_BYTES: usize = 64 << 10;
+
+/// The size of a turn while `waiting` other responses wait for theirs. A keep-alive's response may
+/// have to wait for a whole round, so turns shrink to one frame, which is their size in grpc-go.
+pub(super) fn turn_bytes(waiting: usize) -> usize {
+    (OUTPUT_BYTES / (waiting + 1)).clamp(MAX_PAYLOAD_BYTES, TURN_BYTES)
+}
 
 /// After running for this long, a connection's task yields its thread to other tasks.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(500);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::frame::{END_STREAM, ErrorCode, MAX_WINDOW};
 use super::intake::Intake;
-use super::limits::{STALL_LIMIT, TURN_BYTES};
+use super::limits::STALL_LIMIT;
 use super::output::Output;
 
 /// A service's handle to a stream, valid for one turn (one poll) of its call.
@@ -68,9 +68,14 @@ pub(super) enum ResponsePhase {
 }
 
 impl<'a> Stream<'a> {
-    pub(super) fn new(state: &'a mut StreamState, output: &'a mut Output, now: Instant) -> Self {
+    pub(super) fn new(
+        state: &'a mut StreamState,
+        output: &'a mut Output,
+        turn_bytes: usize,
+        now: Instant,
+    ) -> Self {
         Stream {
-            turn_bytes: if state.awaits_turn { 0 } else { TURN_BYTES },
+            turn_bytes: if state.awaits_turn { 0 } else { turn_bytes },
             state,
             output,
             now,
@@ -274,6 +279,15 @@ impl StreamState {
         self.wanted_bytes > 0 && !self.has_taken && matches!(self.phase, ResponsePhase::Headers)
     }
 
+    /// How much the client may send without a grant. Once the service has taken data, the stream
+    /// keeps the full window, so that keep-alives and watch requests never wait for other calls.
+    pub(super) fn window_bytes(&self, intake: &Intake) -> usize {
+        match self.has_taken {
+            true => intake.full_window_bytes,
+            false => intake.window_bytes,
+        }
+    }
+
     pub(super) fn receive(
         &mut self,
         data: &[u8],
@@ -305,7 +319,9 @@ impl StreamState {
             return;
         }
         let withheld = intake.withheld_bytes() as i64;
-        let target = intake.window_bytes.max(granted.min(self.wanted_bytes)) as i64;
+        let target = self
+            .window_bytes(intake)
+            .max(granted.min(self.wanted_bytes)) as i64;
         // The window as the client sees it. Announcing a narrow window can make it negative.
         let window = self.receive_window as i64 - withheld;
         let allowed = self.received.len() as i64 + window;

@@ -42,7 +42,7 @@ pub(crate) struct ClientStream {
     pub(crate) is_finished: bool,
     pub(crate) reset: Option<u32>,
     pub(crate) sent_bytes: usize,
-    granted_bytes: usize,
+    pub(crate) granted_bytes: usize,
 }
 
 impl Client {

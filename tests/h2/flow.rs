@@ -98,6 +98,18 @@ fn a_small_response_overtakes_large_ones() {
     }
 }
 
+/// On a slow link, this wait decides whether a keep-alive is answered in time.
+#[test]
+fn a_small_response_waits_for_one_frame_of_each_large_one() {
+    let mut client = Client::with(Limits::default(), WIDE);
+    for _ in 0..100 {
+        client.call("/whole/100000");
+    }
+    let small = client.call("/whole/10");
+    client.send(&window_update(0, 101 * frames::MAX_PAYLOAD_BYTES as u32));
+    assert!(client.finished.contains(&small));
+}
+
 /// A client with an event loop sends its window update and its next requests in one write.
 #[test]
 fn new_calls_do_not_overtake_waiting_responses() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use stele::h2::{Limits, RequestBudget};
 
 use crate::client::{Client, WIDE};
+use crate::frames::{DATA, frame};
 use crate::service::TestService;
 
 /// Sends the bodies frame by frame in rounds, as grpc-go does, until no window has room.
@@ -44,6 +45,21 @@ fn messages_count_until_they_are_answered() {
         }
         assert_eq!(client.finished.len(), count);
     }
+}
+
+/// Such a stream carries keep-alives or watch requests.
+#[test]
+fn unanswered_messages_do_not_slow_down_a_stream_that_is_being_read() {
+    let mut client = Client::new(WIDE);
+    let id = client.open("/");
+    client.send(&frame(DATA, 0, id, b"x"));
+    let ids: Vec<u32> = (0..400).map(|_| client.open("/keep/100000")).collect();
+    for id in ids {
+        upload_all(&mut client, &[id], &vec![0; 100_000]);
+    }
+    let full_bytes = Limits::default().stream_window_bytes;
+    assert!(client.window_bytes < full_bytes / 2);
+    assert!(client.window_bytes + client.streams[&id].granted_bytes > full_bytes / 2);
 }
 
 #[test]
