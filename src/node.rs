@@ -194,7 +194,7 @@ impl Node {
             audit_log,
             listeners.shutdown.clone(),
         );
-        let (grpc, peer_service) = rpc::services(handles);
+        let (grpc, peer_service) = rpc::services_within(handles, config.memory.total_bytes);
         let (routes, for_etcd) = member
             .peers
             .routes(peer_service.clone(), member.incoming.clone());

@@ -54,6 +54,22 @@ pub async fn serve<S: Service>(
     limits: Limits,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ConnectionError> {
+    serve_records(socket, already_read, service, limits, u64::MAX, stop).await
+}
+
+/// Like [`serve`], but asks the client to move to a new connection once `max_records` TLS records
+/// are written. Open calls continue.
+///
+/// # Errors
+/// As for [`serve`].
+pub async fn serve_records<S: Service>(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    already_read: &[u8],
+    service: S,
+    limits: Limits,
+    max_records: u64,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ConnectionError> {
     let now = Instant::now();
     let mut task = ConnectionTask {
         socket,
@@ -62,6 +78,7 @@ pub async fn serve<S: Service>(
         is_input_closed: false,
         needs_flush: false,
         records: 0,
+        max_records,
         timer: Box::pin(tokio::time::sleep_until(now + IDLE_AFTER)),
         last_read: now,
         last_traffic: Some(now),
@@ -124,6 +141,7 @@ struct ConnectionTask<T, S: Service> {
     needs_flush: bool,
     /// How many TLS records the writes so far have needed.
     records: u64,
+    max_records: u64,
     timer: Pin<Box<Sleep>>,
     last_read: Instant,
     /// The time of the last read or write. `None` once the idle buffers are freed.
@@ -193,10 +211,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin, S: Service> ConnectionTask<T, S> {
                     self.records += len.div_ceil(TLS_RECORD_BYTES) as u64;
                 }
             }
-            if self.records >= self.session.limits.max_records {
+            if self.records >= self.max_records {
                 // Each connection gets here once, after millions of writes.
                 info!("asked a client to reconnect, because TLS 1.2 cannot renew its keys");
-                self.session.limits.max_records = u64::MAX;
+                self.max_records = u64::MAX;
                 self.session.begin_drain();
             }
             self.needs_flush = true;

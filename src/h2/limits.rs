@@ -85,9 +85,6 @@ pub struct Limits {
     pub min_ping_interval: Duration,
     /// How long open calls may keep running after shutdown begins.
     pub drain_limit: Duration,
-    /// Once it has written this many TLS records, the server asks the client to move to a new
-    /// connection. Open calls continue.
-    pub max_records: u64,
 }
 
 impl Default for Limits {
@@ -99,7 +96,6 @@ impl Default for Limits {
             ping_timeout: Duration::from_secs(20),
             min_ping_interval: Duration::from_secs(5),
             drain_limit: Duration::from_secs(5),
-            max_records: u64::MAX,
         }
     }
 }

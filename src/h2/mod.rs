@@ -30,7 +30,7 @@ mod session;
 mod stream;
 mod wakes;
 
-pub use connection::{ConnectionError, serve};
+pub use connection::{ConnectionError, serve, serve_records};
 pub use exchange::{Exchange, RequestBody, ResponseTimers};
 pub use frame::{ErrorCode, PREFACE, Violation};
 pub use head::Head;

@@ -30,6 +30,9 @@ pub trait Service {
     /// between its polls.
     fn end_pass(&mut self) {}
 
+    /// Runs before [`Service::close`] if [`Service::poll`] has panicked.
+    fn report_panic(&mut self, _call: &mut Self::Call) {}
+
     /// Runs when the connection has refused or reset a call because of a limit.
     fn report_limit(&mut self, _reason: &'static str) {}
 
@@ -42,7 +45,7 @@ pub trait Service {
 /// Why a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The whole response is in the output buffer, or the service has reset the stream.
+    /// The whole response is in the output buffer, or the service has reset the stream or panicked.
     Finished,
     /// The client reset the stream, or violated the protocol on that stream.
     Cancelled,
@@ -50,7 +53,5 @@ pub enum End {
     Deadline,
     /// The client stopped reading the response, or stopped sending in the middle of a message.
     Stalled,
-    /// The service has panicked while it polled the call.
-    Panicked,
     Disconnected,
 }

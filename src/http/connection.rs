@@ -77,7 +77,7 @@ impl<G: GrpcServer> Port<G> {
     async fn secure(
         &self,
         accepted: Accepted,
-    ) -> Option<(Box<dyn ByteStream>, ClientInfo, h2::Limits)> {
+    ) -> Option<(Box<dyn ByteStream>, ClientInfo, ConnectionLimits)> {
         let mut tls = self.tls.as_ref();
         let mut client = ClientInfo::default();
         let stream: Box<dyn ByteStream> = match accepted {
@@ -91,7 +91,7 @@ impl<G: GrpcServer> Port<G> {
             }
         };
         let Some(tls) = tls else {
-            return Some((stream, client, self.limits));
+            return Some((stream, client, self.limits.into()));
         };
         let peer = client.remote_name();
         let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
@@ -116,15 +116,32 @@ impl<G: GrpcServer> Port<G> {
         None
     }
 
-    fn tls_limits(&self, suite: Option<SupportedCipherSuite>) -> h2::Limits {
+    fn tls_limits(&self, suite: Option<SupportedCipherSuite>) -> ConnectionLimits {
         let mut limits = self.limits;
         // If HTTP shares a TLS port, etcd serves gRPC through Go's HTTP server, which has no rule
         // for pings (LIM-8).
         if !self.services.is_grpc_only {
             limits.min_ping_interval = Duration::ZERO;
         }
-        limits.max_records = max_records(suite);
-        limits
+        ConnectionLimits {
+            http2: limits,
+            max_records: max_records(suite),
+        }
+    }
+}
+
+pub(super) struct ConnectionLimits {
+    http2: h2::Limits,
+    /// After this many TLS records, the client is asked to reconnect.
+    max_records: u64,
+}
+
+impl From<h2::Limits> for ConnectionLimits {
+    fn from(http2: h2::Limits) -> ConnectionLimits {
+        ConnectionLimits {
+            http2,
+            max_records: u64::MAX,
+        }
     }
 }
 
@@ -161,7 +178,7 @@ pub(super) async fn serve_http<G: GrpcServer>(
     mut stream: Box<dyn ByteStream>,
     client: ClientInfo,
     services: &PortServices<G>,
-    limits: h2::Limits,
+    limits: ConnectionLimits,
     guard: ConnectionGuard,
 ) -> Result<(), BoxError> {
     let first = tokio::select! {
@@ -172,7 +189,8 @@ pub(super) async fn serve_http<G: GrpcServer>(
     let client = Arc::new(client);
     if first.starts_with(h2::PREFACE) {
         let service = Dispatcher::new(services, client);
-        Ok(h2::serve(stream, &first, service, limits, guard.stopping()).await?)
+        let (records, stop) = (limits.max_records, guard.stopping());
+        Ok(h2::serve_records(stream, &first, service, limits.http2, records, stop).await?)
     } else {
         let services = services.http.clone();
         http1::serve(stream, first, services, client, limits.max_records, guard).await

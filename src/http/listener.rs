@@ -70,7 +70,6 @@ impl PortSettings {
             ping_timeout: self.ping_timeout,
             min_ping_interval: self.min_ping_interval,
             drain_limit: DRAIN_LIMIT,
-            ..h2::Limits::default()
         }
     }
 }

@@ -106,7 +106,6 @@ pub(super) fn rpc(config: &Config) -> rpc::RpcSettings {
     rpc::RpcSettings {
         max_request_bytes: config.max_request_bytes,
         max_txn_ops: config.max_txn_ops,
-        memory_bytes: config.memory.total_bytes,
         max_inflight_bytes: config.memory.max_inflight_bytes,
         max_response_bytes: config.memory.max_response_bytes,
         election_timeout: config.election_timeout,

@@ -127,8 +127,6 @@ pub struct RpcSettings {
     pub max_request_bytes: usize,
     /// `--max-txn-ops` (TXN-20).
     pub max_txn_ops: usize,
-    /// The member's memory limit, if it has one.
-    pub memory_bytes: Option<usize>,
     /// The memory budget for large responses.
     pub max_inflight_bytes: usize,
     /// The most memory that one response may hold.
@@ -150,10 +148,6 @@ impl RpcSettings {
     /// How long a request may wait for the cluster (GEN-12).
     fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.election_timeout
-    }
-
-    fn turns(&self) -> usize {
-        max_turns(self.memory_bytes)
     }
 }
 
@@ -181,27 +175,34 @@ pub struct Handles {
 
 /// Builds the services for clients and for peers. Must be called on the runtime.
 pub fn services(handles: Handles) -> (GrpcServices, Arc<LocalPeerCalls>) {
+    services_within(handles, None)
+}
+
+/// Like [`services`], for a member that may have a memory limit.
+pub fn services_within(
+    handles: Handles,
+    memory_bytes: Option<usize>,
+) -> (GrpcServices, Arc<LocalPeerCalls>) {
     for (method, _) in api::METHODS.iter() {
         // Registers the histogram, so that it appears before the first call.
         method.seconds();
     }
     tokio::spawn(watches::cancel_suspended(Arc::downgrade(&handles.hub)));
-    let api = Arc::new(handles.api());
+    let turns = max_turns(memory_bytes);
+    let api = Arc::new(handles.api(turns));
     let for_peers = LocalPeerCalls {
         times: api.lease.times.clone(),
         cluster: api.cluster.clone(),
         hashing: api.maintenance.hashing.clone(),
     };
-    let settings = &handles.settings;
-    let request_bytes = settings
-        .memory_bytes
-        .map_or(REQUEST_BYTES, |bytes| bytes / 8);
-    let services = GrpcServices::new(api, settings.turns(), request_bytes);
+    let request_bytes = memory_bytes.map_or(REQUEST_BYTES, |bytes| bytes / 8);
+    let services = GrpcServices::new(api, turns, request_bytes);
     (services, Arc::new(for_peers))
 }
 
 impl Handles {
-    fn api(&self) -> Api {
+    /// `turns` is how many long tasks of one kind may run at once.
+    fn api(&self, turns: usize) -> Api {
         let settings = &self.settings;
         let max_message_bytes = settings
             .max_request_bytes
@@ -212,13 +213,13 @@ impl Handles {
         });
         let memory = MemoryBudget::new(
             settings.max_inflight_bytes,
-            settings.turns(),
+            turns,
             settings.request_timeout(),
         );
         let memory = Arc::new(memory);
         let contenders = Arc::new(Contenders {
             kv: Arc::new(self.kv(memory.clone())),
-            lease: Arc::new(self.lease(memory)),
+            lease: Arc::new(self.lease(memory, turns)),
             watches: Watches {
                 hub: self.hub.clone(),
                 authorizer: self.authorizer(),
@@ -248,6 +249,7 @@ impl Handles {
                 contenders.kv.clone(),
                 contenders.lease.clone(),
                 cluster.clone(),
+                turns,
             ),
             cluster,
             maintenance: self.maintenance(),
@@ -265,7 +267,7 @@ impl Handles {
                 store: self.store.clone(),
                 header: self.header(),
                 authorizer: self.authorizer(),
-                turns: Arc::new(Semaphore::new(self.settings.turns())),
+                turns: Arc::new(Semaphore::new(turns)),
                 samples: Default::default(),
             },
             health: HealthService {
@@ -299,7 +301,7 @@ impl Handles {
         }
     }
 
-    fn lease(&self, memory: Arc<MemoryBudget>) -> LeaseService {
+    fn lease(&self, memory: Arc<MemoryBudget>, turns: usize) -> LeaseService {
         LeaseService {
             consensus: self.consensus.clone(),
             engine: self.engine.clone(),
@@ -310,13 +312,13 @@ impl Handles {
                 engine: self.engine.clone(),
                 peers: self.peers.clone(),
                 request_timeout: self.settings.request_timeout(),
-                key_turns: Arc::new(Semaphore::new(self.settings.turns())),
+                key_turns: Arc::new(Semaphore::new(turns)),
             }),
             header: self.header(),
             limit: self.limit.clone(),
             authorizer: self.authorizer(),
             memory,
-            list_turns: Arc::new(Semaphore::new(self.settings.turns())),
+            list_turns: Arc::new(Semaphore::new(turns)),
         }
     }
 

@@ -177,7 +177,6 @@ impl Fixture {
             settings: RpcSettings {
                 max_request_bytes: 1 << 20,
                 max_txn_ops: 128,
-                memory_bytes: None,
                 max_inflight_bytes: 1 << 30,
                 max_response_bytes: usize::MAX,
                 election_timeout: ELECTION_TIMEOUT,

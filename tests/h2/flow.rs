@@ -150,7 +150,8 @@ fn a_panic_ends_only_its_call() {
     }
     client.wait(1);
     assert_eq!(client.finished, [other]);
-    assert_eq!(client.seen().ends, [End::Panicked, End::Finished]);
+    assert_eq!(client.seen().ends, [End::Finished; 2]);
+    assert_eq!(client.seen().panics, 1);
 }
 
 #[test]

@@ -28,6 +28,7 @@ pub(crate) struct TestService(pub(crate) Arc<Mutex<Seen>>);
 pub(crate) struct Seen {
     pub(crate) opened: usize,
     pub(crate) polls: usize,
+    pub(crate) panics: usize,
     pub(crate) ends: Vec<End>,
     pub(crate) limits: Vec<&'static str>,
     pub(crate) budget: Option<Arc<RequestBudget>>,
@@ -140,6 +141,10 @@ impl Service for TestService {
 
     fn close(&mut self, _: TestCall, end: End) {
         self.0.lock().ends.push(end);
+    }
+
+    fn report_panic(&mut self, _: &mut TestCall) {
+        self.0.lock().panics += 1;
     }
 
     fn report_limit(&mut self, reason: &'static str) {

@@ -127,19 +127,13 @@ async fn a_drain_has_a_time_limit() {
 #[tokio::test]
 async fn a_connection_that_runs_out_of_records_finishes_its_calls_and_closes() {
     let limits = Limits {
-        max_records: 10,
         // This limit applies only when the server stops.
         drain_limit: Duration::ZERO,
         ..Limits::default()
     };
     let (near, far) = duplex(10_000);
-    let server = tokio::spawn(h2::serve(
-        far,
-        &[],
-        TestService::default(),
-        limits,
-        pending(),
-    ));
+    let service = TestService::default();
+    let server = tokio::spawn(h2::serve_records(far, &[], service, limits, 10, pending()));
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
     let (mut client, connection) = handshake.await.unwrap();
     tokio::spawn(connection);

@@ -65,7 +65,7 @@ async fn serve_pipe(
     services: PortServices<Router>,
 ) -> Result<(), axum::BoxError> {
     let guard = OpenConnections::default().add(Slots::new(1).take().await);
-    let (client, limits) = Default::default();
+    let (client, limits) = (ClientInfo::default(), crate::h2::Limits::default().into());
     connection::serve_http(Box::new(pipe), client, &services, limits, guard).await
 }
 

@@ -50,10 +50,11 @@ impl ConsoleService {
         kv: Arc<KvService>,
         lease: Arc<LeaseService>,
         cluster: Arc<ClusterService>,
+        turns: usize,
     ) -> ConsoleService {
         ConsoleService {
             slow_calls: SlowCalls::new(cluster.settings.slow_request),
-            turns: Arc::new(Semaphore::new(cluster.settings.turns())),
+            turns: Arc::new(Semaphore::new(turns)),
             kv,
             lease,
             cluster,

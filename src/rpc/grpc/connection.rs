@@ -85,7 +85,6 @@ impl Service for GrpcConnection {
         let code = match end {
             End::Finished => Code::Ok,
             End::Deadline => Code::DeadlineExceeded,
-            End::Panicked => Code::Internal,
             End::Cancelled | End::Stalled | End::Disconnected => Code::Cancelled,
         };
         if let Some(mut call) = call {
@@ -96,6 +95,12 @@ impl Service for GrpcConnection {
     fn end_pass(&mut self) {
         self.batch.flush();
         self.tally.flush();
+    }
+
+    fn report_panic(&mut self, call: &mut Self::Call) {
+        if let Some(call) = call {
+            call.record.finish(Code::Internal, &mut self.tally);
+        }
     }
 
     fn request_budget(&self) -> Option<Arc<RequestBudget>> {
