@@ -21,6 +21,7 @@ mod founding;
 mod listeners;
 mod live_copy;
 mod participant;
+pub(crate) mod priority;
 mod probe;
 mod root_user;
 mod settings;

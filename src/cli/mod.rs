@@ -22,6 +22,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::node::priority;
+
 /// Runs the process and returns its exit code.
 pub fn run() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -37,6 +39,7 @@ pub fn run() -> ExitCode {
             eprintln!("stele has no {name}; etcd's own `etcd {name}` works in front of stele");
             ExitCode::FAILURE
         }
+        (Some(priority::TRIAL_ARGUMENT), None) => priority::trial(),
         (Some("serve"), _) => serve::run(args.into_iter().skip(2)),
         _ => serve::run(args.into_iter().skip(1)),
     }

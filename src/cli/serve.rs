@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 use super::diagnosis::diagnose;
 use super::{print, restore, systemd, tools};
 use crate::config::{self, Action, Config, ConfigError};
-use crate::node::{Ending, Node, SERVER_VERSION, StartError};
+use crate::node::{Ending, Node, SERVER_VERSION, StartError, priority};
 use crate::storage::OpenError;
 use crate::{logging, metrics};
 
@@ -27,7 +27,10 @@ const READY_LIMIT: Duration = Duration::from_secs(5);
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let request = arguments(args).and_then(|args| config::read(args, variables()));
     match request {
-        Ok(Action::Serve(config)) => serve(*config),
+        Ok(Action::Serve(config)) => {
+            priority::probe_filter();
+            serve(*config)
+        }
         Ok(Action::Help) => print(&tools::help()),
         Ok(Action::Version) => print(&version_text()),
         Err(ConfigError::Usage(error)) => {

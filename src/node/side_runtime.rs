@@ -2,14 +2,11 @@
 
 use std::io;
 
-use rustix::process::nice;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tracing::{info, warn};
 
+use super::priority;
 use crate::rpc::max_turns;
-
-/// At this niceness, a long read still gets a quarter of a contended CPU, so it cannot starve.
-const LONG_READS_NICENESS: i32 = 5;
 
 const USUAL_PRIORITY: &str = "long lists are read with the priority of short requests";
 
@@ -38,15 +35,14 @@ impl SideRuntime {
         builder
             .max_blocking_threads(max_turns(memory_bytes))
             .thread_name("stele-lists");
-        if may_filter_system_calls() {
-            info!("{USUAL_PRIORITY}, because a system call filter may forbid setpriority");
-        } else {
+        if priority::may_lower() {
             builder.on_thread_start(|| {
-                // On Linux this affects only the calling thread.
-                if let Err(error) = nice(LONG_READS_NICENESS) {
+                if let Err(error) = priority::lower() {
                     warn!(%error, "{USUAL_PRIORITY}");
                 }
             });
+        } else {
+            info!("{USUAL_PRIORITY}, because a system call filter may forbid setpriority");
         }
         let runtime = builder.build()?;
         Ok(SideRuntime(Some(runtime)))
@@ -65,29 +61,17 @@ impl Drop for SideRuntime {
     }
 }
 
-/// Whether the process may have a seccomp filter. A filter can kill the process for a call that etcd
-/// never makes, as systemd's `SystemCallFilter=~@resources` does, and its rules cannot be read.
-fn may_filter_system_calls() -> bool {
-    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
-        return true;
-    };
-    let mode = status
-        .lines()
-        .find_map(|line| line.strip_prefix("Seccomp:"));
-    mode.is_some_and(|mode| mode.trim() != "0")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
     async fn long_reads_have_a_lower_priority() {
-        let niceness = || nice(0).unwrap();
+        let niceness = || rustix::process::nice(0).unwrap();
         let usual = tokio::task::spawn_blocking(niceness).await.unwrap();
         let runtime = SideRuntime::for_long_reads(None).unwrap();
         let theirs = runtime.handle().spawn_blocking(niceness).await.unwrap();
-        let step = i32::from(!may_filter_system_calls()) * LONG_READS_NICENESS;
+        let step = i32::from(priority::may_lower()) * priority::LOW_NICENESS;
         assert_eq!(theirs, (usual + step).min(19));
         assert_eq!(niceness(), usual);
     }

@@ -1,5 +1,5 @@
 // Preloaded into a server, this kills it at any call that systemd's SystemCallFilter=~@resources
-// forbids.
+// forbids. If ALLOW_ALL is set, the filter forbids nothing.
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
@@ -27,6 +27,8 @@ __attribute__((constructor)) static void install(void) {
         FORBID(setrlimit),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
     };
+    if (getenv("ALLOW_ALL"))
+        rules[0] = (struct sock_filter)BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW);
     struct sock_fprog filter = {sizeof rules / sizeof *rules, rules};
     if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &filter))
         abort();

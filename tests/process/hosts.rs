@@ -49,11 +49,9 @@ async fn the_memory_limit_holds_with_many_cores() {
     assert!(peak_kib < LIMIT_KIB, "the server has used {peak_kib} KiB");
 }
 
-#[tokio::test]
-async fn a_filter_that_kills_for_changing_priorities_is_never_triggered() {
-    let (settings, _dir) = preloading("tests/process/filter.c");
-    let mut server = Server::start(settings).await;
-    let mut clients = server.clients();
+/// Writes 8 MiB and lists them. Returns the last revision.
+async fn read_long_list(server: &Server) -> i64 {
+    let clients = server.clients();
     let mut revision = 0;
     for number in 0..8 {
         revision = clients.put(format!("k{number}"), vec![0; 1 << 20]).await;
@@ -64,14 +62,39 @@ async fn a_filter_that_kills_for_changing_priorities_is_never_triggered() {
     };
     let mut kv = clients.kv.clone().max_decoding_message_size(usize::MAX);
     assert_eq!(kv.range(everything).await.unwrap().into_inner().count, 8);
+    revision
+}
+
+#[tokio::test]
+async fn long_lists_have_a_low_priority_under_a_filter_that_allows_it() {
+    let (settings, _dir) = preloading("tests/process/filter.c");
+    let server = Server::start(settings.variable("ALLOW_ALL", "1")).await;
+    read_long_list(&server).await;
+    let threads = std::fs::read_dir(format!("/proc/{}/task", server.process_id().unwrap()));
+    let niceness = threads.unwrap().find_map(|thread| {
+        let stat = std::fs::read_to_string(thread.ok()?.path().join("stat")).ok()?;
+        // Niceness is the 17th field after the thread's name.
+        let (_, fields) = stat.split_once("(stele-lists) ")?;
+        fields.split(' ').nth(16)?.parse::<i32>().ok()
+    });
+    let usual = rustix::process::nice(0).unwrap();
+    assert_eq!(niceness, Some((usual + 5).min(19)));
+}
+
+#[tokio::test]
+async fn a_filter_that_kills_for_changing_priorities_spares_the_server() {
+    let (settings, _dir) = preloading("tests/process/filter.c");
+    let mut server = Server::start(settings).await;
+    let revision = read_long_list(&server).await;
+    let mut clients = server.clients();
     let physical = true;
     let compaction = CompactionRequest { revision, physical };
-    kv.compact(compaction).await.unwrap();
+    clients.kv.compact(compaction).await.unwrap();
     let maintenance = &mut clients.maintenance;
     maintenance.defragment(DefragmentRequest {}).await.unwrap();
     let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
     while snapshot.get_mut().message().await.unwrap().is_some() {}
-    drop((kv, clients, snapshot));
+    drop((clients, snapshot));
     server.signal("TERM");
     let status = server.wait_for_exit().await.expect("the server stops");
     // SIGSYS is signal 31.
