@@ -5,13 +5,16 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use stele::auth::AuthInfo;
 use stele::consensus::ProposeError;
-use stele::machine::command::{MemberChange, MemberChangeKind, Origin, Request};
-use stele::proto::etcdserverpb::PutRequest;
+use stele::machine::command::{AuthChange, MemberChange, MemberChangeKind, Origin, Request};
+use stele::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 
+use super::accounts::USERS;
 use super::clock::{MILLISECOND, SECOND};
 use super::host::Life;
 use super::idle_runtime;
+use super::sessions::{LAST_KEY, last_change};
 use super::world::{World, member};
 
 pub const SEEDS: u64 = 4;
@@ -87,6 +90,49 @@ fn forwarded_writes_do_not_starve_a_slow_leaders_own() {
         }
         assert_eq!(own.poll(), Some(Ok(())), "seed {seed}");
     }
+}
+
+/// While some member may run etcd, a transaction's reads are authorized before it is proposed. The
+/// permission has been granted here, but the proposing member has not applied that change yet.
+#[test]
+fn a_lagging_member_denies_no_allowed_transaction() {
+    let runtime = idle_runtime();
+    let _entered = runtime.enter();
+    let (mut world, leader) = led(0, 3);
+    let (lagging, oracle) = ((leader + 1) % 3, world.around.oracle.clone());
+    let permissions = |world: &mut World, at| life(world, at).authorizer.permissions();
+    let next_change = || last_change(oracle.lock().accounts.latest());
+    while let change @ Some(_) = next_change() {
+        let mut call = Call::propose(&mut world, leader, AuthChange { change });
+        assert_eq!(call.wait(&mut world), Some(Ok(())));
+        world.run_until(SECOND / 4, |_| false);
+        if permissions(&mut world, lagging).is_enabled() {
+            world.hosts[lagging].applies_from = u64::MAX;
+        }
+    }
+    let origin = Origin::User(AuthInfo {
+        user: USERS[0].into(),
+        auth_revision: permissions(&mut world, leader).revision(),
+    });
+    let get = RangeRequest {
+        key: LAST_KEY.into(),
+        ..RangeRequest::default()
+    };
+    let request = Some(request_op::Request::RequestRange(get));
+    let txn = TxnRequest {
+        success: vec![RequestOp { request }],
+        ..TxnRequest::default()
+    };
+    let consensus = life(&mut world, lagging).consensus.clone();
+    let proposing = async move { consensus.propose(origin, txn).await.map(drop) };
+    let mut call = Call::begin(&mut world, lagging, proposing);
+    // The member waits to catch up, instead of proposing or refusing.
+    let committed = |world: &mut World| life(world, leader).consensus.status().committed_index;
+    let before = committed(&mut world);
+    world.run_until(SECOND, |_| call.poll().is_some());
+    assert_eq!((call.poll(), committed(&mut world)), (None, before));
+    world.hosts[lagging].applies_from = 0;
+    assert_eq!(call.wait(&mut world), Some(Ok(())));
 }
 
 /// Each put becomes a batch of its own in the apply queue.

@@ -152,15 +152,6 @@ fn no_seed_violates_anything() {
     );
 }
 
-/// In these seeds, a member of a mixed cluster receives a transaction that needs a permission. The
-/// permission has been granted, but the member has not applied that change yet.
-#[test]
-fn a_lagging_member_denies_no_allowed_transaction() {
-    for seed in [355, 807, 927] {
-        assert_eq!(run_seed(seed, None, false).violation, None, "seed {seed}");
-    }
-}
-
 #[test]
 fn a_seed_repeats_exactly() {
     for seed in [0, 1, 2, 3, 10113] {
