@@ -17,7 +17,7 @@ use super::snapshot_path::SnapshotPath;
 use super::{pages, print};
 use crate::node::SERVER_VERSION;
 use crate::snapshot::{self, SnapshotFile};
-use crate::storage::{Engine, IncompleteState, Settings, open_data_dir};
+use crate::storage::{Engine, IncompleteState, RewriteScope, Settings, open_data_dir};
 
 /// Works on snapshots and on data directories that no server uses.
 #[derive(Debug, Parser)]
@@ -207,7 +207,7 @@ fn defragment(dir: &Path) -> Result<String, Failure> {
         return Err(state.refusal("start the server on it first").into());
     }
     let engine = Engine::open(&dir.state_dir(), &Settings::default())?;
-    engine.compact_all();
+    engine.rewrite(RewriteScope::All, u64::MAX)?;
     engine.flush()?;
     // etcdutl prints the same text to stderr.
     eprintln!("finished defragmenting directory {}", dir.path().display());

@@ -10,7 +10,7 @@
 //!    needs it.
 //! 3. The files of `Log` that hold only revisions below R. They are dropped after the next flush.
 //!    If a file also holds later revisions, its compacted rows stay until another compaction or a
-//!    defragmentation. R's own rows always stay, because a watch from R must see its deletions
+//!    rewrite of the files. R's own rows always stay, because a watch from R must see its deletions
 //!    (CMP-4).
 //!
 //! `Current` has no history and is not touched. Each remaining log row contains the record that it
@@ -159,10 +159,6 @@ impl Compaction {
 /// Drops the log files below `revision` after the next flush.
 fn drop_files(generation: &Generation, revision: i64) {
     if revision > 0 {
-        generation.drop_files_after_flush(
-            Column::Log,
-            &keys::log(0, 0),
-            &keys::log(revision - 1, u32::MAX),
-        );
+        generation.drop_log_after_flush(&keys::log(revision - 1, u32::MAX));
     }
 }

@@ -103,7 +103,7 @@ pub(crate) use quotas::{put_quota, quotas_in};
 pub use range::{KeyRange, RangeEnd, prefix_range};
 pub use select::{RangeProgress, RangeResult};
 pub use staged::{Previous, Staged};
-pub use store::Store;
+pub use store::{DeletionSize, Store};
 pub use sweep::ChangedKeys;
 pub use unread::Unread;
 pub use view::{Reads, View};

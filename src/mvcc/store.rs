@@ -9,16 +9,32 @@ use super::shared::Shared;
 use super::size::Size;
 use super::usage::UsageReader;
 use super::values::Values;
-use super::{EventsPage, EventsRequest, HashKv, RangeResult, ReadError, View, Writer};
+use super::{EventsPage, EventsRequest, HashKv, KeyRange, RangeResult, ReadError, View, Writer};
 use super::{events, hash};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
 use crate::proto::space::{ChildrenRequest, ChildrenResponse, QuotaStatus, Usage, UsageResponse};
-use crate::storage::{Batch, Bounds, Column, Engine, EngineStats, StorageError, keys};
+use crate::storage::{
+    Batch, Bounds, Column, Engine, EngineStats, RewriteError, RewriteScope, StorageError, keys,
+};
 use bytes::Bytes;
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+
+/// About the disk space that a key's revisions, lease and framing take, or its deletion's rows.
+const ROW_OVERHEAD_BYTES: u64 = 48;
+
+/// The result of [`Store::deletion_size`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DeletionSize {
+    pub keys: u64,
+    /// The total length of the keys and their values.
+    pub bytes: u64,
+    /// An estimate of the disk space that the deletion needs.
+    pub written_bytes: u64,
+}
 
 /// A handle for reading, cheap to clone and usable from any thread. Reads see only whole commits.
 /// Reads of keys never wait for a commit.
@@ -131,6 +147,44 @@ impl Store {
     pub fn live_bytes(&self) -> u64 {
         let engine = &self.shared.engine;
         engine.live_bytes(self.compacted_revision().max(0))
+    }
+
+    /// Rewrites the store's files without their dead rows, on the caller's thread.
+    pub fn rewrite_files(&self, scope: RewriteScope) -> Result<(), RewriteError> {
+        let keys = self.keys_total() as u64;
+        let current_bytes = self.key_value_bytes() + keys * ROW_OVERHEAD_BYTES;
+        self.shared.engine.rewrite(scope, current_bytes)
+    }
+
+    /// Measures what deleting these pairs of key and range end would remove, and would write.
+    pub fn deletion_size(&self, ranges: &[(Bytes, Bytes)]) -> Result<DeletionSize, StorageError> {
+        let (generation, mut size) = (self.shared.engine.generation(), DeletionSize::default());
+        for (key, range_end) in ranges {
+            let range = KeyRange::new(key, range_end);
+            if range.is_empty() {
+                continue;
+            }
+            let ranges = [(key.to_vec(), range_end.to_vec())];
+            let usage = UsageReader::run(&self.shared, |reader| reader.measure(&ranges))?[0];
+            let (keys, bytes) = (usage.keys as u64, usage.bytes as u64);
+            // The history gets a copy of the range's rows of `Current`. They are compressed, and
+            // lack the large values.
+            let end = range.upper_bound().unwrap_or(Cow::Borrowed(&[u8::MAX; 64]));
+            let copied_bytes = bytes.min(generation.range_bytes(Column::Current, key, &end));
+            size.keys += keys;
+            size.bytes += bytes;
+            size.written_bytes += copied_bytes + keys * ROW_OVERHEAD_BYTES;
+        }
+        Ok(size)
+    }
+
+    /// An upper bound on [`DeletionSize::written_bytes`] for any range. Reads nothing.
+    pub fn max_deletion_bytes(&self) -> u64 {
+        self.total_bytes() + self.keys_total() as u64 * ROW_OVERHEAD_BYTES
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.shared.engine
     }
 
     /// RocksDB's statistics.

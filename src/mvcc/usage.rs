@@ -153,7 +153,10 @@ impl UsageReader<'_> {
 
     /// Measures each range, given as a `key` and a `range_end`. The ranges must ascend and not
     /// overlap.
-    fn measure(&self, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<Usage>, StorageError> {
+    pub(super) fn measure(
+        &self,
+        ranges: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<Vec<Usage>, StorageError> {
         let (counts, history) = (&self.committed.counts, &self.committed.history);
         let compacted = self.committed.compacted_revision;
         let ranges = ranges.iter().map(|(key, end)| KeyRange::new(key, end));

@@ -1,14 +1,54 @@
-//! Free disk space, for deciding whether to write optional temporary files.
+//! Free disk space, and how much of it background work may use.
 
-use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
+use std::{fs, io};
 
 /// Optional files are written only while the volume has this much free space, because a full disk
 /// would fail a log write or a flush and stop the member.
 pub(super) const SPARE_BYTES: u64 = if cfg!(test) { 1 } else { 512 << 20 };
 
-/// The space that this process may still use on the volume of `dir`.
+/// A disk with less free space counts as full. The rest is for the raft log, for deletions, and for
+/// the writes that arrive before the member notices.
+pub(crate) const MIN_FREE_BYTES: u64 = 64 << 20;
+
+/// The types of ext4 and overlayfs, as `statfs` reports them. On these, root may use the reserved
+/// blocks. On others, such as btrfs, the difference between free and available blocks is unusable.
+const RESERVES_FOR_ROOT: [u64; 2] = [0xef53, 0x794c_7630];
+
+/// ext4 keeps up to this much of its reserve for its own use.
+const EXT4_INTERNAL_BYTES: u64 = 16 << 20;
+
+/// Root in a user namespace is another user to the file system.
+static IS_ROOT: LazyLock<bool> = LazyLock::new(|| {
+    let is_mapped_to_root = |map: String| map.split_whitespace().take(2).eq(["0", "0"]);
+    // A kernel without user namespaces has no such file.
+    let is_real = fs::read_to_string("/proc/self/uid_map").map_or(true, is_mapped_to_root);
+    rustix::process::geteuid().is_root() && is_real
+});
+
+/// The space that this process may still use on the volume of `dir`. It is unlimited if the file
+/// system reports no sizes.
 pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     let volume = rustix::fs::statvfs(dir)?;
-    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
+    if volume.f_blocks == 0 {
+        return Ok(u64::MAX);
+    }
+    let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
+    let for_anybody = bytes(volume.f_bavail);
+    let for_root = bytes(volume.f_bfree).saturating_sub(EXT4_INTERNAL_BYTES);
+    let may_use_reserve = for_root > for_anybody
+        && *IS_ROOT
+        && RESERVES_FOR_ROOT.contains(&(rustix::fs::statfs(dir)?.f_type as u64));
+    Ok(if may_use_reserve {
+        for_root
+    } else {
+        for_anybody
+    })
+}
+
+/// How much of the free space may hold the second copy of files that are being rewritten. On a
+/// nearly full disk that is half, because only a rewrite can make room there.
+pub(super) fn working_room(free_bytes: u64) -> u64 {
+    free_bytes - MIN_FREE_BYTES.min(free_bytes / 2)
 }

@@ -4,6 +4,7 @@
 use super::disk::free_bytes;
 use super::generation::Generation;
 use super::options::Memory;
+use super::rewrite::{Rewrite, RewriteError, RewriteScope};
 use super::sizes::{EngineStats, Sizes};
 use super::state_dirs::{self, StateDirs};
 use super::{Batch, OpenError, Settings, StorageError};
@@ -11,12 +12,12 @@ use arc_swap::{ArcSwap, Guard};
 use fail::fail_point;
 use parking_lot::Mutex;
 use rocksdb::WriteOptions;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
+use std::{fs, io};
 
 /// The state of a member. Any thread may read it, and the apply thread writes it.
 ///
@@ -151,6 +152,40 @@ impl Engine {
         self.sizes.total_bytes(|| self.generation())
     }
 
+    /// The size of all batches since the engine was opened. It never decreases.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.sizes.written_bytes()
+    }
+
+    /// The space that this process may still use on the disk of the state.
+    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
+        free_bytes(self.present().db.path())
+    }
+
+    /// The data that the next flush writes.
+    pub(crate) fn memtable_bytes(&self) -> u64 {
+        self.sizes.memtable_bytes(&self.present())
+    }
+
+    /// Whether a flush would find room on the disk. A failed flush stops the member, so an optional
+    /// one should ask first. If the disk cannot be measured, the flush may try.
+    pub(crate) fn has_room_to_flush(&self) -> bool {
+        self.free_bytes()
+            .map_or(true, |free_bytes| free_bytes > self.flush_bytes())
+    }
+
+    fn flush_bytes(&self) -> u64 {
+        /// For indexes, filters and the manifest.
+        const MARGIN_BYTES: u64 = 1 << 20;
+        self.memtable_bytes() + MARGIN_BYTES
+    }
+
+    /// Pauses or resumes RocksDB's own compactions, so that they fit the free space. Returns how
+    /// much the running ones may still write.
+    pub(crate) fn fit_merges(&self, free_bytes: u64) -> Result<u64, StorageError> {
+        Ok(self.generation().fit_merges(free_bytes)?)
+    }
+
     /// Estimates how much of [`Engine::total_bytes`] is not garbage. `Log` rows with a revision
     /// below `readable_from` count as garbage.
     pub fn live_bytes(&self, readable_from: i64) -> u64 {
@@ -211,20 +246,39 @@ impl Engine {
         Ok(())
     }
 
-    /// Rewrites all columns without their dead rows, on the caller's thread, while reads
-    /// and writes continue. If a write or flush fails here, the next write reports it.
+    /// [`Engine::rewrite`] for all files, which logs a failure instead of returning it.
     pub fn compact_all(&self) {
+        if let Err(error) = self.rewrite(RewriteScope::All, u64::MAX) {
+            tracing::warn!(%error, "not all files of the store were rewritten");
+        }
+    }
+
+    /// Rewrites files without their dead rows, on the caller's thread, while reads and writes
+    /// continue. `current_bytes` is an upper bound on the size of the live rows of `Current`.
+    ///
+    /// # Errors
+    /// `NoRoom` if some files were skipped because their rewrite would have filled the disk.
+    pub fn rewrite(&self, scope: RewriteScope, current_bytes: u64) -> Result<(), RewriteError> {
         let is_closed = self.compacting.lock();
         if *is_closed {
-            return;
+            return Ok(());
         }
-        if self.flush().is_err() || self.write(self.present().leftovers()).is_err() {
-            return;
+        if !self.has_room_to_flush() {
+            return Err(RewriteError::NoRoom {
+                needed_bytes: self.flush_bytes(),
+                room_bytes: self.free_bytes()?,
+            });
         }
-        if let Err(error) = self.generation().compact() {
-            tracing::warn!(%error, "a compaction of all files was not completed");
-        }
+        self.flush()?;
+        let rewrite = Rewrite {
+            generation: &self.generation(),
+            scope,
+            current_bytes,
+            free_bytes: &|| Ok(self.free_bytes()?.saturating_sub(self.memtable_bytes())),
+        };
+        let outcome = rewrite.run();
         self.sizes.forget();
+        outcome
     }
 
     /// Merges the files of the `Current` column to speed up lists. Does so only if a list has read

@@ -4,13 +4,14 @@
 //! only to the current one. An older one stays open until its last reader is done.
 //! [`super::state_dirs`] manages their directories.
 
-use super::disk::SPARE_BYTES;
+use super::disk::{SPARE_BYTES, free_bytes};
+use super::merges::{AMPLE_BYTES, Merges, PAUSABLE};
 use super::options::{self, Memory};
-use super::{Batch, Column, StorageError, keys};
+use super::{Column, StorageError};
 use parking_lot::Mutex;
 use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    FlushOptions, Options, ReadOptions,
+    ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB, FlushOptions, Options,
+    ReadOptions,
 };
 use std::io;
 use std::path::Path;
@@ -21,24 +22,27 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) read_options: ReadOptions,
     droppable: Mutex<Droppable>,
-    /// Ranges for which files have been dropped. A file that is only partly inside such a range was
-    /// kept, so some rows of the range may still exist.
-    dropped: Mutex<Vec<RowRange>>,
+    last_dead_log_key: LastDeadKey,
+    pub(super) merges: Mutex<Merges>,
     /// Whether [`options::rewrites_after_reads`] is on.
     rewrites_after_reads: AtomicBool,
     /// Whether a reader has iterated over `Current` since [`Generation::merge_if_listed`] last ran.
     pub(super) is_listed: AtomicBool,
 }
 
+/// No reader needs the rows of `Log` up to this key, and a crash cannot change that. A compaction
+/// of their file leaves them out.
+type LastDeadKey = Arc<Mutex<Option<Vec<u8>>>>;
+
 /// [`Generation::merge_if_listed`] does nothing if `Current` is larger than this. Merging this many
 /// bytes takes about a second.
 const MAX_MERGED_BYTES: usize = 64 << 20;
 
-/// Pending file removals; see [`Generation::drop_files_after_flush`].
+/// Pending file removals; see [`Generation::drop_log_after_flush`].
 #[derive(Default)]
 struct Droppable {
-    /// Ranges whose files are dropped after the next flush.
-    ranges: Vec<RowRange>,
+    /// The files of `Log` up to this key are dropped after the next flush.
+    last_key: Option<Vec<u8>>,
     /// The number of [`LogPin`]s, which postpone the removals.
     pins: usize,
 }
@@ -54,19 +58,25 @@ impl Drop for LogPin {
     }
 }
 
-/// The rows `first..=last` of a column.
-struct RowRange {
-    column: Column,
-    first: Vec<u8>,
-    last: Vec<u8>,
-}
-
 impl Generation {
     /// Opens the database in `dir`, creating it when the directory is empty.
     pub(super) fn open(dir: &Path, memory: &Memory) -> Result<Generation, StorageError> {
         let database = options::database(memory)?;
-        let db = DB::open_cf_descriptors(&database, dir, descriptors(memory)?)?;
-        Ok(Generation::new(db))
+        // RocksDB starts merges while it opens, so they must be paused from the start. The
+        // directory of a new store cannot be measured yet, and has nothing to merge.
+        let scarce_bytes = free_bytes(dir).ok();
+        let scarce_bytes =
+            scarce_bytes.filter(|free| *free < AMPLE_BYTES && !memory.settings.is_stepped);
+        let paused = scarce_bytes.map_or(&[][..], |_| &PAUSABLE);
+        let last_dead_log_key = LastDeadKey::default();
+        let columns = descriptors(memory, paused, &last_dead_log_key)?;
+        let db = DB::open_cf_descriptors(&database, dir, columns)?;
+        let generation = Generation::new(db, last_dead_log_key);
+        if let Some(free_bytes) = scarce_bytes {
+            generation.merges.lock().paused = PAUSABLE.to_vec();
+            generation.fit_merges(free_bytes)?;
+        }
+        Ok(generation)
     }
 
     /// Opens the database in `dir` without modifying it. Nothing else may be writing to it.
@@ -76,20 +86,21 @@ impl Generation {
         options::limit_open_files(&mut database, 20);
         let names = DB::list_cf(&database, dir)?;
         let values = Column::Values.name();
-        let mut columns = descriptors(memory)?;
+        let mut columns = descriptors(memory, &[], &LastDeadKey::default())?;
         if !names.iter().any(|name| name == values) {
             columns.retain(|column| column.name() != values);
         }
         let db = DB::open_cf_descriptors_read_only(&database, dir, columns, false)?;
-        Ok(Generation::new(db))
+        Ok(Generation::new(db, LastDeadKey::default()))
     }
 
-    fn new(db: DB) -> Generation {
+    fn new(db: DB, last_dead_log_key: LastDeadKey) -> Generation {
         Generation {
             db,
             read_options: ReadOptions::default(),
             droppable: Mutex::default(),
-            dropped: Mutex::default(),
+            last_dead_log_key,
+            merges: Mutex::default(),
             rewrites_after_reads: AtomicBool::new(false),
             is_listed: AtomicBool::new(false),
         }
@@ -113,85 +124,53 @@ impl Generation {
         let droppable = {
             let mut droppable = self.droppable.lock();
             match droppable.pins {
-                0 => std::mem::take(&mut droppable.ranges),
-                _ => Vec::new(),
+                0 => droppable.last_key.take(),
+                _ => None,
             }
         };
         let handles = Column::ALL.map(|column| self.handle(column));
         self.db
             .flush_cfs_opt(&handles.each_ref(), &FlushOptions::default())?;
-        for range in droppable {
-            let handle = self.handle(range.column);
-            self.db
-                .delete_file_in_range_cf(handle, &range.first, &range.last)?;
-            let mut dropped = self.dropped.lock();
-            dropped.retain(|earlier| !range.covers(earlier));
-            dropped.push(range);
-            drop(dropped);
+        if let Some(last) = droppable {
+            let handle = self.handle(Column::Log);
+            self.db.delete_file_in_range_cf(handle, &[][..], &last)?;
+            let mut dead = self.last_dead_log_key.lock();
+            *dead = dead.take().max(Some(last));
+            drop(dead);
             self.set_rewrites_after_reads(false)?;
         }
         Ok(())
     }
 
-    /// After the next flush, removes the files that are entirely within `first..=last`, except on
-    /// level 0. Other files may also hold rows of the range. Those rows remain until a later call
-    /// covers their files, or [`Generation::leftovers`] deletes them. We avoid a range deletion
-    /// here, because it would trigger a RocksDB compaction that reads all of those rows.
+    /// After the next flush, removes the files of `Log` that end at or before the key `last`,
+    /// except on level 0. Other files may also hold such rows. Those rows remain until a later call
+    /// covers their files, or the files are rewritten. We avoid a range deletion here, because its
+    /// tombstone would make RocksDB rewrite the later files too.
     ///
     /// The caller must already have written the change that makes these rows obsolete. The flush
     /// makes that change durable first. Otherwise a crash could leave a state that still needs the
     /// dropped rows.
-    pub(crate) fn drop_files_after_flush(&self, column: Column, first: &[u8], last: &[u8]) {
-        self.droppable.lock().ranges.push(RowRange {
-            column,
-            first: first.to_vec(),
-            last: last.to_vec(),
-        });
+    pub(crate) fn drop_log_after_flush(&self, last: &[u8]) {
+        self.droppable.lock().last_key = Some(last.to_vec());
+    }
+
+    pub(super) fn last_dead_log_key(&self) -> Option<Vec<u8>> {
+        self.last_dead_log_key.lock().clone()
     }
 
     /// Whether a flush would drop files now.
     pub(super) fn has_droppable_files(&self) -> bool {
         let droppable = self.droppable.lock();
-        droppable.pins == 0 && !droppable.ranges.is_empty()
+        droppable.pins == 0 && droppable.last_key.is_some()
     }
 
-    /// Keeps files from being dropped. Files in ranges that were already passed to
-    /// [`drop_files_after_flush`] may still be dropped, but no reader needs them.
-    ///
-    /// [`drop_files_after_flush`]: Generation::drop_files_after_flush
+    /// Keeps files from being dropped. Files that were already passed to
+    /// [`Generation::drop_log_after_flush`] may still be dropped, but no reader needs them.
     pub(super) fn pin_files(self: &Arc<Self>) -> LogPin {
         self.droppable.lock().pins += 1;
         LogPin {
             generation: Arc::clone(self),
         }
-    }
-
-    /// A batch that deletes the remaining rows of the dropped ranges.
-    pub(super) fn leftovers(&self) -> Batch {
-        let mut deletions = Batch::new();
-        for range in std::mem::take(&mut *self.dropped.lock()) {
-            deletions.delete_range(range.column, &range.first, &keys::successor(&range.last));
-        }
-        deletions
-    }
-
-    /// Rewrites the files of all columns without their dead rows, in the
-    /// caller's thread.
-    pub(super) fn compact(&self) -> Result<(), rocksdb::Error> {
-        let mut compaction = CompactOptions::default();
-        compaction.set_exclusive_manual_compaction(false);
-        compaction.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        self.set_blob_gc_age_cutoff(1.0)?;
-        // The new files keep any dead rows that a running read can still see. Let RocksDB
-        // rewrite those files when the read ends. The option stays on until the next compaction
-        // of the history.
-        self.set_rewrites_after_reads(true)?;
-        let unbounded = None::<&[u8]>;
-        for handle in Column::ALL.map(|column| self.handle(column)) {
-            self.db
-                .compact_range_cf_opt(handle, unbounded, unbounded, &compaction);
-        }
-        self.set_blob_gc_age_cutoff(options::BLOB_GC_AGE_CUTOFF)
     }
 
     /// Merges the files of `Current` if a list (a range read) has read the column since the last
@@ -226,7 +205,7 @@ impl Generation {
         Ok(())
     }
 
-    fn set_rewrites_after_reads(&self, is_on: bool) -> Result<(), rocksdb::Error> {
+    pub(super) fn set_rewrites_after_reads(&self, is_on: bool) -> Result<(), rocksdb::Error> {
         if self.rewrites_after_reads.swap(is_on, Ordering::Relaxed) == is_on {
             return Ok(());
         }
@@ -235,23 +214,33 @@ impl Generation {
         options::APPENDED.into_iter().try_for_each(set)
     }
 
-    fn set_blob_gc_age_cutoff(&self, part: f64) -> Result<(), rocksdb::Error> {
+    pub(super) fn set_blob_gc_age_cutoff(&self, part: f64) -> Result<(), rocksdb::Error> {
         let option = ("blob_garbage_collection_age_cutoff", &*part.to_string());
         self.db
             .set_options_cf(self.handle(Column::Values), &[option])
     }
 }
 
-fn descriptors(memory: &Memory) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
+fn descriptors(
+    memory: &Memory,
+    paused: &[Column],
+    last_dead_log_key: &LastDeadKey,
+) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
     let describe = |column| {
-        let options = options::column(column, memory)?;
+        let mut options = options::column(column, memory)?;
+        if paused.contains(&column) {
+            options.set_disable_auto_compactions(true);
+        }
+        if column == Column::Log {
+            let last_dead = last_dead_log_key.clone();
+            options.set_compaction_filter("compacted-history", move |_, key: &[u8], _: &[u8]| {
+                match Some(key) <= last_dead.lock().as_deref() {
+                    true => CompactionDecision::Remove,
+                    false => CompactionDecision::Keep,
+                }
+            });
+        }
         Ok(ColumnFamilyDescriptor::new(column.name(), options))
     };
     Column::ALL.into_iter().map(describe).collect()
-}
-
-impl RowRange {
-    fn covers(&self, other: &RowRange) -> bool {
-        self.column == other.column && self.first <= other.first && other.last <= self.last
-    }
 }

@@ -93,7 +93,7 @@ impl Rows<'_> {
 /// A consistent view of all columns. It keeps its generation open, even after a raft snapshot is
 /// installed.
 ///
-/// A snapshot does not protect `Log` rows from [`Generation::drop_files_after_flush`], unless it
+/// A snapshot does not protect `Log` rows from [`Generation::drop_log_after_flush`], unless it
 /// was made by [`Generation::snapshot_with_log`].
 pub(crate) struct Snapshot {
     // Must be declared before `generation`: fields are dropped in order, and releasing the snapshot

@@ -1,7 +1,8 @@
 //! The size of the state, for Status and the quota, and RocksDB's statistics for the metrics.
 //!
-//! The size includes data in files and memtables. It excludes memory that RocksDB has reserved but
-//! not filled. Counting that memory would make an empty store larger than a megabyte.
+//! The size includes data in live files and memtables. It excludes replaced files that a reader
+//! still holds. It also excludes memory that RocksDB has reserved but not filled. Counting that
+//! memory would make an empty store larger than a megabyte.
 
 use super::{Column, Generation};
 use parking_lot::Mutex;
@@ -13,6 +14,8 @@ use std::time::{Duration, Instant};
 
 /// RocksDB properties for which the crate has no constants.
 const TOTAL_BLOB_FILE_SIZE: &CStr = c"rocksdb.total-blob-file-size";
+const LIVE_BLOB_FILE_SIZE: &CStr = c"rocksdb.live-blob-file-size";
+const BLOB_FILES: &CStr = c"rocksdb.num-blob-files";
 const BLOB_GARBAGE_SIZE: &CStr = c"rocksdb.live-blob-file-garbage-size";
 const WRITE_STOPPED: &CStr = c"rocksdb.is-write-stopped";
 const OLDEST_SNAPSHOT: &CStr = c"rocksdb.oldest-snapshot-sequence";
@@ -36,6 +39,13 @@ pub struct EngineStats {
     pub snapshots: u64,
 }
 
+/// The live blob files of the column `Values`.
+pub(super) struct Blobs {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    pub(super) garbage_bytes: u64,
+}
+
 impl Generation {
     pub(super) fn stats(&self) -> EngineStats {
         // A database-wide property can be read through any column.
@@ -45,12 +55,43 @@ impl Generation {
             value_bytes: self.sum(TOTAL_BLOB_FILE_SIZE),
             memtable_bytes: self.memtable_bytes(),
             compaction_backlog_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
-            running_compactions: database(properties::NUM_RUNNING_COMPACTIONS),
+            running_compactions: self.running_compactions(),
             running_flushes: database(properties::NUM_RUNNING_FLUSHES),
             stopped_writes: database(WRITE_STOPPED),
-            background_errors: database(properties::BACKGROUND_ERRORS),
+            background_errors: self.background_errors(),
             snapshots: database(properties::NUM_SNAPSHOTS),
         }
+    }
+
+    pub(super) fn running_compactions(&self) -> u64 {
+        self.property(Column::Current, properties::NUM_RUNNING_COMPACTIONS)
+    }
+
+    /// RocksDB counts the errors of all columns in its default column.
+    pub(super) fn background_errors(&self) -> u64 {
+        self.property(Column::Meta, properties::BACKGROUND_ERRORS)
+    }
+
+    pub(super) fn table_bytes(&self, column: Column) -> u64 {
+        self.property(column, properties::LIVE_SST_FILES_SIZE)
+    }
+
+    pub(super) fn blobs(&self) -> Blobs {
+        let values = |property| self.property(Column::Values, property);
+        Blobs {
+            files: values(BLOB_FILES),
+            bytes: values(LIVE_BLOB_FILE_SIZE),
+            garbage_bytes: values(BLOB_GARBAGE_SIZE),
+        }
+    }
+
+    /// About how much of a column's table files the keys `from..to` take, plus all its memtables.
+    pub(crate) fn range_bytes(&self, column: Column, from: &[u8], to: &[u8]) -> u64 {
+        let range = [rocksdb::Range::new(from, to.max(from))];
+        let in_files = self
+            .db
+            .get_approximate_sizes_cf(self.handle(column), &range);
+        in_files[0] + self.property(column, properties::CUR_SIZE_ALL_MEM_TABLES)
     }
 
     /// Returns a closure that tells whether any earlier reader is still running. A reader is
@@ -67,7 +108,7 @@ impl Generation {
     }
 
     fn file_bytes(&self) -> u64 {
-        self.sum(properties::TOTAL_SST_FILES_SIZE) + self.sum(TOTAL_BLOB_FILE_SIZE)
+        self.sum(properties::LIVE_SST_FILES_SIZE) + self.sum(LIVE_BLOB_FILE_SIZE)
     }
 
     /// The size on disk of the `Log` rows before `revision`. If a file has rows on both sides of
@@ -112,6 +153,7 @@ pub(super) struct Sizes {
     opened_at: Instant,
     /// The last measured size, plus the bytes written since then.
     total: AtomicU64,
+    written_bytes: AtomicU64,
     /// Bytes written since the last completed flush.
     buffered_bytes: AtomicU64,
     /// When the next measurement is due, in milliseconds after `opened_at`.
@@ -134,6 +176,7 @@ impl Sizes {
         Sizes {
             opened_at: Instant::now(),
             total: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
             buffered_bytes: AtomicU64::new(0),
             due_ms: AtomicU64::new(0),
             garbage: Mutex::default(),
@@ -145,15 +188,24 @@ impl Sizes {
     pub(super) fn total_bytes(&self, generation: impl FnOnce() -> Arc<Generation>) -> u64 {
         if self.claim_measurement() {
             let generation = generation();
-            // RocksDB may have flushed some of the buffered bytes by itself.
-            let buffered = self.buffered_bytes().min(generation.memtable_bytes());
-            let total = generation.file_bytes() + buffered;
+            let total = generation.file_bytes() + self.memtable_bytes(&generation);
             self.total.store(total, Ordering::Relaxed);
         }
         self.total.load(Ordering::Relaxed)
     }
 
+    /// The data that the next flush writes. RocksDB may have flushed some of the buffered bytes by
+    /// itself.
+    pub(super) fn memtable_bytes(&self, generation: &Generation) -> u64 {
+        self.buffered_bytes().min(generation.memtable_bytes())
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
     pub(super) fn count_written(&self, bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.total.fetch_add(bytes, Ordering::Relaxed);
         self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

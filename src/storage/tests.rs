@@ -333,14 +333,14 @@ fn sizes_follow_what_is_written_and_removed() {
 
     // The log has a single file. One of its rows is outside the range, so the file is kept.
     let generation = engine.generation();
-    generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(6, u32::MAX));
+    generation.drop_log_after_flush(&keys::log(6, u32::MAX));
     engine.flush().unwrap();
     assert!(engine.total_bytes() >= 8 * MIB);
     engine.compact_all();
     assert_eq!(engine.total_bytes() / MIB, 1);
     assert!(engine.get(Column::Log, &keys::log(7, 0)).unwrap().is_some());
 
-    generation.drop_files_after_flush(Column::Log, &keys::log(0, 0), &keys::log(7, u32::MAX));
+    generation.drop_log_after_flush(&keys::log(7, u32::MAX));
     assert!(engine.total_bytes() >= MIB, "not before a flush");
     engine.flush().unwrap();
     assert_eq!(engine.total_bytes() / MIB, 0);

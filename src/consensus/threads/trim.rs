@@ -106,7 +106,7 @@ impl Trimmer {
         checks.record(self.engine.unflushed_bytes());
         let frees_files =
             checks.count.is_multiple_of(CHECKS_PER_FILE_DROP) && self.engine.has_droppable_files();
-        if checks.is_worth_a_flush() || frees_files {
+        if (checks.is_worth_a_flush() || frees_files) && self.engine.has_room_to_flush() {
             self.engine.flush()?;
         }
         Ok(())
